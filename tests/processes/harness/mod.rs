@@ -105,7 +105,14 @@ impl Cluster {
             .stdin(Stdio::null());
         let output = command.output().await.unwrap();
         let text = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8(text).unwrap())
+        // These lines depend on the machine's load.
+        let lines = str::from_utf8(&text).unwrap().split_inclusive('\n');
+        (
+            output.status.code(),
+            lines
+                .filter(|line| !line.starts_with("waiting for "))
+                .collect(),
+        )
     }
 
     /// Starts three nodes and waits for a leader.

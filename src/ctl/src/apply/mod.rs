@@ -240,7 +240,7 @@ async fn upload(
     first: Vec<Item>,
     reading: Reading,
 ) -> anyhow::Result<WriteResult> {
-    let server = client.choose().await?;
+    let server = client.choose(true).await?;
     let files = reading.files();
     let failure = Arc::new(Mutex::new(None));
     let body = Upload {

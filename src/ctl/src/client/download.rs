@@ -54,14 +54,14 @@ impl Client {
         accept: &str,
         mut on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> anyhow::Result<String> {
-        let server = self.choose().await?;
+        let server = self.choose(!path.contains("consistency=local")).await?;
         let truncated =
             |message: String| anyhow::anyhow!("{server}: the response was truncated: {message}");
         let sent = self
             .request(&Method::GET, &server, path, self.timeout)
             .header(ACCEPT, accept)
             .send();
-        let sent = timeout(STALL_TIME_MAX, sent)
+        let sent = timeout(STALL_TIME_MAX, self.explaining(&server, path, sent))
             .await
             .map_err(|_| truncated("no data was received for a minute".to_owned()))?;
         let mut response = sent.map_err(|error| truncated(root_cause(&error)))?;

@@ -1,8 +1,8 @@
 //! The admin API client.
 //!
-//! The client tries the configured servers in order and skips unreachable ones. The first response
-//! is final. A write carries the same idempotency key to every server, so it takes effect only once
-//! even if it is resent after a lost response.
+//! The client tries the configured servers in order and skips those that are unreachable or
+//! unavailable. A write carries the same idempotency key to every server, so it takes effect only
+//! once even if it is resent after a lost response.
 //!
 //! Requests and responses are the structs of [`crate::api`]. A command that prints a whole response
 //! requests a [`Value`] instead, which keeps the fields that this version does not know.
@@ -12,8 +12,10 @@ mod problem;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod waiting;
 
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,10 +28,11 @@ use thiserror::Error;
 use uuid::Uuid;
 
 use super::arguments::Connection;
-use crate::api::{AccessResult, Problem, WriteResult};
+use crate::api::{AccessResult, Problem, WriteOutcome, WriteResult};
 use crate::tls::{ClientFiles, advice, client_config};
 pub(super) use download::OtherCluster;
 pub(super) use upload::RESPONSE_TIME_MAX;
+pub(super) use waiting::QUIET_TIME;
 
 /// The maximum size of a buffered response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -96,6 +99,8 @@ fn lines(reasons: &[String]) -> String {
 pub(super) struct Client {
     http: reqwest::Client,
     servers: Vec<String>,
+    /// The index of the server that has handled the last call, and so gets the next one first.
+    preferred: Arc<AtomicUsize>,
     token: Option<String>,
     /// The account to act as, if the credential has several.
     account: Option<String>,
@@ -170,6 +175,7 @@ impl Client {
             downloaded_from: OnceLock::new(),
             http,
             servers,
+            preferred: Arc::default(),
             // A secret from a file or a CI system often ends with a line break.
             token: connection
                 .token
@@ -279,23 +285,40 @@ impl Client {
         Ok(serde_json::from_value(response)?)
     }
 
-    /// Returns the first server that responds, and its response.
+    /// Returns the first server that can handle the call, and its response.
     async fn first_response(&self, call: &Call<'_>) -> Result<(&str, Value), CallError> {
         let mut unreachable = Vec::new();
-        for server in &self.servers {
-            match self.attempt(server, call).await? {
-                Attempt::Succeeded(body) => return Ok((server, body)),
-                // The node has not applied the request and never will, so try the next server.
-                Attempt::Refused(problem)
-                    if problem::is_from_leaving_node(&problem) && self.servers.len() > 1 =>
-                {
-                    unreachable.push(format!("{server}: {}", problem::Shown(&problem)))
+        let mut unavailable: Option<Problem> = None;
+        let servers = self.servers.iter().enumerate().cycle();
+        let first = self.preferred.load(Ordering::Relaxed);
+        for (index, server) in servers.skip(first).take(self.servers.len()) {
+            match self
+                .explaining(server, call.path, self.attempt(server, call))
+                .await?
+            {
+                Attempt::Succeeded(body) => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    return Ok((server, body));
                 }
-                Attempt::Refused(problem) => return Err(CallError::Refused(problem)),
+                Attempt::Refused(problem)
+                    if problem.status == 503 || (problem.status == 504 && call.key.is_some()) =>
+                {
+                    // A later "not applied" covers only its own attempt.
+                    unavailable = unavailable
+                        .filter(|earlier| earlier.status == 504)
+                        .or(Some(problem));
+                }
+                Attempt::Refused(mut problem) => {
+                    if unavailable.is_some_and(|earlier| earlier.status == 504) {
+                        problem.outcome = Some(WriteOutcome::Unknown);
+                    }
+                    self.preferred.store(index, Ordering::Relaxed);
+                    return Err(CallError::Refused(problem));
+                }
                 Attempt::Unreachable(reason) => unreachable.push(reason),
             }
         }
-        Err(CallError::Unreachable(unreachable))
+        Err(unavailable.map_or(CallError::Unreachable(unreachable), CallError::Refused))
     }
 
     async fn attempt(&self, server: &str, call: &Call<'_>) -> Result<Attempt, CallError> {

@@ -18,12 +18,6 @@ pub(super) fn read(status: StatusCode, body: &Value) -> Problem {
     problem
 }
 
-/// Returns true if the node is stopping or was removed, so that only another node can help.
-pub(super) fn is_from_leaving_node(problem: &Problem) -> bool {
-    let reasons = ["this node is stopping", "was removed from the cluster"];
-    problem.status == 503 && reasons.iter().any(|reason| problem.detail.contains(reason))
-}
-
 /// Returns true if the node does not have the call at all, unlike the resource that it names.
 pub(super) fn is_unknown_call(problem: &Problem) -> bool {
     problem.status == 404 && problem.detail.starts_with("there is no /v1/")

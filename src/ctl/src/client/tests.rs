@@ -212,3 +212,34 @@ async fn a_write_skips_a_node_that_is_stopping() {
     );
     assert_eq!(written.unwrap().revision.0, 7);
 }
+
+#[tokio::test]
+async fn an_unavailable_server_is_skipped_and_an_unknown_outcome_is_kept() {
+    let not_applied = http("503 Service Unavailable", &json!({"outcome": "notApplied"}));
+    let unknown = http("504 Gateway Timeout", &json!({"outcome": "unknown"}));
+    let refused = http("409 Conflict", &json!({"outcome": "notApplied"}));
+    let applied = http("200 OK", &json!({"revision": 7}));
+    for (responses, expected) in [
+        ([&not_applied, &applied], "revision 7"),
+        ([&unknown, &applied], "revision 7"),
+        ([&not_applied, &not_applied], "nothing was applied"),
+        ([&unknown, &not_applied], "may have been applied"),
+        ([&unknown, &refused], "may have been applied"),
+    ] {
+        let mut servers = Vec::new();
+        for response in responses {
+            let (listener, address) = listen().await;
+            tokio::spawn(serve_once(listener, Some(response.clone())));
+            servers.push(address);
+        }
+        let client = Client::new(&connection(servers)).unwrap();
+        let shown = match client
+            .write(Method::PUT, "/v1/routes/a", &json!({"a": 1}))
+            .await
+        {
+            Ok(written) => format!("revision {}", written.revision),
+            Err(error) => error.to_string(),
+        };
+        assert!(shown.contains(expected), "{shown}");
+    }
+}

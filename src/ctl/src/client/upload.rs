@@ -59,18 +59,32 @@ impl Progress {
 
 impl Client {
     /// Returns the first server that is ready, or else the first that responds. A stream cannot be
-    /// resent, so it should not go to a node that is stopping.
-    pub(crate) async fn choose(&self) -> Result<String, CallError> {
-        let readiness = Call::new(&Method::GET, "/readyz", None);
+    /// resent, so it should not go to a node that is stopping or, if it `needs_leader`, is cut off.
+    pub(crate) async fn choose(&self, needs_leader: bool) -> Result<String, CallError> {
+        let mut first_serving = None;
         for server in self.servers.iter().filter(|_| self.servers.len() > 1) {
-            if let Ok(Attempt::Succeeded(_)) = self.attempt(server, &readiness).await {
-                return Ok(server.clone());
+            if self.passes(server, "/readyz").await {
+                if !needs_leader || self.passes(server, "/readyz/control").await {
+                    return Ok(server.clone());
+                }
+                first_serving.get_or_insert(server);
             }
+        }
+        if let Some(server) = first_serving {
+            return Ok(server.clone());
         }
         let (server, _) = self
             .first_response(&Call::new(&Method::GET, "/v1/cluster", None))
             .await?;
         Ok(server.to_owned())
+    }
+
+    async fn passes(&self, server: &str, check: &str) -> bool {
+        let call = Call::new(&Method::GET, check, None);
+        let attempt = self
+            .explaining(server, check, self.attempt(server, &call))
+            .await;
+        matches!(attempt, Ok(Attempt::Succeeded(_)))
     }
 
     /// Streams a JSON body to one server with `PUT`. A `None` chunk aborts the upload, and the
@@ -87,7 +101,7 @@ impl Client {
         let request = request.header(CONTENT_TYPE, "application/json").body(body);
         let response = async { receive(request.send().await?).await };
         let received = tokio::select! {
-            received = response => received.map_err(|error| root_cause(&error)),
+            received = self.explaining(server, path, response) => received.map_err(|error| root_cause(&error)),
             message = stalled(progress.clone()) => Err(message.to_owned()),
         };
         let (status, bytes) = received.map_err(|message| CallError::Aborted {

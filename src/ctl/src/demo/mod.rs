@@ -30,7 +30,7 @@ use super::arguments::DemoArguments;
 use super::print::{BAD, DIM, GOOD, STRONG, WARN, styled};
 
 /// The maximum time for the nodes to form a cluster.
-const START_DEADLINE: Duration = Duration::from_secs(30);
+const START_DEADLINE: Duration = Duration::from_secs(120);
 
 /// The delay before a killed node is restarted.
 const RESTART_AFTER: Duration = Duration::from_secs(5);

@@ -18,6 +18,8 @@ use super::directory::Directory;
 use crate::api::Readiness;
 use crate::arguments::Connection;
 use crate::client::Client;
+use crate::client::QUIET_TIME;
+use crate::print::note;
 
 /// The number of nodes.
 const COUNT: usize = 3;
@@ -66,7 +68,7 @@ impl Node {
             ca,
             cert,
             key,
-            timeout: Duration::from_secs(10),
+            timeout: Duration::from_secs(30),
             message: None,
         };
         Client::new(&connection)
@@ -178,6 +180,7 @@ impl Nodes {
 
     /// Waits until every node is ready and has a leader with a quorum.
     pub(super) async fn wait_for_leader(&mut self, deadline: Instant) -> anyhow::Result<()> {
+        let mut quiet_until = Some(Instant::now() + QUIET_TIME);
         for index in 0..COUNT {
             let client = self.nodes[index].client()?;
             loop {
@@ -186,6 +189,9 @@ impl Nodes {
                     && client.get::<Readiness>("/readyz/control").await.is_ok();
                 if is_ready {
                     break;
+                }
+                if quiet_until.take_if(|end| *end <= Instant::now()).is_some() {
+                    note("waiting for the nodes to start and to elect a leader");
                 }
                 if Instant::now() >= deadline {
                     bail!(

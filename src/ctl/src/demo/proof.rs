@@ -16,6 +16,9 @@ use crate::client::{self, Client};
 use crate::print::{BAD, GOOD, STRONG, or_dash, styled};
 use crate::tls::ClientFiles;
 
+/// The time for one step, which allows for an overloaded machine.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The relevant parts of a proxy's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ProxyResponse {
@@ -28,7 +31,7 @@ struct ProxyResponse {
 /// Returns true if every response was correct.
 pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> anyhow::Result<bool> {
     let http = client::builder(&ClientFiles::default())?
-        .timeout(Duration::from_secs(5))
+        .timeout(TIMEOUT)
         .build()?;
     let service = json!({"endpoints": [{"address": backend.address.to_string()}]});
     let first = nodes.node(0).client()?;
@@ -125,7 +128,7 @@ async fn register(
         ttl: Some("24h".to_owned()),
         ..Registration::default()
     };
-    let deadline = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + TIMEOUT;
     let mut started = Instant::now();
     // A new cluster may need a moment to enable all features that its version supports.
     while let Err(error) = client

@@ -1,0 +1,59 @@
+//! Tells the user what a slow call is waiting for.
+
+use std::time::Duration;
+
+use reqwest::Method;
+use tokio::time::sleep;
+
+use super::Client;
+use crate::api::Readiness;
+use crate::print::note;
+
+/// The time for which a call may run without a message.
+pub(crate) const QUIET_TIME: Duration = Duration::from_secs(2);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Client {
+    /// Awaits a call to `server`, and prints one line if it is slow.
+    pub(super) async fn explaining<T>(
+        &self,
+        server: &str,
+        path: &str,
+        call: impl Future<Output = T>,
+    ) -> T {
+        let explanation = async {
+            sleep(QUIET_TIME).await;
+            note(format!("waiting for {}", self.awaited(server, path).await));
+            std::future::pending().await
+        };
+        tokio::select! {
+            result = Box::pin(call) => result,
+            never = Box::pin(explanation) => never,
+        }
+    }
+
+    async fn awaited(&self, server: &str, path: &str) -> String {
+        let request = self.request(&Method::GET, server, "/readyz/control", DIAGNOSIS_TIMEOUT);
+        let readiness = async {
+            request
+                .timeout(DIAGNOSIS_TIMEOUT)
+                .send()
+                .await?
+                .json::<Readiness>()
+                .await
+        };
+        match readiness.await {
+            Err(_) => format!("{server}, which does not respond"),
+            Ok(Readiness { reasons, .. }) if !reasons.is_empty() => {
+                format!(
+                    "{server}, which is not ready: {}",
+                    reasons.join("; ").replace(char::is_control, " ")
+                )
+            }
+            Ok(_) if path.contains("wait=live") => {
+                "the cluster to store the change, and for all nodes to serve it".to_owned()
+            }
+            Ok(_) => format!("{server} and a majority of the voters to complete the call"),
+        }
+    }
+}
