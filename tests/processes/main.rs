@@ -39,6 +39,7 @@ mod key_types;
 mod listeners;
 mod liveness;
 mod logins;
+mod machines;
 mod manual;
 mod members;
 mod names;

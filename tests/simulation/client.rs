@@ -15,6 +15,7 @@ use raftgate::raft::{Node, ProposeError};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use crate::lasting::Lasting;
 use crate::node::NodeContext;
 use crate::record::{Request, Response, now};
 
@@ -22,6 +23,10 @@ use crate::record::{Request, Response, now};
 pub(crate) const KEYS: u64 = 6;
 const PAUSE_MS: std::ops::Range<u64> = 1..110;
 const DEADLINE_MS: std::ops::Range<u64> = 300..2_500;
+/// The factor by which clients pause and wait longer during a lasting fault.
+const SLOWDOWN: u64 = 8;
+/// The time after which a node must report that its writes fail.
+const FAILING_MAX: Duration = Duration::from_secs(15);
 /// The padding size for large writes, which make the log grow and trigger snapshots.
 const LARGE_BYTES: usize = 3_000;
 
@@ -58,16 +63,24 @@ pub(crate) async fn run(context: Arc<NodeContext>, node: Node, start: u64, numbe
     let mut random =
         fastrand::Rng::with_seed(context.seed ^ (context.id << 32) ^ (start << 16) ^ (number << 8));
     let mut count = 0;
+    let slowdown = context.lasting.map_or(1, |_| SLOWDOWN);
     loop {
-        sleep(Duration::from_millis(random.u64(PAUSE_MS))).await;
+        sleep(Duration::from_millis(random.u64(PAUSE_MS) * slowdown)).await;
         if context.quiet.load(Ordering::Relaxed) {
             return;
         }
         count += 1;
-        let deadline = Instant::now() + Duration::from_millis(random.u64(DEADLINE_MS));
+        let deadline =
+            Instant::now() + Duration::from_millis((random.u64(DEADLINE_MS) * slowdown).min(5_000));
         let tag = format!("t{}-{start}-{number}-{count}", context.id);
         let first = random.u64(..KEYS);
-        match random.u8(..10) {
+        // Idempotency keys cause the writes that expire them, so an idle cluster has none.
+        let kinds = if context.lasting == Some(Lasting::HungIdleDisk) {
+            8
+        } else {
+            10
+        };
+        match random.u8(..kinds) {
             0..3 => read(&context, &node, deadline).await,
             3 => {
                 let operation = Operation::Delete { key: key(first) };
@@ -153,7 +166,7 @@ pub(crate) async fn run(context: Arc<NodeContext>, node: Node, start: u64, numbe
                 .await;
             }
         }
-        if random.u8(..60) == 0 {
+        if random.u8(..60) == 0 && context.lasting.is_none() {
             node.hand_over(Instant::now() + Duration::from_secs(1))
                 .await;
         }
@@ -229,7 +242,24 @@ async fn write(
             response => response,
         };
     }
+    check_report(context, node, &response);
     context.record.end(context.id, attempt, response);
+}
+
+/// Checks that a node whose writes keep failing names a problem.
+fn check_report(context: &NodeContext, node: &Node, response: &Response) {
+    let has_failed = matches!(response, Response::Unknown | Response::NotApplied);
+    let since = context.failing_since.borrow().unwrap_or_else(now);
+    context
+        .failing_since
+        .send_replace(has_failed.then_some(since));
+    if has_failed && now() - since >= FAILING_MAX && node.has_leader() && node.troubles().is_empty()
+    {
+        context.record.broken(format!(
+            "I15: the writes of node {} fail without a report",
+            context.id
+        ));
+    }
 }
 
 async fn propose(node: &Node, command: Command, deadline: Instant) -> Response {

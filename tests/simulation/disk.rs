@@ -11,6 +11,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use raftgate::store::{Batch, Key, LogFile, Pairs};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::record::Record;
 
@@ -32,6 +33,7 @@ pub(crate) struct Disk {
     honesty: Honesty,
     record: Record,
     content: Arc<Mutex<Content>>,
+    is_hung: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
@@ -41,6 +43,8 @@ struct Content {
     /// The batches that are applied but not yet synced, oldest first.
     unsynced: Vec<Batch>,
     slow: bool,
+    /// The time that is added to every sync.
+    delay: Duration,
     random: fastrand::Rng,
     lost_batches: u64,
 }
@@ -52,6 +56,7 @@ impl Disk {
             visible: BTreeMap::new(),
             unsynced: Vec::new(),
             slow: false,
+            delay: Duration::ZERO,
             random,
             lost_batches: 0,
         };
@@ -60,6 +65,7 @@ impl Disk {
             honesty,
             record,
             content: Arc::new(Mutex::new(content)),
+            is_hung: watch::Sender::new(false),
         }
     }
 
@@ -70,6 +76,14 @@ impl Disk {
     /// Makes syncs slow or fast, starting with the next sync.
     pub(crate) fn set_slow(&self, slow: bool) {
         self.content().slow = slow;
+    }
+
+    pub(crate) fn set_delay(&self, delay: Duration) {
+        self.content().delay = delay;
+    }
+
+    pub(crate) fn set_hung(&self, is_hung: bool) {
+        self.is_hung.send_replace(is_hung);
     }
 
     /// Simulates a power cut, which keeps only a random prefix of the unsynced batches.
@@ -121,11 +135,16 @@ impl LogFile for Disk {
             };
             (
                 content.unsynced.len(),
-                Duration::from_micros(content.random.u64(micros)),
+                content.delay + Duration::from_micros(content.random.u64(micros)),
             )
         };
         async move {
             tokio::time::sleep(delay).await;
+            self.is_hung
+                .subscribe()
+                .wait_for(|is_hung| !is_hung)
+                .await
+                .unwrap();
             if self.honesty == Honesty::Honest {
                 let mut content = self.content();
                 let batches: Vec<Batch> = content.unsynced.drain(..covered).collect();

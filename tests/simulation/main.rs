@@ -9,7 +9,8 @@
 //!
 //! A seed determines the faults ([`plan`]: crashes of any number of nodes, partitions, slow disks
 //! and slow links) and the clients of every node ([`client`]). [`judge`] then checks everything
-//! that the clients observed against the state's history.
+//! that the clients observed against the state's history. Each seed also runs with one fault that
+//! never heals ([`lasting`]).
 //!
 //! Two runs of one seed produce the same trace, and a test checks this. openraft's random numbers
 //! come from fastrand's thread-local generator. System randomness (Tokio's wake order, hash map
@@ -17,7 +18,7 @@
 //! global to the process, so parallel seeds run in separate processes ([`work`]).
 //!
 //! ```sh
-//! cargo test --test simulation                                    # 8 seeds; .ci/long runs 400
+//! cargo test --test simulation                                    # 9 seeds; .ci/long runs 400
 //! RAFTGATE_SIMULATION_SEEDS=0..5000 cargo test --test simulation  # more seeds
 //! RAFTGATE_SIMULATION_SEEDS=17..18 cargo test --test simulation   # replay one seed
 //! ```
@@ -35,12 +36,14 @@
 mod client;
 mod disk;
 mod judge;
+mod lasting;
 mod node;
 mod plan;
 mod record;
 mod work;
 mod world;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::process::ExitCode;
 
@@ -49,7 +52,7 @@ use clap::Parser;
 use self::disk::Honesty;
 use self::work::{Work, run_all};
 
-const SEEDS: Range<u64> = 0..8;
+const SEEDS: Range<u64> = 0..lasting::FAULTS.len() as u64;
 const SEEDS_VARIABLE: &str = "RAFTGATE_SIMULATION_SEEDS";
 /// The exit status that libtest uses for a failed test.
 const FAILED: u8 = 101;
@@ -117,7 +120,11 @@ impl Arguments {
 }
 
 /// The tests, by name.
-const CHECKS: [(&str, fn()); 3] = [
+const CHECKS: [(&str, fn()); 4] = [
+    (
+        "writes_succeed_or_are_reported_during_lasting_faults",
+        writes_succeed_or_are_reported_during_lasting_faults,
+    ),
     (
         "every_seed_preserves_the_invariants",
         every_seed_preserves_the_invariants,
@@ -175,17 +182,12 @@ fn every_seed_preserves_the_invariants() {
     let count = seeds.end - seeds.start;
     let (failed, report) = run_all(&Work {
         seeds,
+        is_lasting: false,
         honesty: Honesty::Honest,
         trace: None,
     });
     println!("{count} seeds: {report:?}");
-    for (seed, reason) in &failed {
-        println!(
-            "seed {seed}: {reason}\n  again: {SEEDS_VARIABLE}={seed}..{} cargo test --test simulation",
-            seed + 1
-        );
-    }
-    assert!(failed.is_empty(), "{} seeds failed", failed.len());
+    assert_passed(&failed);
     // The run proves little unless enough operations succeeded.
     assert!(
         report.acknowledged > 50 * count && report.reads > 20 * count,
@@ -204,6 +206,26 @@ fn every_seed_preserves_the_invariants() {
     }
 }
 
+fn assert_passed(failed: &BTreeMap<u64, String>) {
+    for (seed, reason) in failed {
+        println!(
+            "seed {seed}: {reason}\n  again: {SEEDS_VARIABLE}={seed}..{} cargo test --test simulation",
+            seed + 1
+        );
+    }
+    assert!(failed.is_empty(), "{} seeds failed", failed.len());
+}
+
+fn writes_succeed_or_are_reported_during_lasting_faults() {
+    let (failed, _) = run_all(&Work {
+        seeds: seeds().unwrap(),
+        is_lasting: true,
+        honesty: Honesty::Honest,
+        trace: None,
+    });
+    assert_passed(&failed);
+}
+
 fn a_seed_reproduces_its_trace() {
     let directory = tempfile::tempdir().unwrap();
     let seeds = seeds().unwrap();
@@ -213,6 +235,7 @@ fn a_seed_reproduces_its_trace() {
             let path = directory.path().join(name);
             let (failed, _) = run_all(&Work {
                 seeds: seed..seed + 1,
+                is_lasting: false,
                 honesty: Honesty::Honest,
                 trace: Some(path.clone()),
             });
@@ -251,6 +274,7 @@ fn a_disk_that_loses_synced_data_is_detected() {
     let finds = |seed| {
         !run_all(&Work {
             seeds: seed..seed + 2,
+            is_lasting: false,
             honesty: Honesty::Forgetful,
             trace: None,
         })

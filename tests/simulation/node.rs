@@ -15,12 +15,14 @@ use raftgate::proxy::Publisher;
 use raftgate::raft::{Connection, Node, NodeOptions, RaftSettings, Transport};
 use raftgate::store::{self, Simulated, StoreOptions};
 use raftgate::table::Live;
-use tokio::sync::oneshot;
+use tokio::io::{copy_bidirectional, duplex};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::client;
 use crate::disk::Disk;
+use crate::lasting::{Lasting, View};
 use crate::record::Record;
 
 const PEER_PORT: u16 = 7081;
@@ -42,6 +44,13 @@ pub(crate) struct NodeContext {
     pub(crate) starts: AtomicU64,
     /// The running node, or `None` while it is down.
     pub(crate) running: std::sync::Mutex<Option<(Node, Arc<Live>)>>,
+    /// The lasting fault of this run, if it has one.
+    pub(crate) lasting: Option<Lasting>,
+    pub(crate) view: watch::Sender<View>,
+    /// Whether the node's peer port closes all connections.
+    pub(crate) is_closed: watch::Sender<bool>,
+    /// The end of the first write that has failed since the last successful one.
+    pub(crate) failing_since: watch::Sender<Option<Duration>>,
     /// A flag that tells the clients to stop.
     pub(crate) quiet: Arc<std::sync::atomic::AtomicBool>,
 }
@@ -61,13 +70,16 @@ pub(crate) async fn run(context: Arc<NodeContext>) -> turmoil::Result {
         .record
         .note(context.id, format_args!("start {start}"));
     let listener = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
-    let incoming = stream::unfold(listener, |listener| async move {
-        let accepted = listener
-            .accept()
-            .await
-            .map(|(stream, _)| Connection::new(stream));
-        Some((accepted, listener))
-    });
+    let incoming = stream::unfold(
+        (listener, Arc::clone(&context)),
+        |(listener, context)| async move {
+            let accepted = listener
+                .accept()
+                .await
+                .map(|(stream, _)| closable(stream, &context));
+            Some((accepted, (listener, context)))
+        },
+    );
     let transport = Transport::custom(incoming, |host, port| async move {
         Ok(Connection::new(
             TcpStream::connect((host.as_str(), port)).await?,
@@ -113,6 +125,8 @@ pub(crate) async fn run(context: Arc<NodeContext>) -> turmoil::Result {
     ));
     tokio::spawn(follow_applied(Arc::clone(&context), node.clone(), metrics));
     tokio::spawn(follow_published(Arc::clone(&context), Arc::clone(&live)));
+    context.failing_since.send_replace(None);
+    tokio::spawn(follow_status(Arc::clone(&context), node.clone()));
     for number in 0..CLIENTS {
         tokio::spawn(client::run(
             Arc::clone(&context),
@@ -125,6 +139,29 @@ pub(crate) async fn run(context: Arc<NodeContext>) -> turmoil::Result {
     // Sending cannot fail, because the publisher runs as long as this host.
     begin.send(()).ok();
     std::future::pending().await
+}
+
+fn closable(mut stream: TcpStream, context: &NodeContext) -> Connection {
+    if context.lasting != Some(Lasting::ClosedLeader) {
+        return Connection::new(stream);
+    }
+    let (inner, mut outer) = duplex(1 << 16);
+    let mut is_closed = context.is_closed.subscribe();
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            _ = is_closed.wait_for(|is_closed| *is_closed) => {}
+            _ = copy_bidirectional(&mut stream, &mut outer) => {}
+        }
+    });
+    Connection::new(inner)
+}
+
+async fn follow_status(context: Arc<NodeContext>, node: Node) {
+    while context.lasting.is_some() {
+        context.view.send_replace(View::of(&node));
+        sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// Waits until a linearizable read succeeds, or for [`COLD_START_WAIT`] if there is no quorum.

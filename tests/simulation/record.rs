@@ -124,6 +124,17 @@ impl Record {
         self.inner().attempts.clone()
     }
 
+    /// Returns true if a write that began after `time` has succeeded.
+    pub(crate) fn has_write_since(&self, time: Duration) -> bool {
+        let inner = self.inner();
+        let mut recent = inner
+            .attempts
+            .iter()
+            .rev()
+            .take_while(|attempt| attempt.begin > time);
+        recent.any(|attempt| matches!(attempt.response, Response::Applied(_)))
+    }
+
     pub(crate) fn violations(&self) -> Vec<String> {
         self.inner().broken.clone()
     }

@@ -12,6 +12,7 @@ use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::Honesty;
+use crate::lasting::FAULTS;
 use crate::world::{self, Report};
 
 const WORK_VARIABLE: &str = "RAFTGATE_SIMULATION_WORK";
@@ -21,6 +22,8 @@ const WORK_VARIABLE: &str = "RAFTGATE_SIMULATION_WORK";
 pub(crate) struct Work {
     pub(crate) seeds: Range<u64>,
     pub(crate) honesty: Honesty,
+    /// Whether each seed selects one of the lasting faults instead of a schedule.
+    pub(crate) is_lasting: bool,
     /// The file to which the trace of the last seed is written.
     pub(crate) trace: Option<PathBuf>,
 }
@@ -91,8 +94,11 @@ pub(crate) fn serve() -> bool {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(0));
     for seed in work.seeds {
         *mad_turmoil::rand::get_rng() = StdRng::seed_from_u64(seed);
+        let lasting = work
+            .is_lasting
+            .then_some(FAULTS[seed as usize % FAULTS.len()]);
         // Use a new thread, so that its hash map keys come from the reseeded generator.
-        let ended = thread::spawn(move || world::run(seed, work.honesty)).join();
+        let ended = thread::spawn(move || world::run(seed, work.honesty, lasting)).join();
         let ended = ended.unwrap_or_else(|_| Err("it panicked".to_owned()));
         let ended = ended.map(|ended| {
             if let Some(path) = &work.trace {

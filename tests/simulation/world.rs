@@ -13,11 +13,12 @@ use turmoil::{Builder, Sim};
 
 use crate::disk::{Disk, Honesty};
 use crate::judge;
+use crate::lasting::{self, Lasting, View};
 use crate::node::{self, NodeContext};
 use crate::plan::{self, Event};
 use crate::record::{Record, Response};
 
-const NODES: [NodeId; 3] = [1, 2, 3];
+pub(crate) const NODES: [NodeId; 3] = [1, 2, 3];
 const TICK: Duration = Duration::from_millis(1);
 /// The maximum time that the cluster may take to converge after all faults are healed.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);
@@ -60,7 +61,7 @@ pub(crate) struct Ended {
 }
 
 /// Runs one seed. An error describes the violated invariants.
-pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
+pub(crate) fn run(seed: u64, honesty: Honesty, lasting: Option<Lasting>) -> Result<Ended, String> {
     // Seed the generator that openraft and raftgate use.
     fastrand::seed(seed);
     let mut random = fastrand::Rng::with_seed(seed);
@@ -92,6 +93,10 @@ pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
             starts: AtomicU64::new(0),
             running: std::sync::Mutex::default(),
             quiet: Arc::clone(&quiet),
+            lasting,
+            view: Default::default(),
+            is_closed: Default::default(),
+            failing_since: Default::default(),
         });
         contexts.insert(id, Arc::clone(&context));
         sim.host(node::host(id), move || node::run(Arc::clone(&context)));
@@ -101,9 +106,13 @@ pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
         contexts,
         record,
         down: BTreeSet::new(),
+        last_crash: Duration::ZERO,
         report: Report::default(),
     };
-    world.inject(plan::make(&mut random, &NODES))?;
+    match lasting {
+        Some(fault) => lasting::run(&mut world, fault, random)?,
+        None => world.inject(plan::make(&mut random, &NODES))?,
+    }
     quiet.store(true, Ordering::Relaxed);
     world.recover()?;
     judge::judge(&world.record, &world.contexts)?;
@@ -120,16 +129,17 @@ fn scratch() -> PathBuf {
     }
 }
 
-struct World<'a> {
-    sim: Sim<'a>,
-    contexts: BTreeMap<NodeId, Arc<NodeContext>>,
-    record: Record,
+pub(crate) struct World<'a> {
+    pub(crate) sim: Sim<'a>,
+    pub(crate) contexts: BTreeMap<NodeId, Arc<NodeContext>>,
+    pub(crate) record: Record,
     down: BTreeSet<NodeId>,
+    last_crash: Duration,
     report: Report,
 }
 
 impl World<'_> {
-    fn step(&mut self) -> Result<(), String> {
+    pub(crate) fn step(&mut self) -> Result<(), String> {
         self.sim
             .step()
             .map(drop)
@@ -149,7 +159,7 @@ impl World<'_> {
         Ok(())
     }
 
-    fn apply(&mut self, event: &Event) {
+    pub(crate) fn apply(&mut self, event: &Event) {
         match *event {
             Event::Crash(id) => {
                 if self.down.insert(id) {
@@ -157,6 +167,8 @@ impl World<'_> {
                     *self.contexts[&id].running.lock().unwrap() = None;
                     self.sim.crash(node::host(id));
                     self.contexts[&id].disk.crash();
+                    self.contexts[&id].view.send_replace(View::default());
+                    self.last_crash = self.sim.elapsed();
                 }
             }
             Event::Start(id) => {
@@ -227,7 +239,7 @@ impl World<'_> {
             .record
             .attempts()
             .iter()
-            .any(|attempt| attempt.end.is_none() && attempt.begin > plan::LENGTH);
+            .any(|attempt| attempt.end.is_none() && attempt.begin > self.last_crash);
         leaders.len() == 1
             && !leaders.contains(&None)
             && seen.len() == 1

@@ -26,6 +26,7 @@ const SMALL_BYTES: u64 = 256 * 1024;
 const COPY_BYTES: usize = 16 * 1024;
 /// The time for which a client may read before its response must make room for another one.
 const READ_TIME: Duration = Duration::from_secs(5);
+const ABORTED: &str = "an admin client has read too slowly, so its response was aborted";
 
 /// The unsent data of all responses. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -44,7 +45,10 @@ impl Frames {
     fn shrink(&mut self, limit: usize, age: Duration) -> bool {
         while self.byte_count >= limit {
             match self.waiting.first_key_value() {
-                Some((&number, (_, since))) if since.elapsed() >= age => self.remove(number),
+                Some((&number, (_, since))) if since.elapsed() >= age => {
+                    tracing::warn!("{ABORTED}");
+                    self.remove(number);
+                }
                 _ => return false,
             }
         }
@@ -128,10 +132,7 @@ impl http_body::Body for BudgetedBody {
         }
         let mut frames = this.backlog.frames();
         let Some((data, _)) = frames.waiting.get(&this.number) else {
-            let error =
-                "an admin client read too slowly, and its response was aborted to free memory";
-            tracing::warn!("{error}");
-            return Poll::Ready(Some(Err(axum::Error::new(error))));
+            return Poll::Ready(Some(Err(axum::Error::new(ABORTED))));
         };
         let rest = &data[data.len() - this.bytes_left..];
         let copy = Bytes::copy_from_slice(&rest[..rest.len().min(COPY_BYTES)]);

@@ -1,5 +1,6 @@
 //! Tests of a node that is short of resources, or has lost members.
 
+use super::access::Teams;
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -35,4 +36,19 @@ async fn a_removed_member_leaves_a_gap_in_the_audit_lines() {
     let gaps = &api.get("/v1/audit").await.body["gaps"];
     assert_eq!(gaps[0]["node"], 3);
     assert_eq!(gaps[0]["reason"], "it was removed from the cluster");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_expiry_comes_from_a_disputed_clock() {
+    let teams = Teams::new().await;
+    teams.api.fail(Fault::DisputedClock);
+    let call = "PUT /v1/accounts/admin/tokens/0123456789abcdef";
+    let token = |lifetime| json!({"sha256": "ab".repeat(32), "expiresIn": lifetime});
+    let refused = teams.call(&teams.admin, call, &token("1h")).await;
+    assert_eq!(refused.status, 503);
+    assert!(
+        refused.text.contains("synchronise the clocks"),
+        "{refused:?}"
+    );
+    teams.ok(&teams.admin, call, &token("never")).await;
 }

@@ -164,3 +164,23 @@ async fn a_member_that_applies_nothing_is_named_by_itself_and_by_the_leader() {
     cluster.no_troubles().await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_two_voters_is_moved_although_only_it_can_lead() {
+    let mut cluster = Cluster::start(2).await;
+    let moved = cluster.leader().await;
+    let other = 3 - moved;
+    cluster
+        .all_at(put_at(&cluster.node(moved), "orders", "old").await)
+        .await;
+    cluster.stop_node(moved).await;
+    let address = cluster.start_elsewhere(moved, moved).await;
+    cluster
+        .trouble(moved, TroubleKind::PeerPortUnreachable, moved)
+        .await;
+    cluster.move_at(other, moved, &address).await.unwrap();
+    cluster.no_troubles().await;
+    put_once_at(&cluster.node(other), "orders", "moved").await;
+    assert_eq!(cluster.voters_at(other), [1, 2]);
+    cluster.stop().await;
+}

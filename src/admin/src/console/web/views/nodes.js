@@ -33,10 +33,10 @@ export function nodeRole(node, status) {
 }
 
 /** @param {Api['Status']} status */
-export function quorumBadge({ nodes, leader }) {
+export function quorumBadge({ nodes, leader, failuresTolerated }) {
   if (leader === null) return badge('bad', icon('bad'), 'No quorum');
   const voters = nodes.filter((node) => node.role === 'voter');
-  const spare = voters.filter((node) => node.reachable).length - Math.floor(voters.length / 2) - 1;
+  const spare = failuresTolerated ?? 0;
   if (voters.length === 1) return badge('neutral', 'Single voter');
   return spare > 0 ? badge('good', icon('check'), `Quorum, ${counted(spare, 'voter')} may fail`) : badge('warning', icon('warning'), 'Quorum, no voter may fail');
 }
