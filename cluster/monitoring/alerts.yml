@@ -127,7 +127,7 @@ groups:
           summary: "The cluster of {{ $labels.instance }} survives no failure until its learners are promoted"
           remedy: docs/operations.md#add-a-node
       - alert: RaftgateBackupOverdue
-        expr: time() - (max by (job) (raftgate_last_backup_timestamp_seconds) > 0) > 2 * 86400
+        expr: time() - (max by (job) (raftgate_last_backup_timestamp_seconds) != 0) > 2 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The last backup is over two days old"
