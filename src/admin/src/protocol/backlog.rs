@@ -77,10 +77,11 @@ impl Backlog {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Subjects a response to the budget. A write has already happened, so it is never refused.
+    /// Subjects a response to the budget. It never refuses a write, which has already happened, or a
+    /// stream, which needs little memory at a time.
     pub(crate) fn admit(&self, response: Response, is_write: bool, is_of_team: bool) -> Response {
-        let size = response.body().size_hint().exact().unwrap_or(u64::MAX);
-        if size <= COPY_BYTES as u64 {
+        let size = response.body().size_hint().exact();
+        if size.is_some_and(|size| size <= COPY_BYTES as u64) {
             return response;
         }
         let limit = if is_of_team {
@@ -88,7 +89,7 @@ impl Backlog {
         } else {
             BUDGET_BYTES
         };
-        if size > SMALL_BYTES && !is_write && !self.frames().shrink(limit, READ_TIME) {
+        if size > Some(SMALL_BYTES) && !is_write && !self.frames().shrink(limit, READ_TIME) {
             let detail = "this node has no memory left for large responses, because other clients \
                           have not read theirs; retry in 5 seconds";
             return Problem::unavailable(detail).into_response();

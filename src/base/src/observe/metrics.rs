@@ -119,7 +119,7 @@ families! {
     downstream_connections: Gauge = "raftgate_downstream_connections";
     /// Client connections closed before their first request. `reason` is per_address,
     /// proxy_protocol, open_files, peer_port (that port is full), or for QUIC connections_max or
-/// handshakes.
+    /// handshakes.
     connections_refused: CounterVec = "raftgate_connections_refused_total" ["reason"];
     /// Times that new connections had to wait because a listener had reached `connections_max`.
     connections_held_back: Counter = "raftgate_connections_held_back_total";
@@ -271,8 +271,8 @@ families! {
     /// Idle admin API connections closed to make room for new ones.
     admin_connections_dismissed: Counter = "raftgate_admin_connections_dismissed_total";
     /// Unix time at which a member last sent a complete backup; 0 if none has.
-last_backup: Gauge = "raftgate_last_backup_timestamp_seconds";
-/// Snapshots written.
+    last_backup: Gauge = "raftgate_last_backup_timestamp_seconds";
+    /// Snapshots written.
     raft_snapshots_built: Counter = "raftgate_raft_snapshots_built_total";
     /// Snapshots received from a leader.
     raft_snapshots_installed: Counter = "raftgate_raft_snapshots_installed_total";
@@ -298,7 +298,7 @@ last_backup: Gauge = "raftgate_last_backup_timestamp_seconds";
     harmed_requests: Gauge = "raftgate_harmed_requests";
     /// Members with a problem that `raftgate status` describes. `kind` is clock_skew, not_receiving,
     /// old_disk, further_writes, second_address, other_cluster, disk_hung, peer_port_unreachable or
-/// writes_failing.
+    /// writes_failing.
     member_problems: GaugeVec = "raftgate_member_problems" ["kind"];
     /// 1 if the routing table was found to differ from the configuration and was rebuilt.
     table_diverged: Gauge = "raftgate_table_diverged";

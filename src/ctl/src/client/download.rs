@@ -77,7 +77,7 @@ impl Client {
                 .map_err(|error| truncated(root_cause(&error)))?;
             return match Attempt::of(&server, status, bytes)? {
                 Attempt::Refused(problem) => Err(super::CallError::Refused(problem).into()),
-                Attempt::Succeeded(_) | Attempt::Unreachable(_) => {
+                Attempt::Succeeded(_) | Attempt::Unreachable { .. } => {
                     Err(truncated(status.to_string()))
                 }
             };

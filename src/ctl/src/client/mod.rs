@@ -153,7 +153,10 @@ enum Attempt {
     Succeeded(Value),
     Refused(Problem),
     /// The server did not respond, but another one may.
-    Unreachable(String),
+    Unreachable {
+        reason: String,
+        is_sent: bool,
+    },
 }
 
 impl Client {
@@ -288,7 +291,8 @@ impl Client {
     /// Returns the first server that can handle the call, and its response.
     async fn first_response(&self, call: &Call<'_>) -> Result<(&str, Value), CallError> {
         let mut unreachable = Vec::new();
-        let mut unavailable: Option<Problem> = None;
+        let mut refusal = None;
+        let mut may_be_applied = false;
         let servers = self.servers.iter().enumerate().cycle();
         let first = self.preferred.load(Ordering::Relaxed);
         for (index, server) in servers.skip(first).take(self.servers.len()) {
@@ -300,25 +304,28 @@ impl Client {
                     self.preferred.store(index, Ordering::Relaxed);
                     return Ok((server, body));
                 }
-                Attempt::Refused(problem)
-                    if problem.status == 503 || (problem.status == 504 && call.key.is_some()) =>
-                {
-                    // A later "not applied" covers only its own attempt.
-                    unavailable = unavailable
-                        .filter(|earlier| earlier.status == 504)
-                        .or(Some(problem));
-                }
-                Attempt::Refused(mut problem) => {
-                    if unavailable.is_some_and(|earlier| earlier.status == 504) {
-                        problem.outcome = Some(WriteOutcome::Unknown);
+                Attempt::Refused(problem) => {
+                    let is_unavailable =
+                        problem.status == 503 || (problem.status == 504 && call.key.is_some());
+                    may_be_applied |= problem.outcome == Some(WriteOutcome::Unknown);
+                    refusal = Some(problem);
+                    if !is_unavailable {
+                        self.preferred.store(index, Ordering::Relaxed);
+                        break;
                     }
-                    self.preferred.store(index, Ordering::Relaxed);
-                    return Err(CallError::Refused(problem));
                 }
-                Attempt::Unreachable(reason) => unreachable.push(reason),
+                Attempt::Unreachable { reason, is_sent } => {
+                    may_be_applied |= is_sent;
+                    unreachable.push(reason);
+                }
             }
         }
-        Err(unavailable.map_or(CallError::Unreachable(unreachable), CallError::Refused))
+        let mut problem = refusal.ok_or(CallError::Unreachable(unreachable))?;
+        // "Not applied" covers only its own attempt.
+        if may_be_applied && problem.outcome.is_some() {
+            problem.outcome = Some(WriteOutcome::Unknown);
+        }
+        Err(CallError::Refused(problem))
     }
 
     async fn attempt(&self, server: &str, call: &Call<'_>) -> Result<Attempt, CallError> {
@@ -346,10 +353,10 @@ impl Client {
         };
         match received {
             Ok((status, bytes)) => Attempt::of(server, status, bytes),
-            Err(error) => Ok(Attempt::Unreachable(format!(
-                "{server}: {}",
-                root_cause(&error)
-            ))),
+            Err(error) => Ok(Attempt::Unreachable {
+                reason: format!("{server}: {}", root_cause(&error)),
+                is_sent: !error.is_connect(),
+            }),
         }
     }
 

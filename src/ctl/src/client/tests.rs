@@ -224,6 +224,7 @@ async fn an_unavailable_server_is_skipped_and_an_unknown_outcome_is_kept() {
         ([&unknown, &applied], "revision 7"),
         ([&not_applied, &not_applied], "nothing was applied"),
         ([&unknown, &not_applied], "may have been applied"),
+        ([&not_applied, &String::new()], "may have been applied"),
         ([&unknown, &refused], "may have been applied"),
     ] {
         let mut servers = Vec::new();

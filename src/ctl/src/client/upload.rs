@@ -112,7 +112,7 @@ impl Client {
         match Attempt::of(server, status, bytes)? {
             Attempt::Succeeded(response) => Ok(serde_json::from_value(response)?),
             Attempt::Refused(problem) => Err(CallError::Refused(problem)),
-            Attempt::Unreachable(reason) => Err(CallError::Unreachable(vec![reason])),
+            Attempt::Unreachable { reason, .. } => Err(CallError::Unreachable(vec![reason])),
         }
     }
 }

@@ -198,6 +198,7 @@ impl Node {
     /// Fails if no leader with a quorum confirms the read before `deadline`.
     pub async fn read(&self, deadline: Instant) -> Result<State, ReadError> {
         let shared = self.shared();
+        let started = Instant::now();
         let mut reason = "no leader".to_owned();
         loop {
             if let Some(failure) = shared.storage_failure() {
@@ -226,7 +227,9 @@ impl Node {
         }
         // Many writes begin with a read. A missing leader is already a problem.
         if shared.leader_with_quorum().is_some() {
-            shared.writes.note_attempt(Some(reason.clone()));
+            shared
+                .writes
+                .note_attempt(started, Some("a read has timed out".to_owned()));
         }
         Err(ReadError::Unavailable(reason))
     }

@@ -44,7 +44,7 @@ use crate::observe::{Metrics, SchedulingGap};
 use crate::pb::peer as pb;
 use crate::store::{
     AppliedState, Blocking, ClusterId, Failure, LogCloser, Samples, SnapshotDirectory,
-    StateMachine, TypeConfig,
+    StateMachine, TypeConfig, Vote,
 };
 
 /// The Raft core.
@@ -107,6 +107,8 @@ pub(super) struct Shared {
     /// The number of leadership transfers in progress. The leader delays writes until this count is
     /// zero.
     pub(super) handing_over: watch::Sender<usize>,
+    /// The vote of the last leadership that this node has begun to transfer.
+    pub(super) handed_over: watch::Sender<Option<Vote>>,
     /// The lock that serialises membership changes.
     pub(super) membership_lock: Arc<Mutex<()>>,
     /// The lock that operators' changes share with those of ephemeral nodes. It is fair, so that
@@ -199,7 +201,7 @@ impl Shared {
 
     /// Returns true if this node is the leader and a quorum has acknowledged it within the lease.
     pub(super) fn leads_with_quorum(&self) -> bool {
-        self.tiers.leads_within(self.timing.lease())
+        self.tiers.leads(&self.timing)
     }
 
     pub(super) fn other_voters(&self) -> Vec<NodeId> {

@@ -129,6 +129,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         bootstrap_failed: watch::Sender::new(None),
         removed: watch::Sender::new(None),
         handing_over: watch::Sender::new(0),
+        handed_over: watch::Sender::new(None),
         invitation: watch::Sender::new(invitation),
         membership_lock: Arc::default(),
         membership_queue: Arc::default(),

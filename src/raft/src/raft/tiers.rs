@@ -4,12 +4,11 @@
 //! other, and a learner talks to one voter. Below that level, every member behaves like a voter.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
+use super::election::timing::Timing;
 use super::shared::Raft;
 use crate::model::limits::SCALE_LEVEL;
 use crate::model::{EPHEMERAL_IDS, NodeId, State};
@@ -50,8 +49,8 @@ impl Tiers {
         EPHEMERAL_IDS.contains(&id) && self.is_active()
     }
 
-    /// Returns true if this node is the leader, and a quorum has acknowledged it within `lease`.
-    pub(super) fn leads_within(&self, lease: Duration) -> bool {
+    /// Returns true if this node is the leader, and a quorum has acknowledged it within its lease.
+    pub(super) fn leads(&self, timing: &Timing) -> bool {
         let Some(metrics) = self.raft.borrow().as_ref().map(Raft::metrics) else {
             return false;
         };
@@ -64,7 +63,7 @@ impl Tiers {
                 .all(|id| id == metrics.id)
         };
         metrics.current_leader == Some(metrics.id)
-            && (acknowledged.is_some_and(|sent| sent.elapsed() < lease) || is_alone())
+            && (acknowledged.is_some_and(|sent| timing.is_leased(**sent)) || is_alone())
     }
 
     /// Returns the last entry that member `id` has acknowledged, if this node is the leader.

@@ -101,7 +101,7 @@ impl ElectionTimer {
         let contact = *self.contact();
         let lease = match contact.leader {
             _ if contact.is_awaited => Duration::ZERO,
-            Some(_) => self.timing.lease(),
+            Some(_) => self.timing.silence_max(),
             None => self.timing.election_time(),
         };
         contact.at + lease.mul_f64(1.0 + share)
@@ -142,11 +142,16 @@ impl Shared {
             let share = share_min + fastrand::f64() * (1.0 - share_min);
             self.wait_until_due(share, earliest).await;
             let timeout = self.timing.lease().mul_f64(share);
-            earliest = Instant::now() + timeout;
-            if self.leader() == Some(self.node_id()) {
+            earliest = Instant::now() + self.timing.silence_max().mul_f64(share);
+            if self.leads_with_quorum() {
                 continue;
             }
             let vote = vote_of(raft).await?;
+            let is_leader = vote.committed && vote.leader_id.node_id == self.node_id();
+            // A leader waits for its quorum, but a handover has ended its heartbeats for good.
+            if is_leader && *self.handed_over.borrow() != Some(vote) {
+                continue;
+            }
             let term = vote.leader_id.term.saturating_add(1);
             let candidacy =
                 Candidacy::new(Vote::new(term, self.node_id()), self.closer.last_log_id());
@@ -159,6 +164,10 @@ impl Shared {
                     self.timing.note_failed_election();
                 }
                 self.election_timer.note_election();
+                if is_leader {
+                    // The core ignores the trigger until a later vote has deposed it.
+                    vote_without_lease(raft, candidacy).await?;
+                }
                 raft.trigger().elect(false).await?;
             }
         }
@@ -174,7 +183,7 @@ impl Shared {
             let wake_at = due.min(now + TICK);
             sleep_until(wake_at).await;
             self.timing.note_wake_up(wake_at);
-            let lease = self.timing.lease();
+            let lease = self.timing.silence_max();
             if wake_at.elapsed() > lease {
                 // The silence was this node's own pause, and heartbeats may be waiting to be read.
                 earliest = Instant::now() + lease;
@@ -183,8 +192,11 @@ impl Shared {
     }
 
     fn may_campaign(&self, raft: &Raft, candidacy: &Candidacy) -> bool {
+        // Until its demotion is committed, a node may have the only log that can win.
+        let mut voters = self.tiers.voters();
+        voters.extend(self.applied.borrow().membership.voter_ids());
         raft.runtime_config().is_elect_enabled()
-            && self.tiers.voters().contains(&self.node_id())
+            && voters.contains(&self.node_id())
             && !self.reception.is_clone()
             && self.may_vote_for(candidacy)
     }

@@ -2,7 +2,7 @@
 //!
 //! | source | measurement | stretches |
 //! |---|---|---|
-//! | network | the round trip to the nearest majority of the voters | the lease and elections |
+//! | network | the round trip to the nearest majority of the voters | a leader's lease, and elections |
 //! | scheduler | the lateness of this node's timer | the lease and elections |
 //! | leader | its own figure for both, which each append carries | the lease and elections |
 //! | disk | the time of a sync | only elections, because heartbeats need no disk |
@@ -14,12 +14,14 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use openraft::Instant as _;
+use openraft::type_config::alias::InstantOf;
 use tokio::time::Instant;
 
 use crate::model::NodeId;
 use crate::raft::options::RaftSettings;
-use crate::store::DiskWatch;
 use crate::store::delay::{Delay, Peak};
+use crate::store::{DiskWatch, TypeConfig};
 
 /// The largest factor for the configured timeouts.
 pub(crate) const STRETCH_MAX: u32 = 20;
@@ -51,6 +53,8 @@ struct Delays {
     scheduler: Delay,
     leader_allowance: Peak,
     election_allowance: Peak,
+    /// The time of the last heartbeat whose lease has expired.
+    expired: Option<InstantOf<TypeConfig>>,
 }
 
 #[derive(Debug, Default)]
@@ -168,6 +172,21 @@ impl Timing {
         self.for_call(self.settings.election_timeout_max)
     }
 
+    /// Returns true if the lease of a heartbeat still runs. A later stretch does not revive it.
+    pub(crate) fn is_leased(&self, sent: InstantOf<TypeConfig>) -> bool {
+        let has_expired = sent.elapsed() >= self.lease();
+        let expired = &mut self.delays().expired;
+        *expired = (*expired).max(has_expired.then_some(sent));
+        Some(sent) > *expired
+    }
+
+    /// Returns the time for which this node waits for a heartbeat. Its links to other followers
+    /// say nothing about that.
+    pub(super) fn silence_max(&self) -> Duration {
+        let of_pauses = self.delays().scheduler.at(Instant::now()) * MARGIN;
+        self.capped(of_pauses).max(self.lease_of_leader())
+    }
+
     /// Returns the lease without this node's own delays, which must not slow another candidate.
     pub(super) fn lease_of_leader(&self) -> Duration {
         let of_leader = self.delays().leader_allowance.at(Instant::now());
@@ -240,6 +259,7 @@ mod tests {
         assert_eq!(shown(&timing), None);
         call(&timing, 2, 1, Err(())).await;
         assert_eq!(shown(&timing), Some((3.6, "network")));
+        assert_eq!(timing.silence_max(), Duration::from_millis(250));
         advance(Duration::from_secs(30)).await;
         assert_eq!(shown(&timing), Some((1.8, "network")));
         advance(Duration::from_secs(30)).await;

@@ -40,7 +40,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 && let Some(successor) = shared
                     .other_voters()
                     .into_iter()
-                    .find(|&id| shared.is_fit(id))
+                    .filter(|&id| shared.is_fit(id))
+                    .max_by_key(|&id| shared.tiers.matched(id))
             {
                 tracing::warn!(
                     problem = trouble.summary(),

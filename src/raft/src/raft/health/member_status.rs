@@ -194,15 +194,18 @@ impl Shared {
     /// Returns the leader that a quorum follows, as far as this node knows. Raft's own metrics
     /// cannot be used alone, because they keep reporting the term's leader even after it has died.
     pub(crate) fn leader_with_quorum(&self) -> Option<NodeId> {
-        self.leader().filter(|&id| {
+        let leads = |&id: &NodeId| {
             if id == self.node_id() {
-                self.leads_with_quorum()
-            } else {
-                self.member_reports
-                    .report(id)
-                    .is_some_and(|report| report.leads && report.is_fresh())
+                return self.leads_with_quorum();
             }
-        })
+            let report = self.member_reports.report(id);
+            report.is_some_and(|report| report.leads && report.is_fresh())
+        };
+        // The core learns of no new leader while it waits for its disk.
+        if self.has_hung_disk(self.node_id()) {
+            return self.tiers.voters().into_iter().find(leads);
+        }
+        self.leader().filter(leads)
     }
 
     /// Counts the terms that have started since the previous observation.

@@ -34,11 +34,11 @@ impl WriteWatch {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a write that is pending, or has failed with `error`.
-    pub(crate) fn note_attempt(&self, error: Option<String>) {
+    /// Records a write that is pending, or has failed with `error`, and counts from `since`.
+    pub(crate) fn note_attempt(&self, since: Instant, error: Option<String>) {
         let mut unfinished = self.unfinished();
         let unfinished = unfinished.get_or_insert_with(|| Unfinished {
-            since: Instant::now(),
+            since,
             last_error: None,
         });
         unfinished.last_error = error.or(unfinished.last_error.take());

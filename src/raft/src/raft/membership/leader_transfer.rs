@@ -42,6 +42,7 @@ impl Shared {
             tracing::info!(target, "handing leadership over");
             let vote = metrics.borrow_and_update().vote;
             self.election_timer.note_election();
+            self.handed_over.send_replace(Some(vote));
             if raft.trigger().transfer_leader(target).await.is_err() {
                 return true;
             }

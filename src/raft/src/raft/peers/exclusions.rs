@@ -93,6 +93,13 @@ impl Exclusions {
         })
     }
 
+    /// Returns the index for the floor of member `id`. It omits the entries that only this leader's
+    /// memory has, because no log would reach them after a power cut.
+    pub(crate) fn floor_index(&self, id: NodeId) -> u64 {
+        let last = self.log.synced_log_id().max(self.tiers.matched(id));
+        last.map_or(0, |last| last.index)
+    }
+
     /// Returns the document about a member.
     pub(crate) fn reversion(&self, id: NodeId) -> Option<Reversion> {
         Reversion::read(self.tiers.states.borrow().status(), &id.to_string())

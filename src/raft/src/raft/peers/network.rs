@@ -93,6 +93,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             member: member.clone(),
             is_for_heartbeats: false,
             link: LearnerLink::default(),
+            quiet_until: None,
         }
     }
 
@@ -112,6 +113,8 @@ pub(crate) struct Network {
     member: Member,
     is_for_heartbeats: bool,
     link: LearnerLink,
+    /// The end of the pause that lets a node before version 0.5.0 leave a leader without a quorum.
+    quiet_until: Option<Instant>,
 }
 
 impl Network {
@@ -245,6 +248,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let peer = self.peer()?;
         let timing = &self.node.timing;
         let lease = timing.lease();
+        let lacks_quorum = !self.node.tiers.leads(timing);
+        if lacks_quorum && self.quiet_until > Some(Instant::now()) {
+            return Err(withheld("the voter's lease must expire"));
+        }
         let (mut client, limit) = match count {
             // A busy learner would otherwise miss a commit until its next heartbeat.
             0 if is_learner => (peer.control(), APPEND_TIMEOUT),
@@ -263,9 +270,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let request = pb::AppendRequest {
             was_matched,
             is_excluded: standing.order(),
-            last_log_index: self.node.tiers.last_log_index(),
+            last_log_index: self.node.exclusions.floor_index(self.target),
             allowance_ms: timing.own_allowance().as_millis() as u64,
-            lacks_quorum: !self.node.tiers.leads_within(lease),
+            lacks_quorum,
             ..wire::append_request(self.header(), rpc)
         };
         let append = call(limit, client.append(request));
@@ -275,6 +282,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
             append.await
         };
         let response = response.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
+        let needs_silence = lacks_quorum && self.is_for_heartbeats && !response.knows_lacks_quorum;
+        self.quiet_until = needs_silence.then(|| Instant::now() + lease * 3);
         let is_excluded = is_numbered && response.is_excluded;
         let response = wire::read_append_response(response, previous, last).map_err(malformed)?;
         let is_conflict = matches!(response, Err(AppendError::Conflict { .. }));

@@ -235,6 +235,7 @@ pub(crate) fn append_response(
     };
     pb::AppendResponse {
         result: Some(result),
+        knows_lacks_quorum: true,
         is_excluded,
     }
 }

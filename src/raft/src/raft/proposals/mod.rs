@@ -85,11 +85,13 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
         let started = Instant::now();
-        self.writes.note_attempt(None);
+        self.writes.note_attempt(started, None);
         let result = self.propose_until(command, deadline).await;
         match &result {
             Ok(_) => self.writes.note_outcome(),
-            Err(error) => self.writes.note_attempt(Some(error.to_string())),
+            Err(error) => self
+                .writes
+                .note_attempt(Instant::now(), Some(error.to_string())),
         }
         let label = match &result {
             Ok(Outcome::Applied { .. }) => "applied",

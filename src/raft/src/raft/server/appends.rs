@@ -33,12 +33,11 @@ impl PeerService {
             .chain(request.prev_log_id)
             .chain(request.leader_commit);
         // An older leader does not send its last index.
+        let matched = request.prev_log_id.filter(|_| was_matched);
+        let acknowledged = matched.max(request.leader_commit).map_or(0, |id| id.index);
         let floor = LogId {
             leader_id: leader.leader_id,
-            index: known
-                .clone()
-                .map(|id| id.index)
-                .fold(last_log_index, u64::max),
+            index: last_log_index.max(acknowledged),
         };
         if shared.has_further_writes(raft, leader, known).await {
             return Err(refused(FURTHER_WRITES));

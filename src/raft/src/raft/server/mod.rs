@@ -179,7 +179,7 @@ impl PeerService {
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_vote_request(&request).map_err(malformed)?;
         if !self.shared.may_vote_for(&request) {
-            return Err(refused("this node's log forbids it to vote"));
+            return Err(refused("this node's log or disk forbids it to vote"));
         }
         Ok((raft, request))
     }

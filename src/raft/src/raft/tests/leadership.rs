@@ -259,3 +259,29 @@ async fn a_request_waiting_for_a_dead_leader_is_not_applied_and_never_unknown() 
     );
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_campaigns_again_if_its_successor_never_does() {
+    // The core's own timeout is 20 times as long, and so exceeds the test's limit.
+    let settings = RaftSettings {
+        election_timeout_min: Duration::from_millis(1_600),
+        election_timeout_max: Duration::from_millis(1_700),
+        ..RaftSettings::default()
+    };
+    let cluster = Cluster::start_with(2, settings).await;
+    let leader = cluster.leader().await;
+    let node = cluster.node(leader);
+    cluster.all_at(put_at(&node, "orders", "old").await).await;
+    cluster
+        .node(3 - leader)
+        .core()
+        .runtime_config()
+        .elect(false);
+    let term = node.status().term;
+    let vote = store::Vote::new_committed(term, leader);
+    node.shared().handed_over.send_replace(Some(vote));
+    node.core().trigger().transfer_leader(9).await.unwrap();
+    until("it leads again", || node.leading_term() > Some(term)).await;
+    put_once_at(&node, "orders", "new").await;
+    cluster.stop().await;
+}

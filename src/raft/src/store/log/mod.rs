@@ -216,6 +216,11 @@ impl LogCloser {
         self.shared.tail().last()
     }
 
+    pub(crate) fn synced_log_id(&self) -> Option<LogId> {
+        let tail = self.shared.tail();
+        tail.synced.min(tail.last())
+    }
+
     /// Returns the log ID that a candidate must reach, if this node has lost entries.
     pub(crate) fn floor(&self) -> Option<LogId> {
         self.shared.tail().floor

@@ -25,6 +25,8 @@ pub(crate) struct Tail {
     vote: Option<Vote>,
     /// The durable content of the `floor` file.
     pub(crate) floor: Option<LogId>,
+    /// The last log ID at the latest sync of this process.
+    pub(crate) synced: Option<LogId>,
     /// A counter of truncations and purges. A reader retries a disk read if this counter changed
     /// during the read.
     generation: u64,

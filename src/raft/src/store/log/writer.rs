@@ -293,7 +293,9 @@ impl Writer {
         self.committed_due = None;
         self.probe_due = Instant::now() + PROBE_INTERVAL;
         if let Some(last) = self.last {
-            self.shared.tail().evict(last.index);
+            let mut tail = self.shared.tail();
+            tail.synced = Some(last);
+            tail.evict(last.index);
         }
         self.waiters
             .drain(..)
