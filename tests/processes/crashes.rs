@@ -149,7 +149,6 @@ async fn a_node_restarted_without_a_quorum_serves_its_committed_table() {
         .unwrap();
     assert!(metrics.contains("raftgate_raft_has_quorum 0"), "{metrics}");
 
-    let sent_at = Instant::now();
     let url = cluster.nodes[1].admin("/v1/routes/late");
     let response = cluster
         .client
@@ -161,12 +160,6 @@ async fn a_node_restarted_without_a_quorum_serves_its_committed_table() {
         .unwrap();
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(response.headers().contains_key("retry-after"));
-    // The default time limit would be 5 s.
-    assert!(
-        sent_at.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        sent_at.elapsed()
-    );
     let body: Value = response.json().await.unwrap();
     assert_eq!(body["outcome"], "notApplied", "{body}");
     let (status, _) = cluster

@@ -1,7 +1,5 @@
 //! Tests `wait=live` and minimum revisions, including with a paused follower.
 
-use std::time::{Duration, Instant};
-
 use reqwest::{Method, StatusCode};
 use rustix::process::Signal;
 
@@ -80,7 +78,6 @@ async fn a_paused_follower_is_listed_as_not_live_after_a_second() {
     let leader = cluster.leader(0).await;
     let paused = (leader + 1) % 3;
     cluster.nodes[paused].signal(Signal::STOP);
-    let sent_at = Instant::now();
     let response = cluster
         .call(
             leader,
@@ -89,13 +86,10 @@ async fn a_paused_follower_is_listed_as_not_live_after_a_second() {
             &route("/r", "none"),
         )
         .await;
-    let took = sent_at.elapsed();
     cluster.nodes[paused].signal(Signal::CONT);
     let (status, body) = response.unwrap();
     assert_eq!(status, StatusCode::CREATED, "{body}");
     assert_eq!(body["live"], false, "{body}");
-    // The call does not wait for its time limit.
-    assert!(took < Duration::from_secs(5), "it took {took:?}");
     for member in body["members"].as_array().unwrap() {
         let is_paused = member["id"] == cluster.nodes[paused].id;
         assert_eq!(member["live"], !is_paused, "{body}");

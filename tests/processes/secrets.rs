@@ -422,6 +422,8 @@ async fn members_without_a_key_file_generate_a_key_and_share_it() {
         .for_each(|node| files(&node.data_dir(), &mut paths));
     let holders: Vec<_> = paths
         .iter()
+        // The new member may be replacing its file.
+        .filter(|path| !path.ends_with("cluster-keys.tmp"))
         .filter(|path| traces.iter().any(|trace| file_contains(path, trace)))
         .collect();
     assert!(

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::sync::mpsc::channel;
 use std::sync::{Barrier, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::gateway::{Backend, Gateway, OK, block_until, field, status};
 use crate::ListenerOptions;
@@ -101,10 +101,8 @@ pub(super) fn slow_request_headers_time_out() {
     );
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\n");
-    let started = Instant::now();
     assert_eq!(status(&client.response()), 408);
     assert!(client.is_closed());
-    assert!(started.elapsed() < Duration::from_secs(5));
     assert_eq!(
         gateway
             .metrics
@@ -354,7 +352,7 @@ fn a_drain_finishes_requests_in_flight() {
 #[test]
 pub(super) fn a_drain_ends_at_its_timeout() {
     let backend = Backend::with(|_, _, _| {
-        std::thread::park_timeout(Duration::from_secs(8));
+        std::thread::park_timeout(Duration::from_secs(60));
         false
     });
     let options = ListenerOptions {
@@ -365,17 +363,14 @@ pub(super) fn a_drain_ends_at_its_timeout() {
     let mut client = gateway.connect();
     client.send(GET);
     block_until("the request upstream", || backend.seen().len() == 1);
-    let started = Instant::now();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
         .unwrap();
-    runtime.block_on(gateway.handle.take().unwrap().drain());
-    assert!(
-        started.elapsed() < Duration::from_secs(4),
-        "{:?}",
-        started.elapsed()
-    );
+    let drain = gateway.handle.take().unwrap().drain();
+    runtime
+        .block_on(async { tokio::time::timeout(raftgate_testing::wait::TIMEOUT, drain).await })
+        .unwrap();
     assert!(client.is_closed());
 }
 

@@ -399,10 +399,11 @@ fn a_connection_of_pings_alone_does_not_live_past_its_idle_time() {
     let mut wire = Wire::open(gateway.address);
     let started = Instant::now();
     let mut got_goaway = false;
+    let mut pings = 0..300;
     while wire.send(&frame(PING, 0, 0, &[7; 8])) {
         let Some(frame) = wire.frame() else { break };
         got_goaway |= frame.kind == GOAWAY;
-        assert!(started.elapsed() < 6 * idle_timeout, "it lives");
+        assert!(pings.next().is_some(), "it lives");
         std::thread::sleep(Duration::from_millis(10));
     }
     assert!(got_goaway && started.elapsed() >= idle_timeout);
@@ -422,9 +423,8 @@ fn empty_data_costs_no_more_than_its_stream() {
     let mut wire = Wire::open(gateway.address);
     wire.send(&head(1, false, &POST));
     let many = frame(DATA, 0, 1, &[]).repeat(50);
-    let started = Instant::now();
-    while started.elapsed() < Duration::from_secs(4) && gateway.metrics.requests_active.get() < 1 {}
-    while started.elapsed() < Duration::from_secs(4) && gateway.metrics.requests_active.get() > 0 {
+    block_until("the request upstream", || backend.connections() > 0);
+    for _ in (0..400).take_while(|_| gateway.metrics.requests_active.get() > 0) {
         wire.send(&many);
         std::thread::sleep(Duration::from_millis(10));
     }

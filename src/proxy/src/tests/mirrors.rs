@@ -1,7 +1,7 @@
 //! Tests request mirroring.
 
 use std::io::{Read, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -159,15 +159,12 @@ pub(super) fn a_mirror_that_hangs_delays_no_request() {
         &copies,
         json!({"filters": [mirror_to("copies")], "timeouts": {"backendRequest": "300ms"}}),
     );
-    let started = Instant::now();
-    for _ in 0..10 {
+    let mut early_count = 0;
+    for sent in 1..=10 {
         assert_eq!(status(&gateway.request(POST)), 200);
+        early_count += usize::from(count(&gateway, "copies", "late") < sent);
     }
-    assert!(
-        started.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        started.elapsed()
-    );
+    assert!(early_count > 5, "the responses wait for their copies");
     block_until("the copies to be given up", || {
         count(&gateway, "copies", "late") == 10
     });

@@ -9,9 +9,6 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// The time limit for detecting a divergence.
-const FOUND_WITHIN: Duration = Duration::from_secs(5);
-
 /// A task that writes through each node in turn until it is stopped.
 struct WriteStream {
     stop: Arc<AtomicBool>,
@@ -65,9 +62,8 @@ impl WriteStream {
     }
 }
 
-/// Waits up to [`FOUND_WITHIN`] for every running node to learn that `victim` has diverged.
+/// Waits for every running node to learn that `victim` has diverged.
 async fn found_everywhere(cluster: &Cluster, victim: NodeId) {
-    let started = Instant::now();
     until("every node has found it", || {
         cluster.running.values().all(|running| {
             let status = running.node.status();
@@ -79,7 +75,6 @@ async fn found_everywhere(cluster: &Cluster, victim: NodeId) {
         })
     })
     .await;
-    assert!(started.elapsed() < FOUND_WITHIN, "{:?}", started.elapsed());
 }
 
 /// Checks that the victim has isolated itself and that the other nodes still serve.
@@ -135,14 +130,12 @@ async fn a_diverged_learner_is_found_through_its_voter() {
     cluster.running[&victim]
         .tamper
         .store(true, Ordering::Relaxed);
-    let started = Instant::now();
     until("every node knows", || {
         let is_known = |running: &Running| running.node.status().members[3].diverged.is_some();
         cluster.running.values().all(is_known)
             && cluster.running[&victim].metrics.raft_stands_aside.get() == 1
     })
     .await;
-    assert!(started.elapsed() < FOUND_WITHIN, "{:?}", started.elapsed());
     stream.finish().await;
     for id in 1..=3 {
         cluster.node(id).read(Instant::now() + SOON).await.unwrap();

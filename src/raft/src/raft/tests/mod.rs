@@ -558,35 +558,37 @@ async fn waiting_for_live_reports_late_and_unresponsive_members() {
     assert!(waiting.await.unwrap().iter().all(|member| member.live));
 
     cluster.stop_node(3).await;
-    let started = Instant::now();
     let live = cluster
         .node(1)
-        .wait_live(revision.next(), Instant::now() + Duration::from_secs(3))
+        .wait_live(revision, Instant::now() + SOON)
         .await;
-    assert_eq!(live[2].reason.as_deref(), Some("no response for 1 s"));
+    assert!(
+        live[2]
+            .reason
+            .as_ref()
+            .unwrap()
+            .starts_with("no response for "),
+        "{live:?}"
+    );
     assert_eq!(
         live[2].revision,
         Some(revision),
         "the last revision that the member reported"
     );
-    assert!(started.elapsed() < Duration::from_secs(5));
 
     cluster.stop_node(2).await;
     let node = cluster.node(1);
     until("node 2 is known to be silent", || {
-        !node.status().members[1].reachable
+        node.silence_of(2) > Some(node.stretched(Duration::from_secs(2)))
     })
     .await;
     cluster.running[&1]
         .published
         .send_modify(|published| published.revision = revision.next());
-    let started = Instant::now();
-    let live = node.wait_live(revision.next(), Instant::now() + SOON).await;
-    assert!(
-        started.elapsed() < Duration::from_millis(700),
-        "the second of silence is over: {:?}",
-        started.elapsed()
-    );
+    // This deadline would pass first if the wait for the silence began again.
+    let live = node
+        .wait_live(revision.next(), Instant::now() + Duration::from_millis(700))
+        .await;
     for member in &live[1..] {
         assert!(
             member
