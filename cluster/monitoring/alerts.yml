@@ -96,7 +96,7 @@ groups:
         expr: raftgate_member_problems{kind="peer_port_unreachable"} > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has found a leader that other voters cannot connect to"
+          summary: "{{ $labels.instance }} has found a node that other voters cannot connect to"
           remedy: docs/operations.md#slow-and-failing-machines
       - alert: RaftgateWritesFailing
         expr: raftgate_member_problems{kind="writes_failing"} > 0

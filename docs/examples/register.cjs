@@ -9,8 +9,9 @@ async function call(method, body, query = "") {
     const url = `${gateway}/v1/services/orders/endpoints/${address()}${query}`;
     try {
       const response = await fetch(url, { method, headers, body, signal: AbortSignal.timeout(5000) });
-      if (response.ok) return;
-      console.error(method, url, response.status, await response.text());
+      const text = await response.text();
+      if (response.ok && JSON.parse(text).confirmed !== false) return;
+      console.error(method, url, response.status, text);
     } catch (error) {
       console.error(method, url, error.cause ?? error);
     }

@@ -32,7 +32,7 @@ func call(method, id, body, query string) {
 		}
 		text, _ := io.ReadAll(response.Body)
 		response.Body.Close()
-		if response.StatusCode < 300 {
+		if response.StatusCode < 300 && !strings.Contains(string(text), `"confirmed":false`) {
 			return
 		}
 		log.Print(method, " ", url, ": ", response.Status, " ", string(text))

@@ -32,8 +32,10 @@ def call(method, body=None, query=""):
     for gateway in gateways:
         url = f"{gateway}/v1/services/orders/endpoints/{address}{query}"
         try:
-            urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method), timeout=5).close()
-            return
+            request = urllib.request.Request(url, body, headers, method=method)
+            with urllib.request.urlopen(request, timeout=5) as response:
+                if json.load(response).get("confirmed") is not False:
+                    return
         except OSError as error:
             print(method, url, error, file=sys.stderr)
 

@@ -183,8 +183,18 @@ async fn a_backup_is_recorded_and_checked_without_a_cluster() {
     let whole = std::fs::read(&file).unwrap();
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
-    let check = format!("check {}", file.display());
-    let (code, text) = cluster.command(0, &check).await;
+    let check = || {
+        let output = std::process::Command::new(PROGRAM)
+            .arg("check")
+            .arg(&file)
+            .output()
+            .unwrap();
+        (
+            output.status.code(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
+    };
+    let (code, text) = check();
     assert_eq!(code, Some(0), "{text}");
     assert!(
         text.contains("a valid backup of revision 1") && text.contains("need the key"),
@@ -192,7 +202,7 @@ async fn a_backup_is_recorded_and_checked_without_a_cluster() {
     );
     for damaged in [&whole[..whole.len() - 1], &flipped, &[]] {
         std::fs::write(&file, damaged).unwrap();
-        let (code, text) = cluster.command(0, &check).await;
+        let (code, text) = check();
         assert!(code == Some(1) && text.contains("error: backup "), "{text}");
     }
 

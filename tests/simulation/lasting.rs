@@ -157,10 +157,11 @@ impl Run<'_, '_> {
             Lasting::ClosedLeader => {
                 self.world.contexts[&leader].is_closed.send_replace(true);
                 self.expect_successor(leader, UNNOTICED_MAX)?;
+                self.pass(UNNOTICED_MAX)?;
                 self.expect_report(
                     &[leader],
-                    &format!("Node {leader} receives no changes"),
-                    UNNOTICED_MAX,
+                    &format!("The peer port of node {leader} is unreachable"),
+                    Duration::ZERO,
                 )
             }
             Lasting::CutOffFollower => {

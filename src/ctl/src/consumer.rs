@@ -13,6 +13,8 @@ use super::client::{CallError, Client};
 use super::print::{GOOD, note, out, styled};
 use super::stored::{add_if_unchanged, find, put};
 use crate::api::Transaction;
+use crate::api::WriteResult;
+use crate::apply::check_live;
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
@@ -29,7 +31,7 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
                     .encode([(); 2].map(|()| uuid::Uuid::new_v4().into_bytes()).concat())
             );
             let mut key_name = String::new();
-            let is_new = change(client, consumer, |keys| {
+            let (is_new, _) = change(client, consumer, "", |keys| {
                 key_name = free_name(keys, name.as_deref())?;
                 keys.push(json!({"name": key_name, "key": key}));
                 Ok(())
@@ -43,7 +45,7 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             out(key);
         }
         ConsumerCommand::Revoke { consumer, name } => {
-            change(client, consumer, |keys| {
+            let (_, written) = change(client, consumer, "?wait=live", |keys| {
                 let before = keys.len();
                 keys.retain(|key| key["name"] != *name);
                 // The message echoes neither argument, because either one could be the key itself.
@@ -60,6 +62,10 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
                 "key {name} of consumer {consumer} {}",
                 styled(GOOD, "revoked")
             ));
+            // A node that has missed the change still accepts the key.
+            if written.live != Some(true) {
+                check_live(written.live, written.members.as_deref(), "the revocation")?;
+            }
         }
     }
     Ok(())
@@ -90,13 +96,14 @@ fn free_name(keys: &[Value], wanted: Option<&str>) -> anyhow::Result<String> {
         .unwrap_or_default())
 }
 
-/// Updates a consumer's keys, and retries after a concurrent change. Returns true if the consumer
-/// was created.
+/// Updates a consumer's keys, and retries after a concurrent change. Returns whether the consumer
+/// was created, and the response.
 async fn change(
     client: &Client,
     name: &str,
+    query: &str,
     mut edit: impl FnMut(&mut Vec<Value>) -> anyhow::Result<()>,
-) -> anyhow::Result<bool> {
+) -> anyhow::Result<(bool, WriteResult)> {
     for _ in 0..ATTEMPTS_MAX {
         let stored = find(client, "consumers", name).await?;
         let mut spec = stored
@@ -107,9 +114,12 @@ async fn change(
         spec["apiKeys"] = Value::Array(keys);
         let mut body = Transaction::default();
         add_if_unchanged(&mut body, put("Consumer", name, spec), stored.as_ref());
-        match client.write(Method::POST, "/v1/transactions", &body).await {
+        match client
+            .write(Method::POST, &format!("/v1/transactions{query}"), &body)
+            .await
+        {
             Err(CallError::Refused(problem)) if problem.status == 412 => {}
-            written => return written.map(|_| stored.is_none()).map_err(Into::into),
+            written => return Ok((stored.is_none(), written?)),
         }
     }
     bail!(

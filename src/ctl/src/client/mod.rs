@@ -14,7 +14,7 @@ mod tests;
 mod upload;
 mod waiting;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -101,6 +101,8 @@ pub(super) struct Client {
     servers: Vec<String>,
     /// The index of the server that has handled the last call, and so gets the next one first.
     preferred: Arc<AtomicUsize>,
+    /// The total time of the slow calls since the last quick one.
+    slow_millis: Arc<AtomicU64>,
     token: Option<String>,
     /// The account to act as, if the credential has several.
     account: Option<String>,
@@ -179,6 +181,7 @@ impl Client {
             http,
             servers,
             preferred: Arc::default(),
+            slow_millis: Arc::default(),
             // A secret from a file or a CI system often ends with a line break.
             token: connection
                 .token

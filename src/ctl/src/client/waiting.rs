@@ -1,9 +1,11 @@
 //! Tells the user what a slow call is waiting for.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use itertools::Itertools;
 use reqwest::Method;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Client;
 use crate::api::Readiness;
@@ -11,6 +13,8 @@ use crate::print::note;
 
 /// The time for which a call may run without a message.
 pub(crate) const QUIET_TIME: Duration = Duration::from_secs(2);
+/// The time from which consecutive calls add up to one wait.
+const SLOW_CALL: Duration = Duration::from_millis(250);
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Client {
@@ -21,15 +25,23 @@ impl Client {
         path: &str,
         call: impl Future<Output = T>,
     ) -> T {
+        let started = Instant::now();
+        let earlier = Duration::from_millis(self.slow_millis.swap(0, Ordering::Relaxed));
         let explanation = async {
-            sleep(QUIET_TIME).await;
+            sleep(QUIET_TIME.checked_sub(earlier).unwrap_or(QUIET_TIME)).await;
             note(format!("waiting for {}", self.awaited(server, path).await));
             std::future::pending().await
         };
-        tokio::select! {
+        let result = tokio::select! {
             result = Box::pin(call) => result,
             never = Box::pin(explanation) => never,
+        };
+        if started.elapsed() >= SLOW_CALL {
+            let millis =
+                u64::try_from((earlier + started.elapsed()).as_millis()).unwrap_or(u64::MAX);
+            self.slow_millis.store(millis, Ordering::Relaxed);
         }
+        result
     }
 
     async fn awaited(&self, server: &str, path: &str) -> String {
@@ -45,9 +57,10 @@ impl Client {
         match readiness.await {
             Err(_) => format!("{server}, which does not respond"),
             Ok(Readiness { reasons, .. }) if !reasons.is_empty() => {
+                let mut titles = reasons.iter().filter_map(|reason| reason.split(':').next());
                 format!(
                     "{server}, which is not ready: {}",
-                    reasons.join("; ").replace(char::is_control, " ")
+                    titles.join("; ").replace(char::is_control, " ")
                 )
             }
             Ok(_) if path.contains("wait=live") => {

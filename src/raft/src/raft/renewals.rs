@@ -32,7 +32,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 impl Shared {
     async fn forward_renewals(&self) {
         let renewed = self.leases.take_pending();
-        let is_acknowledged = match self.leader_with_quorum() {
+        let is_acknowledged = match self.reported_leader() {
             _ if renewed.is_empty() => true,
             Some(id) if id == self.node_id() => {
                 self.leases.extend(renewed.iter().cloned());
@@ -60,9 +60,12 @@ impl Shared {
                 return false;
             };
             let mut client = peer.control();
-            is_acknowledged &= call(CALL_TIMEOUT, client.renew_endpoints(request))
-                .await
-                .is_ok();
+            is_acknowledged &= call(
+                self.timing.for_call(CALL_TIMEOUT),
+                client.renew_endpoints(request),
+            )
+            .await
+            .is_ok();
         }
         is_acknowledged
     }

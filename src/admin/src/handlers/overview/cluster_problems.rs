@@ -84,7 +84,7 @@ fn unreachable(shared: &Shared, status: &ClusterStatus, member: &MemberStatus) -
         "Node {} gets no response from {}.",
         status.node_id, member.peer_address
     );
-    if member.role == Role::Voter && reachable == total / 2 + 1 {
+    if status.quorum && member.role == Role::Voter && reachable == total / 2 + 1 {
         detail.push_str(" If another voter fails, changes stop.");
     }
     let silence = shared.admin.cluster.silence_of(member.id);

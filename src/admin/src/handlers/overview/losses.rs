@@ -115,7 +115,7 @@ pub(super) fn problems(shared: &Shared, id: NodeId) -> Vec<Alert> {
         let text = format!("Node {id} has {}", loss.event);
         let minutes = at.elapsed().as_secs() / 60 + 1;
         let detail = format!(
-            "It has counted {count} since its start, the last one within the past {minutes} min. {}",
+            "This has happened {count} time(s) since its start, last within the past {minutes} min. {}",
             loss.advice
         );
         Some(if at.elapsed() < PROBLEM_FOR {

@@ -131,7 +131,9 @@ fn node_problems(shared: &Shared) -> Vec<Alert> {
     let mut problems = super::losses::problems(shared, id);
     if let Some(reason) = status.storage_failed {
         let text = format!("The storage of node {id} has failed");
-        problems.push(Rule::StorageFailed.critical(text, reason));
+        let detail =
+            format!("{reason}. Free space on the disk or repair it, and restart the node.");
+        problems.push(Rule::StorageFailed.critical(text, detail));
     }
     if let Some(difference) = shared.admin.live.divergence() {
         let text = format!("Node {id} had to rebuild its routing table");

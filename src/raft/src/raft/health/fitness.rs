@@ -26,9 +26,10 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         loop {
             sleep(CHECK_INTERVAL).await;
             let leads = shared.leads_with_quorum();
+            // The problem outlasts the handover, so that the operator learns of its cause.
             let complainant = shared
                 .voter_without_access_to(shared.node_id())
-                .filter(|_| leads);
+                .filter(|_| leads || shared.unreached_by.borrow().is_some());
             unreached_since = complainant.map(|_| unreached_since.unwrap_or_else(Instant::now));
             let limit = shared.timing.for_call(UNREACHED_MAX);
             let is_unreached = unreached_since.is_some_and(|since| since.elapsed() >= limit);
@@ -105,7 +106,7 @@ impl Shared {
         let own = self.node_id();
         let voter = (*self.unreached_by.borrow())?;
         let detail = format!(
-            "Node {voter} gets no response from {}, so it cannot forward writes. Check the firewall, \
+            "It reaches node {voter}, but that node gets no response from {}. Check the firewall, \
              or, if the node has moved, run `raftgate cluster move {own} HOST:PORT`.",
             self.registered_address(own)?
         );

@@ -194,18 +194,25 @@ impl Shared {
     /// Returns the leader that a quorum follows, as far as this node knows. Raft's own metrics
     /// cannot be used alone, because they keep reporting the term's leader even after it has died.
     pub(crate) fn leader_with_quorum(&self) -> Option<NodeId> {
-        let leads = |&id: &NodeId| {
-            if id == self.node_id() {
-                return self.leads_with_quorum();
-            }
-            let report = self.member_reports.report(id);
-            report.is_some_and(|report| report.leads && report.is_fresh())
-        };
         // The core learns of no new leader while it waits for its disk.
         if self.has_hung_disk(self.node_id()) {
-            return self.tiers.voters().into_iter().find(leads);
+            return self.reported_leader();
         }
-        self.leader().filter(leads)
+        self.leader().filter(|&id| self.reports_leading(id))
+    }
+
+    /// Returns the voter that says that it leads, even if this node cannot follow it.
+    pub(crate) fn reported_leader(&self) -> Option<NodeId> {
+        let mut voters = self.leader().into_iter().chain(self.tiers.voters());
+        voters.find(|&id| self.reports_leading(id))
+    }
+
+    fn reports_leading(&self, id: NodeId) -> bool {
+        if id == self.node_id() {
+            return self.leads_with_quorum();
+        }
+        let report = self.member_reports.report(id);
+        report.is_some_and(|report| report.leads && report.is_fresh())
     }
 
     /// Counts the terms that have started since the previous observation.

@@ -26,7 +26,7 @@ pub enum TroubleKind {
     ClockSkew,
     /// A write to the member's disk does not return.
     DiskHung,
-    /// The member leads, but another voter cannot connect to it.
+    /// The member leads or has led, but another voter cannot connect to it.
     PeerPortUnreachable,
     /// The member's writes have been failing or pending for a long time.
     WritesFailing,
@@ -102,7 +102,7 @@ impl Trouble {
             TroubleKind::ClockSkew => format!("The clock of node {node} is wrong"),
             TroubleKind::DiskHung => format!("The disk of node {node} hangs"),
             TroubleKind::PeerPortUnreachable => {
-                format!("The peer port of the leader, node {node}, is unreachable")
+                format!("The peer port of node {node} is unreachable")
             }
             TroubleKind::WritesFailing => format!("Writes at node {node} fail"),
         }
@@ -123,8 +123,7 @@ impl Shared {
         let troubles = [
             old_disk,
             other_cluster,
-            reception,
-            self.disk_trouble(),
+            self.disk_trouble().or(reception),
             self.peer_port_trouble(),
             self.writes_trouble(),
         ];

@@ -1,7 +1,8 @@
 //! Notices that this node's writes fail or hang, whatever the cause.
 //!
 //! Clients may stop after one failure, so the node then continues with a command that changes
-//! nothing. The problem therefore lasts exactly as long as writes do not work.
+//! nothing. The problem therefore lasts exactly as long as writes do not work. A fault may spare
+//! that command, for example by dropping only large packets, so other writes are also watched alone.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
+use crate::raft::ProposeError;
 use crate::raft::node::Node;
 use crate::raft::shared::Shared;
 
@@ -19,9 +21,17 @@ const PROBE_AFTER: Duration = Duration::from_secs(3);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// This node's writes since the last one that had an outcome.
+/// This node's writes that have had no outcome.
 #[derive(Debug, Default)]
-pub(crate) struct WriteWatch(Mutex<Option<Unfinished>>);
+pub(crate) struct WriteWatch(Mutex<Streaks>);
+
+#[derive(Debug, Default)]
+struct Streaks {
+    /// The writes since the last one with an outcome.
+    all: Option<Unfinished>,
+    /// The same for writes that were sent and are not probes, with the end of the last one.
+    lost: Option<(Unfinished, Instant)>,
+}
 
 #[derive(Debug, Clone)]
 struct Unfinished {
@@ -30,28 +40,56 @@ struct Unfinished {
 }
 
 impl WriteWatch {
-    fn unfinished(&self) -> MutexGuard<'_, Option<Unfinished>> {
+    fn streaks(&self) -> MutexGuard<'_, Streaks> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a write that is pending, or has failed with `error`, and counts from `since`.
     pub(crate) fn note_attempt(&self, since: Instant, error: Option<String>) {
-        let mut unfinished = self.unfinished();
-        let unfinished = unfinished.get_or_insert_with(|| Unfinished {
+        let mut streaks = self.streaks();
+        let unfinished = streaks.all.get_or_insert_with(|| Unfinished {
             since,
             last_error: None,
         });
         unfinished.last_error = error.or(unfinished.last_error.take());
     }
 
-    pub(crate) fn note_outcome(&self) {
-        *self.unfinished() = None;
+    /// Records the end of a write that began at `started`.
+    pub(crate) fn note_end(&self, started: Instant, is_probe: bool, error: Option<&ProposeError>) {
+        let Some(error) = error else {
+            let mut streaks = self.streaks();
+            streaks.all = None;
+            streaks.lost.take_if(|_| !is_probe);
+            return;
+        };
+        let last_error = Some(error.to_string());
+        self.note_attempt(Instant::now(), last_error.clone());
+        if !is_probe && matches!(error, ProposeError::Unknown { .. }) {
+            let lost = &mut self.streaks().lost;
+            let earlier = lost.take().filter(|(_, end)| started < *end + FAILING_MAX);
+            let since = earlier.map_or(started, |(writes, _)| writes.since);
+            *lost = Some((Unfinished { since, last_error }, Instant::now()));
+        }
     }
 
     fn age(&self) -> Duration {
-        self.unfinished()
+        self.streaks()
+            .all
             .as_ref()
             .map_or(Duration::ZERO, |writes| writes.since.elapsed())
+    }
+
+    /// Returns the writes that have been without an outcome for too long.
+    fn overdue(&self) -> Option<Unfinished> {
+        let streaks = self.streaks();
+        let all = streaks
+            .all
+            .as_ref()
+            .filter(|writes| writes.since.elapsed() >= FAILING_MAX);
+        let lost = streaks.lost.as_ref().filter(|(writes, end)| {
+            *end >= writes.since + FAILING_MAX && end.elapsed() < FAILING_MAX
+        });
+        all.or(lost.map(|(writes, _)| writes)).cloned()
     }
 }
 
@@ -94,22 +132,48 @@ pub(crate) async fn run(node: Node) {
 
 impl Shared {
     pub(super) fn writes_trouble(&self) -> Option<Trouble> {
-        let age = self.writes.age();
         // An ephemeral node may not propose the write that would end the problem.
-        if age < FAILING_MAX || self.tiers.is_own_ephemeral {
-            return None;
-        }
-        let error = self.writes.unfinished().clone()?.last_error;
+        let writes = self
+            .writes
+            .overdue()
+            .filter(|_| !self.tiers.is_own_ephemeral)?;
         let detail = format!(
             "None has succeeded for {} seconds ({}). The node keeps proxying. Check the disks of the \
              voters, and the connections between their peer ports.",
-            age.as_secs(),
-            error.as_deref().unwrap_or("still pending")
+            writes.since.elapsed().as_secs(),
+            writes.last_error.as_deref().unwrap_or("still pending")
         );
         Some(Trouble::new(
             TroubleKind::WritesFailing,
             self.node_id(),
             detail,
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_successful_probe_does_not_hide_the_loss_of_other_writes() {
+        let watch = WriteWatch::default();
+        let lose_write = async || {
+            let started = Instant::now();
+            watch.note_attempt(started, None);
+            advance(PROBE_TIMEOUT).await;
+            let reason = "no response".to_owned();
+            watch.note_end(started, false, Some(&ProposeError::Unknown { reason }));
+            watch.note_end(Instant::now(), true, None);
+            watch.overdue().is_some()
+        };
+        assert_eq!([lose_write().await, lose_write().await], [false, true]);
+        advance(FAILING_MAX).await;
+        assert!(watch.overdue().is_none());
+        assert_eq!([lose_write().await, lose_write().await], [false, true]);
+        watch.note_end(Instant::now(), false, None);
+        assert!(watch.overdue().is_none());
     }
 }

@@ -229,11 +229,12 @@ impl Shared {
         ))
     }
 
-    /// Checks that a majority of `voters` is reachable. The voters are polled now, because the
+    /// Checks that a majority of `voters` can store a change. The voters are polled now, because the
     /// stored reports may be a second old or missing.
     async fn check_majority(&self, voters: &[NodeId]) -> Result<(), MemberError> {
         let polls = voters.iter().map(|&id| async move {
-            id == self.node_id() || self.poll(id, MEMBER_POLL_TIMEOUT).await.is_ok()
+            let responds = id == self.node_id() || self.poll(id, MEMBER_POLL_TIMEOUT).await.is_ok();
+            responds && !self.has_hung_disk(id)
         });
         let reachable = join_all(polls)
             .await
@@ -244,8 +245,9 @@ impl Shared {
             return Ok(());
         }
         Err(MemberError::Conflict(format!(
-            "only {reachable} of the remaining voters {voters:?} can be reached, which leaves \
-             no majority: restore one of them, or add and promote another node first"
+            "only {reachable} of the remaining voters {voters:?} can be reached and have a working \
+             disk, which leaves no majority: restore one of them, or add and promote another \
+             node first"
         )))
     }
 
@@ -287,6 +289,8 @@ impl Shared {
         };
         let reason = if !self.is_reachable(id) {
             "does not respond".to_owned()
+        } else if self.has_hung_disk(id) {
+            "has a hung disk".to_owned()
         } else if behind > CAUGHT_UP_ENTRIES {
             format!("is {behind} entries behind")
         } else {

@@ -175,7 +175,7 @@ impl Shared {
                 format!("Start the former leader, node {leader}")
             };
             trouble.detail += &format!(
-                " {action}. `raftgate recover` on any other node than {leader} loses acknowledged writes."
+                " {action}. `raftgate recover` on any node other than {leader} loses acknowledged writes."
             );
         }
         Some(trouble)

@@ -196,7 +196,7 @@ pub(super) enum CallError {
     #[error("refused: {0}")]
     Removed(String),
     /// The peer did not respond in time.
-    #[error("no response within {0:?}")]
+    #[error("no response within {0:.1?}")]
     Timeout(Duration),
     /// The call failed after the request may have been sent.
     #[error("interrupted: {0}")]

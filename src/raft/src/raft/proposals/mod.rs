@@ -85,14 +85,11 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
         let started = Instant::now();
+        let is_probe = matches!(command.body, CommandBody::RaiseFeatureLevel(_));
         self.writes.note_attempt(started, None);
         let result = self.propose_until(command, deadline).await;
-        match &result {
-            Ok(_) => self.writes.note_outcome(),
-            Err(error) => self
-                .writes
-                .note_attempt(Instant::now(), Some(error.to_string())),
-        }
+        self.writes
+            .note_end(started, is_probe, result.as_ref().err());
         let label = match &result {
             Ok(Outcome::Applied { .. }) => "applied",
             Ok(Outcome::Refused { .. }) => "refused",

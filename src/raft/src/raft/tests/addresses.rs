@@ -184,3 +184,29 @@ async fn one_of_two_voters_is_moved_although_only_it_can_lead() {
     assert_eq!(cluster.voters_at(other), [1, 2]);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_knows_no_current_leader_still_forwards_renewals() {
+    let mut cluster = Cluster::start(3).await;
+    let moved = cluster.leader().await;
+    cluster.stop_node(moved).await;
+    put_once_at(&cluster.node(moved % 3 + 1), "orders", "new").await;
+    cluster.start_elsewhere(moved, moved).await;
+    let source = crate::model::EndpointSource::Registration {
+        service: key("orders").name,
+        created_revision: Revision(1),
+    };
+    let renew = || {
+        cluster
+            .node(moved)
+            .renew_endpoint((source.clone(), "a".to_owned()))
+    };
+    renew();
+    let queued = Instant::now();
+    until("the leader acknowledges a renewal", || {
+        queued.elapsed() > renew()
+    })
+    .await;
+    assert!(!cluster.node(moved).has_leader());
+    cluster.stop().await;
+}

@@ -272,3 +272,22 @@ async fn a_leader_campaigns_again_if_its_successor_never_does() {
     put_once_at(&node, "orders", "new").await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_change_of_members_makes_the_quorum_depend_on_a_hung_disk() {
+    let (cluster, [leader, hung, other]) = Cluster::start_calm().await;
+    cluster
+        .node(hung)
+        .shared()
+        .closer
+        .disk()
+        .feign_stall(Duration::from_secs(60));
+    let node = cluster.node(leader);
+    let change = |change| node.change_member(change, Instant::now() + SOON);
+    for refused in [MemberChange::Demote(other), MemberChange::Remove(other)] {
+        let error = change(refused).await.unwrap_err();
+        assert!(error.to_string().contains("have a working disk"), "{error}");
+    }
+    change(MemberChange::Demote(hung)).await.unwrap();
+    cluster.stop().await;
+}

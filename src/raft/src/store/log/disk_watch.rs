@@ -16,6 +16,8 @@ struct Measurements {
     syncs: Delay,
     /// The time of the writer's last progress, unless it is idle.
     busy_since: Option<Instant>,
+    #[cfg(test)]
+    feigned_stall: Option<Duration>,
 }
 
 impl DiskWatch {
@@ -37,9 +39,18 @@ impl DiskWatch {
 
     /// Returns the time for which the writer has been waiting for the disk.
     pub(crate) fn stall(&self) -> Duration {
+        #[cfg(test)]
+        if let Some(stall) = self.measurements().feigned_stall {
+            return stall;
+        }
         self.measurements()
             .busy_since
             .map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn feign_stall(&self, stall: Duration) {
+        self.measurements().feigned_stall = Some(stall);
     }
 
     /// Returns the time that a sync is expected to take.
