@@ -164,9 +164,11 @@ impl Shared {
                     self.timing.note_failed_election();
                 }
                 self.election_timer.note_election();
-                if is_leader {
-                    // The core ignores the trigger until a later vote has deposed it.
-                    vote_without_lease(raft, candidacy).await?;
+                if is_leader && let Some(&other) = self.other_voters().first() {
+                    // The core ignores the trigger until a vote for another node has deposed it. Nobody
+                    // receives this ballot, and a real request of that node has its log checked again.
+                    let vote = Vote::new(term, other);
+                    vote_without_lease(raft, Candidacy { vote, ..candidacy }).await?;
                 }
                 raft.trigger().elect(false).await?;
             }

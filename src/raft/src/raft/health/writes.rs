@@ -47,7 +47,7 @@ impl WriteWatch {
     /// Records a write that is pending, or has failed with `error`, and counts from `since`.
     pub(crate) fn note_attempt(&self, since: Instant, error: Option<String>) {
         let mut streaks = self.streaks();
-        let unfinished = streaks.all.get_or_insert_with(|| Unfinished {
+        let unfinished = streaks.all.get_or_insert(Unfinished {
             since,
             last_error: None,
         });
