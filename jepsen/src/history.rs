@@ -65,6 +65,8 @@ pub(crate) enum Op {
     ReadAll { seen: Option<ReadAll> },
     /// A read of the revision and digest that a node currently serves, from `/v1/table`.
     Poll { seen: Option<Polled> },
+    /// A read of a node's view of the cluster, from `/v1/status` and `/v1/cluster`.
+    Status { seen: Option<Status> },
     /// A watch stream of the revisions after `after`. If `until` is set, the stream must deliver
     /// that revision.
     Watch {
@@ -155,6 +157,15 @@ pub(crate) struct Polled {
     pub(crate) digest: String,
     /// The node's life: the number of times that it had been started.
     pub(crate) life: u32,
+}
+
+/// A node's view of the cluster.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Status {
+    pub(crate) term: u64,
+    pub(crate) leader: Option<u64>,
+    /// The alert names of the problems, without notices.
+    pub(crate) problems: Vec<String>,
 }
 
 /// The result of a watch stream.

@@ -45,7 +45,7 @@ pub(crate) struct Results {
 /// The result for one invariant or check.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Verdict {
-    /// An invariant (`I1` to `I13`), or a check such as `coverage` or `operations`.
+    /// An invariant such as `I1`, or a check such as `coverage` or `operations`.
     pub(crate) name: String,
     pub(crate) outcome: Outcome,
     /// A summary of the evidence. For a failure, this lists the first events that demonstrate it.

@@ -194,7 +194,11 @@ fn describe(parts: &[(&str, u64)]) -> String {
 fn counts(test: &Test, operation: &Operation<'_>) -> bool {
     let client = matches!(operation.invoke.process, Process::Client(_));
     let works = match operation.op() {
-        Op::Poll { .. } | Op::Ready { .. } | Op::Watch { .. } | Op::Membership { .. } => false,
+        Op::Poll { .. }
+        | Op::Status { .. }
+        | Op::Ready { .. }
+        | Op::Watch { .. }
+        | Op::Membership { .. } => false,
         Op::Request { .. } => test.workload == Workload::Traffic,
         _ => true,
     };

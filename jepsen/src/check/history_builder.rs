@@ -3,8 +3,8 @@
 use super::complete::REQUIRED;
 use super::{judge, overall};
 use crate::history::{
-    Event, Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Stall, Value, Written,
-    backend_of,
+    Event, Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Stall, Status, Value,
+    Written, backend_of,
 };
 use crate::test::{Outcome, Results, Test, Verdict, Workload};
 
@@ -233,6 +233,7 @@ pub(crate) fn invocation(op: &Op) -> Op {
         Op::Write { made, .. } => *made = None,
         Op::ReadAll { seen } => *seen = None,
         Op::Poll { seen } => *seen = None,
+        Op::Status { seen } => *seen = None,
         Op::Watch { seen, .. } => *seen = None,
         Op::Request { response, .. } => *response = None,
         Op::Ready { id, .. } => *id = None,
@@ -301,6 +302,16 @@ pub(crate) fn poll(revision: u64, digest: &str, life: u32) -> Op {
             revision,
             digest: digest.to_owned(),
             life,
+        }),
+    }
+}
+
+pub(crate) fn status(term: u64, leader: u64, problems: &[&str]) -> Op {
+    Op::Status {
+        seen: Some(Status {
+            term,
+            leader: Some(leader),
+            problems: problems.iter().map(|&name| name.to_owned()).collect(),
         }),
     }
 }

@@ -31,6 +31,7 @@ mod retry;
 mod set;
 #[cfg(test)]
 mod simulation;
+mod status;
 mod table;
 mod timeline;
 pub(crate) mod tokens;
@@ -69,7 +70,7 @@ const UNJUDGED: &str =
 /// One checker's result for one invariant.
 #[derive(Debug, Clone, PartialEq)]
 struct Finding {
-    /// The invariant (`I1` to `I10`), or the name of a check on the run itself.
+    /// The invariant (such as `I1`), or the name of a check on the run itself.
     invariant: &'static str,
     outcome: Outcome,
     detail: String,
@@ -162,6 +163,7 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
         table::check(&operations, &effects, &timeline),
         retry::check(&effects),
         watch::check(&operations, &effects, &faults),
+        status::check(&operations, &faults, test.nodes),
         recovery.finding,
         recovery.rolling,
         coverage::faults(test, &faults),

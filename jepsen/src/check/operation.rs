@@ -198,6 +198,7 @@ fn same_request(begun: &Op, ended: &Op) -> bool {
         ) => after == ended && until == until_ended,
         (Op::ReadAll { .. }, Op::ReadAll { .. })
         | (Op::Poll { .. }, Op::Poll { .. })
+        | (Op::Status { .. }, Op::Status { .. })
         | (Op::Ready { .. }, Op::Ready { .. })
         | (Op::Membership { .. }, Op::Membership { .. })
         | (Op::Fault { .. }, Op::Fault { .. }) => true,
@@ -213,6 +214,7 @@ fn has_result(op: &Op) -> bool {
         Op::Write { made, .. } => made.is_some(),
         Op::ReadAll { seen } => seen.is_some(),
         Op::Poll { seen } => seen.is_some(),
+        Op::Status { seen } => seen.is_some(),
         Op::Watch { seen, .. } => seen.is_some(),
         Op::Request { response, .. } => response.is_some(),
         Op::Ready { .. } | Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => true,

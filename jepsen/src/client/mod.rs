@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 
 use crate::cluster::Cluster;
 use crate::history::{
-    Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Value, Written,
+    Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Status, Value, Written,
 };
 use crate::http;
 use crate::record::Recorder;
@@ -128,6 +128,30 @@ impl Client {
             .await;
         let polled = response.and_then(|response| self.same_life(node, life)?.polled(&response));
         self.end_read(node, polled, op)
+    }
+
+    /// Reads a node's term, leader and problems.
+    pub(crate) async fn status(&mut self, node: u32) {
+        let op = |seen| Op::Status { seen };
+        self.invoke(node, op(None));
+        let get = |path| self.send(self.request(node, Method::GET, path));
+        let responses = tokio::try_join!(get("/v1/status"), get("/v1/cluster"));
+        let seen = responses.and_then(|(status, cluster)| {
+            let problems = status.success()?["problems"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let names = problems
+                .filter(|problem| problem["severity"] != "notice")
+                .filter_map(|problem| problem["name"].as_str());
+            let term = cluster.success()?["term"].as_u64();
+            Ok(Status {
+                term: term.ok_or_else(|| Failure::unknown("the response has no term"))?,
+                leader: cluster.body["leader"].as_u64(),
+                problems: names.map(str::to_owned).collect(),
+            })
+        });
+        self.end_read(node, seen, op);
     }
 
     /// Checks whether a node is ready. Returns its member ID if it is ready and has one.

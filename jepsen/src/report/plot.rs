@@ -141,6 +141,7 @@ fn by_kind<'a, 'b>(
             Op::Poll { .. } => "poll",
             Op::Watch { .. } => "watch",
             Op::Request { .. } => "proxied request",
+            Op::Status { .. } => "status",
             Op::Ready { .. } => "readiness",
             Op::Membership { .. } => "membership",
             Op::Fault { .. } | Op::End { .. } => continue,

@@ -311,6 +311,8 @@ fn text_of(operation: &Operation<'_>) -> String {
             });
             format!("request {key}{}", response.unwrap_or_default())
         }
+        Op::Status { seen: Some(seen) } => format!("term {}: {:?}", seen.term, seen.problems),
+        Op::Status { seen: None } => "status".to_owned(),
         Op::Ready { id: Some(id), .. } => format!("ready with ID {id}"),
         Op::Ready { id: None, .. } => "ready".to_owned(),
         Op::Membership { change, .. } => format!("membership: {change}"),

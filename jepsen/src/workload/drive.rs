@@ -18,6 +18,7 @@ const LAST_WRITER: u32 = 2_000;
 const ATTEMPTS_MAX: u32 = 5;
 /// The delay between attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(300);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes every key once, in pairs. Returns a description of the first write that fails.
 pub(crate) async fn initial_writes(context: &TestContext) -> anyhow::Result<Option<String>> {
@@ -44,6 +45,13 @@ pub(super) async fn poll(context: TestContext, mut client: Client, node: u32, in
     while !context.stopped() {
         ticks.tick().await;
         client.poll(node).await;
+    }
+}
+
+/// Polls a node's status until the test ends.
+pub(super) async fn poll_status(context: TestContext, mut client: Client, node: u32) {
+    while !context.stopped() {
+        tokio::join!(client.status(node), context.pause(STATUS_INTERVAL));
     }
 }
 

@@ -137,6 +137,7 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     };
     for node in 1..=context.nodes {
         clients.spawn(drive::poll(context.clone(), context.client()?, node, polls));
+        clients.spawn(drive::poll_status(context.clone(), context.client()?, node));
     }
     for index in 0..context.nodes * CLIENTS_PER_NODE {
         let context = context.clone();

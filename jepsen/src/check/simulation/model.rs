@@ -298,6 +298,7 @@ impl Model<'_> {
                 )
             }
             Op::Watch { .. }
+            | Op::Status { .. }
             | Op::Ready { .. }
             | Op::Membership { .. }
             | Op::Fault { .. }

@@ -38,7 +38,7 @@ mod tests {
     use crate::edn;
     use crate::history::{
         Delivery, Event, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Seal, Stall,
-        WatchEnd, Watched, Written,
+        Status, WatchEnd, Watched, Written,
     };
     use crate::test::{Outcome, Verdict};
 
@@ -129,6 +129,13 @@ mod tests {
             .prop_map(|(key, response)| Op::Request { key, response });
         let membership = (".*", any::<Option<u32>>())
             .prop_map(|(change, leaves)| Op::Membership { change, leaves });
+        let status = any::<Option<(u64, Option<u64>, Vec<String>)>>().prop_map(|seen| Op::Status {
+            seen: seen.map(|(term, leader, problems)| Status {
+                term,
+                leader,
+                problems,
+            }),
+        });
         let ready = any::<(u32, Option<u64>)>().prop_map(|(life, id)| Op::Ready { life, id });
         let fault = (".*", any::<Vec<u32>>(), any::<bool>(), ".*").prop_map(
             |(name, nodes, heals, detail)| Op::Fault {
@@ -171,6 +178,7 @@ mod tests {
             write,
             all,
             poll,
+            status,
             watch(),
             request,
             ready,

@@ -4,7 +4,7 @@
 use crate::edn::Edn;
 use crate::history::{
     Delivery, Event, Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Seal, Stall,
-    Value, WatchEnd, Watched, Written,
+    Status, Value, WatchEnd, Watched, Written,
 };
 use crate::test::{Outcome, Test, Verdict, Workload};
 
@@ -132,6 +132,12 @@ fn op(line: &Edn) -> Result<Op, Error> {
                 }),
             })
         }
+        "status" => {
+            let seen = line.get("value").map(|problems| status(line, problems));
+            Ok(Op::Status {
+                seen: seen.transpose()?,
+            })
+        }
         "ready" => Ok(Op::Ready {
             life: number(line, "life")?,
             id: optional(line, "value")?,
@@ -160,6 +166,20 @@ fn op(line: &Edn) -> Result<Op, Error> {
         "end" => end(line),
         _ => Err(Error::Wrong("f", "not known")),
     }
+}
+
+fn status(line: &Edn, problems: &Edn) -> Result<Status, Error> {
+    let names = vector("value", problems)?
+        .iter()
+        .map(|problem| match problem {
+            Edn::Text(name) => Ok(name.clone()),
+            _ => Err(Error::Wrong("value", "a problem is not a string")),
+        });
+    Ok(Status {
+        term: number(line, "term")?,
+        leader: optional(line, "leader")?,
+        problems: names.collect::<Result<_, _>>()?,
+    })
 }
 
 fn watched(line: &Edn, deliveries: &Edn) -> Result<Watched, Error> {

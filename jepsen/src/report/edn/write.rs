@@ -163,6 +163,15 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
             let value = response.as_ref().and_then(|response| response.value);
             ("request", Edn::Vector(vec![(*key).into(), value.into()]))
         }
+        Op::Status { seen: None } => ("status", Edn::Nil),
+        Op::Status { seen: Some(seen) } => {
+            line.put("term", seen.term);
+            line.put("leader", seen.leader);
+            (
+                "status",
+                Edn::vector(seen.problems.iter().map(String::as_str)),
+            )
+        }
         Op::Ready { life, id } => {
             line.put("life", *life);
             ("ready", (*id).into())
