@@ -22,7 +22,7 @@ pub(crate) struct Matrix {
     /// The number of cluster members.
     #[arg(long, default_value = "3", value_parser = request::nodes, value_name = "3|5")]
     nodes: u32,
-    /// The duration of each test, in seconds.
+    /// The duration of each test, in seconds. A test with a long fault takes at least 40.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=TIME_MAX))]
     time: u64,
     /// The seed of the first test. It increases by one for each test.
@@ -158,6 +158,9 @@ const WORKLOADS: [&str; 13] = [
     "trials",
 ];
 
+/// The minimum duration of a test whose fault runs once, in seconds.
+const ONCE_TIME_MIN: u64 = 40;
+
 /// The number of columns in the table of tests.
 const COLUMNS: usize = 12;
 
@@ -281,7 +284,7 @@ impl Matrix {
                 time: self.time,
                 seed: self.seed + index as u64,
             });
-        let requests: Vec<Request> = requests.collect();
+        let requests: Vec<Request> = requests.map(complete).collect();
         let all: Vec<String> = requests.iter().map(Request::name).collect();
         let chosen = requests.into_iter().filter(|request| {
             self.only
@@ -299,6 +302,19 @@ impl Matrix {
     }
 }
 
+/// Adds the leader's death to a lasting fault, and the time that a long fault needs.
+fn complete(mut request: Request) -> Request {
+    if request.has(Fault::is_lasting) {
+        request
+            .nemesis
+            .push(Fault::KillLeaderOnce.name().to_owned());
+    }
+    if request.has(Fault::runs_once) {
+        request.time = request.time.max(ONCE_TIME_MIN);
+    }
+    request
+}
+
 /// Returns the workload most likely to expose a fault's effects.
 fn workload_for(fault: Fault) -> &'static str {
     match fault {
@@ -309,10 +325,16 @@ fn workload_for(fault: Fault) -> &'static str {
         Fault::FlappingBackends | Fault::RollingUpgrade | Fault::HugeChange | Fault::DiskError => {
             "traffic"
         }
-        Fault::PowerCutOne | Fault::TornFile | Fault::WipedDisk | Fault::OldDisk => "set",
+        Fault::PowerCutOne
+        | Fault::TornFile
+        | Fault::WipedDisk
+        | Fault::OldDisk
+        | Fault::OldDiskRestart => "set",
         Fault::PowerCutMajority | Fault::PartitionBridge | Fault::KillMajority => "txn",
         Fault::StuckDisk | Fault::DiskFull => "watch",
         Fault::PartitionAll => "trials",
+        // This workload keeps a writer at every node.
+        fault if fault.requires_progress() => "traffic",
         _ => "register",
     }
 }
@@ -400,7 +422,7 @@ mod tests {
             seed: 1,
             only: Some(only.to_owned()),
         };
-        assert_eq!(matrix("kill-leader").requests().unwrap().len(), 1);
+        assert_eq!(matrix("kill-leader-3").requests().unwrap().len(), 1);
         let error = matrix("nosuch").requests().unwrap_err().to_string();
         assert!(
             error.contains("nosuch") && error.contains("register-kill-leader-3"),

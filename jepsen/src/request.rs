@@ -185,14 +185,23 @@ impl Request {
         )
     }
 
-    /// Returns true if all requested faults act on TCP connections, and so need loopback isolation.
+    /// Returns true if the test needs loopback isolation, because its lasting fault or all of its
+    /// faults act on TCP connections.
     pub(crate) fn acts_on_connections(&self) -> bool {
-        self.has_only(Fault::acts_on_connections)
+        self.has_only(Fault::acts_on_connections) || self.has(|fault| fault == Fault::LastingDelay)
     }
 
     /// Returns true if all requested faults are rolling restarts or upgrades.
     pub(crate) fn is_rolling(&self) -> bool {
         self.has_only(Fault::is_rolling)
+    }
+
+    /// Returns true if any requested fault is of this kind.
+    pub(crate) fn has(&self, is_of_kind: fn(Fault) -> bool) -> bool {
+        self.nemesis
+            .iter()
+            .filter_map(|name| Fault::by_name(name))
+            .any(is_of_kind)
     }
 
     fn has_only(&self, is_of_kind: fn(Fault) -> bool) -> bool {

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::backend::Backend;
 use crate::client::put_service;
 use crate::cluster::isolation::{Isolation, memory_directory};
-use crate::cluster::{Cluster, Settings, wait_for};
+use crate::cluster::{Cluster, Settings, slow_syncs, wait_for};
 use crate::history::{Event, Kind, Op};
 use crate::injectable;
 use crate::journal::Journal;
@@ -157,12 +157,11 @@ pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow
     settings
         .scratch
         .push(directory.file_name().context("a directory with a name")?);
-    if !request
-        .nemesis
-        .iter()
-        .any(|name| Fault::by_name(name).is_some_and(Fault::acts_on_clocks))
-    {
+    if !request.has(Fault::acts_on_clocks) {
         settings.faketime = None;
+    }
+    if request.has(Fault::slows_syncs) {
+        slow_syncs::preload(&mut settings).await?;
     }
     let cluster = Arc::new(
         Cluster::create(settings)

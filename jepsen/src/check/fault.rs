@@ -35,7 +35,10 @@ pub(crate) enum Class {
 }
 
 /// Keywords in fault names, with their classes. The first match wins.
-const CLASSES: [(&str, Class); 28] = [
+const CLASSES: [(&str, Class); 30] = [
+    // These faults restart no process, and their pauses are too short to fail a request.
+    ("lasting", Class::Other),
+    ("hung", Class::Other),
     // This fault is a kill -9 followed by an immediate start.
     ("restart-leader", Class::Down),
     ("backend", Class::Backend),
@@ -266,6 +269,8 @@ mod tests {
             ("disk-error", Class::Disk),
             ("rolling-upgrade", Class::Restart),
             ("huge-change", Class::Other),
+            ("lasting-pauses", Class::Other),
+            ("old-disk-restart", Class::Data),
             ("wrong-peer", Class::Other),
             ("partition-one-way", Class::Other),
             ("clock-jump", Class::Other),

@@ -24,6 +24,7 @@ mod node;
 mod numbers;
 pub(crate) mod operation;
 mod order;
+mod progress;
 pub(crate) mod reception;
 mod recovery;
 mod replay;
@@ -172,6 +173,7 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
     ];
     findings.extend(order::check(&operations, &effects, &faults));
     findings.extend(replayed);
+    findings.extend(progress::check(&operations, &faults, test.nodes));
     findings.extend(reception::check(&operations));
     if test.workload == Workload::Ephemeral {
         findings.push(ephemeral::check(test, &operations));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, slow_syncs};
 use crate::history::{
     Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Status, Value, Written,
 };
@@ -27,6 +27,9 @@ pub(crate) use watch::{Format, WatchRequest};
 /// The deadline that the client sends to the gateway. The client's own timeout is longer.
 const GATEWAY_TIMEOUT: &str = "2s";
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The client's timeout if syncs are slow. A write can then take over 2 s, so the gateway's default
+/// deadline of 5 s applies.
+const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of items per page.
 const PAGE_ITEMS: usize = 1000;
@@ -235,9 +238,12 @@ impl Client {
 
     fn request(&self, node: u32, method: Method, path: &str) -> reqwest::RequestBuilder {
         let url = format!("http://{}{path}", self.cluster.node(node).admin);
-        self.http
-            .request(method, url)
-            .header("raftgate-timeout", GATEWAY_TIMEOUT)
+        let request = self.http.request(method, url);
+        if slow_syncs::is_preloaded(&self.cluster.settings) {
+            request.timeout(SLOW_CLIENT_TIMEOUT)
+        } else {
+            request.header("raftgate-timeout", GATEWAY_TIMEOUT)
+        }
     }
 
     /// Builds a (possibly conditional) PUT for a write to a single route, or a transaction

@@ -11,6 +11,7 @@ pub(crate) mod network;
 mod node;
 mod power;
 pub(crate) mod shell;
+pub(crate) mod slow_syncs;
 mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};

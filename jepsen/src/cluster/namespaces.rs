@@ -7,7 +7,7 @@
 
 use std::fmt::Write as _;
 
-use super::network::{Affected, Direction, Link, Rules};
+use super::network::{Affected, Direction, Link, Port, Rules};
 use super::node::PEER_PORT;
 use super::shell::{run, run_with};
 
@@ -127,6 +127,12 @@ fn script(node: u32, rules: &Rules) -> String {
     for (&(from, _), rule) in rules.iter().filter(|((_, to), _)| *to == node) {
         let action = match rule {
             rule if rule.cut => "counter drop".to_owned(),
+            rule if rule.peer_port == Port::Refused => {
+                format!("tcp dport {PEER_PORT} counter reject with tcp reset")
+            }
+            rule if rule.peer_port == Port::Dropped => {
+                format!("tcp dport {PEER_PORT} counter drop")
+            }
             rule if rule.loss_percent > 0 => {
                 format!("numgen random mod 100 < {} counter drop", rule.loss_percent)
             }

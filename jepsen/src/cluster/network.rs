@@ -17,8 +17,8 @@ use super::namespaces::Namespaces;
 /// A directed link from one node to another.
 pub(crate) type Link = (u32, u32);
 
-/// The faults on a link. Packet filtering supports only `cut` and `loss_percent`; the other faults
-/// need a proxy.
+/// The faults on a link. Packet filtering supports only `cut`, `loss_percent` and `peer_port`; the
+/// other faults need a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rule {
     /// Whether all traffic is blocked.
@@ -34,6 +34,16 @@ pub(crate) struct Rule {
     /// Whether existing connections go silent and do not even deliver a close. They are reset when
     /// the fault ends. New connections are not affected.
     pub(crate) half_open: bool,
+    /// The state of the receiver's peer port. Proxies do not support this.
+    pub(crate) peer_port: Port,
+}
+
+/// The treatment of packets to a port, in order of severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Port {
+    Open,
+    Refused,
+    Dropped,
 }
 
 impl Rule {
@@ -51,6 +61,7 @@ impl Rule {
         bytes_per_second: None,
         torn_percent: 0,
         half_open: false,
+        peer_port: Port::Open,
     };
 
     fn worst(self, other: Rule) -> Rule {
@@ -64,6 +75,7 @@ impl Rule {
                 .min(),
             torn_percent: self.torn_percent.max(other.torn_percent),
             half_open: self.half_open || other.half_open,
+            peer_port: self.peer_port.max(other.peer_port),
         }
     }
 }

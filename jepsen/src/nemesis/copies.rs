@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
-use super::act::{Act, FaultError};
+use super::act::{Act, FaultError, READY_TIMEOUT};
 use super::files::{keep, restore};
 use super::processes::victims;
 use crate::check::reception::NOT_NAMED;
@@ -13,6 +13,8 @@ use crate::cluster::{Node, wait_for};
 /// The time within which `status` must name a node that receives no changes (I13).
 const NAMING_TIMEOUT: Duration = Duration::from_secs(10);
 const READMISSION_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time in which a follower acknowledges the writes that it will forget.
+const WRITING_TIME: Duration = Duration::from_secs(3);
 
 /// Copies a follower's data, lets it acknowledge more writes, and restarts it from the copy. The leader
 /// must demote it, and promote it again.
@@ -58,6 +60,62 @@ pub(super) async fn revert(act: &mut Act<'_>) -> Result<(), FaultError> {
         }
     }
     Ok(())
+}
+
+/// Reverts a follower's disk while a minority is down, and restarts all nodes once the leader has
+/// reported it. The nodes that lack writes start first. They are a majority, but must elect no leader.
+pub(super) async fn revert_and_restart(act: &mut Act<'_>) -> Result<(), FaultError> {
+    let cluster = act.cluster();
+    let leader = act.leader().await?;
+    let mut order = act.shuffled(Some(leader));
+    order.push(leader);
+    act.claim(order.clone())?;
+    let (down, running) = order.split_at(order.len() / 2);
+    let (outdated, current) = order.split_at(down.len() + 1);
+    let reverted = running[0];
+    let data = cluster.node(reverted).data();
+    act.begin("");
+    act.kill(reverted).await?;
+    let kept = keep(&data).await?;
+    act.start(reverted).await?;
+    act.wait_ready(reverted).await?;
+    for &id in down {
+        act.kill(id).await?;
+    }
+    act.hold_for(WRITING_TIME).await;
+    act.kill(reverted).await?;
+    restore(&kept, &data).await?;
+    act.start(reverted).await?;
+    let reported = wait_for(NAMING_TIMEOUT, || {
+        cluster.names(leader, reverted, "RaftgateOldDisk")
+    });
+    if reported.await.is_none() {
+        for &id in down {
+            act.start(id).await?;
+        }
+        return Err(FaultError::Missed(format!(
+            "node {leader} did not report the old disk of node {reverted}"
+        )));
+    }
+    for &id in running {
+        act.kill(id).await?;
+    }
+    for &id in outdated {
+        act.start(id).await?;
+    }
+    act.took_effect(format!(
+        "only nodes {outdated:?} run, node {reverted} from an old disk"
+    ));
+    act.hold().await;
+    act.heal();
+    for &id in current {
+        act.start(id).await?;
+    }
+    act.healed("");
+    cluster
+        .wait_following(READY_TIMEOUT)
+        .await
+        .map_err(FaultError::Product)
 }
 
 /// Runs a copy of a follower at other ports. Both the copy and the leader must name it.

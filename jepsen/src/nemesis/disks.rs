@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use super::act::{Act, DEATH_TIMEOUT, FaultError};
 use super::processes::{restart, victims};
-use crate::cluster::{Switch, Throttle, wait_for};
+use crate::cluster::{Switch, Throttle, slow_syncs, wait_for};
 
 /// The maximum time between cutting the first and last disk for the cuts to count as a single power
 /// cut.
@@ -164,20 +164,27 @@ pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Freezes a disk, so that writes block instead of failing.
+/// Freezes disks, so that writes block instead of failing.
 pub(super) async fn freeze(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
     act.begin("fsfreeze");
-    let disk = &act.cluster().node(act.nodes[0]).disk;
-    let frozen = disk.freeze().await;
-    let is_frozen = disk.is_frozen().await;
+    let cluster = act.cluster();
+    let mut frozen = Ok(());
+    let mut is_frozen = true;
+    for &id in &act.nodes {
+        let disk = &cluster.node(id).disk;
+        frozen = frozen.and(disk.freeze().await);
+        is_frozen &= disk.is_frozen().await;
+    }
     if is_frozen {
         act.took_effect("the file system is frozen");
         act.hold().await;
         act.heal();
     }
-    disk.thaw().await?;
+    for &id in &act.nodes {
+        frozen = frozen.and(cluster.node(id).disk.thaw().await);
+    }
     frozen?;
     if !is_frozen {
         return Err(FaultError::Missed(
@@ -210,6 +217,30 @@ pub(super) async fn slow(act: &mut Act<'_>) -> Result<(), FaultError> {
     let served = throttle.served();
     drop(throttle);
     act.healed(format!("{served} writes completed while throttled"));
+    Ok(())
+}
+
+/// Delays every sync of every node, including nodes that restart.
+pub(super) async fn delay_syncs(act: &mut Act<'_>, millis: usize) -> Result<(), FaultError> {
+    let settings = &act.cluster().settings;
+    act.nodes = act.cluster().members();
+    act.begin("");
+    slow_syncs::set_delay(settings, millis)?;
+    let delayed = wait_for(WRITE_TIMEOUT, || async {
+        (slow_syncs::count(settings) > 0).then_some(())
+    })
+    .await;
+    if delayed.is_some() {
+        act.took_effect(format!("each sync takes {millis} ms longer"));
+        act.hold().await;
+        act.heal();
+    }
+    slow_syncs::set_delay(settings, 0)?;
+    delayed.ok_or_else(|| FaultError::Missed("no sync was delayed".to_owned()))?;
+    act.healed(format!(
+        "{} syncs were delayed",
+        slow_syncs::count(settings)
+    ));
     Ok(())
 }
 

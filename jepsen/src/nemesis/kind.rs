@@ -19,7 +19,7 @@ macro_rules! faults {
                 match self { $(Fault::$variant => $name,)+ }
             }
 
-            /// Returns the minimum and maximum duration, in milliseconds.
+            /// Returns the minimum and maximum duration, in milliseconds. A lasting fault has none.
             pub(crate) fn length_ms(self) -> (u64, u64) {
                 match self { $(Fault::$variant => ($least, $most),)+ }
             }
@@ -116,6 +116,28 @@ faults! {
     DiskError = "disk-error", 2000..=4000;
     /// Swaps the peer addresses of two nodes, as seen from the leader.
     WrongPeer = "wrong-peer", 2000..=4000;
+    /// Delays every sync of every node by 80 ms.
+    LastingSync80 = "lasting-sync-80", 0..=0;
+    /// Delays every sync of every node by 500 ms.
+    LastingSync500 = "lasting-sync-500", 0..=0;
+    /// Adds 300 ms to every round trip between nodes.
+    LastingDelay = "lasting-delay", 0..=0;
+    /// Pauses every node repeatedly, for up to 500 ms.
+    LastingPauses = "lasting-pauses", 0..=0;
+    /// Kills the leader, and keeps it down for longer than a failover may take.
+    KillLeaderOnce = "kill-leader-once", 18000..=20000;
+    /// Freezes a follower's disk for so long that `status` must name it.
+    HungDiskFollower = "hung-disk-follower", 22000..=25000;
+    /// Freezes the leader's disk for so long that it must hand over.
+    HungDiskLeader = "hung-disk-leader", 22000..=25000;
+    /// Freezes the disks of a majority, so that all writes fail.
+    HungDiskMajority = "hung-disk-majority", 22000..=25000;
+    /// Resets connections to the leader's peer port, while its own connections work.
+    PeerPortRefused = "peer-port-refused", 22000..=25000;
+    /// Drops packets to the leader's peer port, while its own connections work.
+    PeerPortDropped = "peer-port-dropped", 22000..=25000;
+    /// Reverts a follower's disk while a minority is down, and restarts all nodes, the leader last.
+    OldDiskRestart = "old-disk-restart", 6000..=8000;
 }
 
 /// The nemesis that runs two to four concurrent lanes of faults.
@@ -157,8 +179,45 @@ impl Fault {
     pub(crate) fn acts_on_connections(self) -> bool {
         matches!(
             self,
-            Fault::Delay | Fault::SlowLink | Fault::CutMidFrame | Fault::HalfOpen
+            Fault::Delay
+                | Fault::SlowLink
+                | Fault::CutMidFrame
+                | Fault::HalfOpen
+                | Fault::LastingDelay
         )
+    }
+
+    /// Returns true if the fault slows down all nodes until the test ends.
+    pub(crate) fn is_lasting(self) -> bool {
+        self.slows_syncs() || matches!(self, Fault::LastingDelay | Fault::LastingPauses)
+    }
+
+    /// Returns true if the fault needs the library that delays syncs.
+    pub(crate) fn slows_syncs(self) -> bool {
+        matches!(self, Fault::LastingSync80 | Fault::LastingSync500)
+    }
+
+    /// Returns true if the fault blocks only the connections to the leader.
+    pub(crate) fn blocks_peer_port(self) -> bool {
+        matches!(self, Fault::PeerPortRefused | Fault::PeerPortDropped)
+    }
+
+    /// Returns true if the cluster must cope with the fault before it is healed (I16).
+    pub(crate) fn requires_progress(self) -> bool {
+        self.is_lasting()
+            || self.blocks_peer_port()
+            || matches!(
+                self,
+                Fault::KillLeaderOnce
+                    | Fault::HungDiskFollower
+                    | Fault::HungDiskLeader
+                    | Fault::HungDiskMajority
+            )
+    }
+
+    /// Returns true if the fault runs once per test, concurrently with any others.
+    pub(crate) fn runs_once(self) -> bool {
+        self.requires_progress() || self == Fault::OldDiskRestart
     }
 
     /// Returns true if the fault needs libfaketime.
@@ -188,7 +247,7 @@ mod tests {
         for &fault in Fault::ALL {
             assert_eq!(Fault::by_name(fault.name()), Some(fault));
             let (least, most) = fault.length_ms();
-            assert!(least < most, "{}", fault.name());
+            assert!(least < most || fault.is_lasting(), "{}", fault.name());
         }
         assert_eq!(Fault::by_name("kill-nobody"), None);
     }

@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::cluster::Settings;
 use crate::cluster::isolation::Isolation;
+use crate::cluster::{Settings, shell};
 use crate::test::Workload;
 
 pub(crate) use act::FaultError;
@@ -56,11 +56,18 @@ pub(crate) fn refusal(fault: Fault, settings: &Settings, workload: Workload) -> 
         | Fault::PowerCutAll
         | Fault::DiskFull
         | Fault::StuckDisk
+        | Fault::HungDiskFollower
+        | Fault::HungDiskLeader
+        | Fault::HungDiskMajority
         | Fault::DiskError => images(),
         Fault::SlowDisk => images().or_else(crate::cluster::Throttle::refusal),
         fault if fault.acts_on_clocks() => {
             settings.faketime.is_none().then(|| "libfaketime is not installed (Debian: apt-get install faketime)".to_owned())
         }
+        fault if fault.slows_syncs() => (!shell::exists("cc"))
+            .then(|| "cc is not installed (Debian: apt-get install gcc)".to_owned()),
+        fault if fault.blocks_peer_port() => (!namespaces)
+            .then(|| "a port can be blocked only in namespaces: run as root, with --isolation namespaces".to_owned()),
         Fault::CrashPoint => crash::refusal(&settings.binary),
         fault if fault.acts_on_connections() => namespaces
             .then(|| "this fault acts on TCP connections, not packets: run it alone, or with \
@@ -103,9 +110,11 @@ async fn play_one(context: &FaultContext, planned: Planned) -> anyhow::Result<()
     let mut act = Act::new(context, planned);
     let act = &mut act;
     let played = match planned.fault {
-        Fault::KillFollower | Fault::KillLeader | Fault::KillMajority | Fault::KillAll => {
-            processes::kill(act).await
-        }
+        Fault::KillFollower
+        | Fault::KillLeader
+        | Fault::KillLeaderOnce
+        | Fault::KillMajority
+        | Fault::KillAll => processes::kill(act).await,
         Fault::CrashPoint => crash::crash(act).await,
         Fault::RestartLeader => processes::restart_leader(act).await,
         Fault::PauseFollower | Fault::PauseLeader | Fault::PauseMajority => {
@@ -123,17 +132,27 @@ async fn play_one(context: &FaultContext, planned: Planned) -> anyhow::Result<()
         | Fault::Delay
         | Fault::SlowLink
         | Fault::CutMidFrame
-        | Fault::HalfOpen => splits::split(act).await,
+        | Fault::HalfOpen
+        | Fault::LastingDelay
+        | Fault::PeerPortRefused
+        | Fault::PeerPortDropped => splits::split(act).await,
         Fault::PartitionFlapping => splits::flap(act).await,
         Fault::PowerCutOne | Fault::PowerCutMajority | Fault::PowerCutAll => {
             disks::power_cut(act).await
         }
         Fault::DiskFull => disks::fill(act).await,
-        Fault::StuckDisk => disks::freeze(act).await,
+        Fault::StuckDisk
+        | Fault::HungDiskFollower
+        | Fault::HungDiskLeader
+        | Fault::HungDiskMajority => disks::freeze(act).await,
         Fault::SlowDisk => disks::slow(act).await,
+        Fault::LastingSync80 => disks::delay_syncs(act, 80).await,
+        Fault::LastingSync500 => disks::delay_syncs(act, 500).await,
+        Fault::LastingPauses => processes::pause_repeatedly(act).await,
         Fault::ClockJump => clock::jump(act).await,
         Fault::IdleHours => clock::skip_hours(act).await,
         Fault::OldDisk => copies::revert(act).await,
+        Fault::OldDiskRestart => copies::revert_and_restart(act).await,
         Fault::Clone => copies::clone(act).await,
         Fault::TornFile => files::tear(act).await,
         Fault::WipedDisk => files::wipe(act).await,

@@ -11,6 +11,10 @@ const QUIET: (Duration, Duration) = (Duration::from_millis(1500), Duration::from
 /// The final period of a test. No fault begins during it, because there would be too little time to
 /// observe the fault.
 const TAIL: Duration = Duration::from_secs(3);
+/// The start of a lasting fault. The operations before it show that the cluster worked.
+const LASTING_START: Duration = Duration::from_secs(2);
+/// The start of any other fault that runs once.
+const ONCE_START: Duration = Duration::from_secs(10);
 
 /// One fault of a plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +64,19 @@ impl Plan {
             }
         }
         named.retain(|&fault| usable(fault));
+        for fault in named.extract_if(.., |fault| fault.runs_once()) {
+            let (at, length) = if fault.is_lasting() {
+                (LASTING_START, length)
+            } else {
+                (ONCE_START, fault.length(rng.f64()))
+            };
+            lanes.push(vec![Planned {
+                fault,
+                at,
+                length,
+                seed: rng.u64(..),
+            }]);
+        }
         if !named.is_empty() {
             lanes.push(lane(&mut rng, &named, length, true));
         }
@@ -132,6 +149,14 @@ mod tests {
                 .iter()
                 .all(|planned| planned.at < Duration::from_secs(57))
         );
+    }
+
+    #[test]
+    fn a_lasting_fault_covers_the_kill_and_the_rest_of_the_test() {
+        let plan = plan(&["lasting-delay", "kill-leader-once"], 1);
+        let [lasting, kill] = plan.lanes.concat().try_into().unwrap();
+        assert_eq!(plan.lanes.len(), 2);
+        assert!(lasting.at < kill.at && lasting.length >= Duration::from_secs(60));
     }
 
     #[test]

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
+use futures_util::future::join_all;
 use rustix::process::Signal;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -18,16 +20,30 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for observing the effect of a signal from outside the process.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The minimum and maximum length of a repeated pause, and of the time between two.
+const PAUSE_MS: (u64, u64) = (80, 500);
+const RUN_MS: (u64, u64) = (200, 1500);
 
 /// Chooses the nodes that a fault affects.
 pub(super) async fn victims(act: &mut Act<'_>) -> Result<Vec<u32>, FaultError> {
     Ok(match act.planned.fault {
-        Fault::KillLeader | Fault::RestartLeader | Fault::PauseLeader => vec![act.leader().await?],
-        Fault::KillFollower | Fault::PauseFollower | Fault::OldDisk | Fault::Clone => {
+        Fault::KillLeader
+        | Fault::RestartLeader
+        | Fault::PauseLeader
+        | Fault::KillLeaderOnce
+        | Fault::HungDiskLeader => vec![act.leader().await?],
+        Fault::KillFollower
+        | Fault::PauseFollower
+        | Fault::OldDisk
+        | Fault::Clone
+        | Fault::HungDiskFollower => {
             let leader = act.leader().await?;
             act.shuffled(Some(leader)).into_iter().take(1).collect()
         }
-        Fault::KillMajority | Fault::PauseMajority | Fault::PowerCutMajority => act.majority(),
+        Fault::KillMajority
+        | Fault::PauseMajority
+        | Fault::PowerCutMajority
+        | Fault::HungDiskMajority => act.majority(),
         Fault::KillAll | Fault::PowerCutAll => act.cluster().members(),
         _ => act.shuffled(None).into_iter().take(1).collect(),
     })
@@ -134,6 +150,41 @@ pub(super) async fn pause(act: &mut Act<'_>) -> Result<(), FaultError> {
     }
     act.healed("");
     Ok(())
+}
+
+/// Pauses every node repeatedly and independently until the fault phase ends.
+pub(super) async fn pause_repeatedly(act: &mut Act<'_>) -> Result<(), FaultError> {
+    act.nodes = act.cluster().members();
+    act.begin("SIGSTOP");
+    if !pause_for(act, act.nodes[0], PAUSE_MS.1).await {
+        return Err(FaultError::Missed("the process did not stop".to_owned()));
+    }
+    act.took_effect("the first process stopped");
+    let shared = &*act;
+    let pause_node = |id: u32| async move {
+        let mut rng = Rng::with_seed(shared.planned.seed ^ u64::from(id));
+        let mut pauses = 0;
+        while !shared.context.is_over() {
+            let running = Duration::from_millis(rng.u64(RUN_MS.0..=RUN_MS.1));
+            shared.hold_for(running).await;
+            pauses += u32::from(pause_for(shared, id, rng.u64(PAUSE_MS.0..=PAUSE_MS.1)).await);
+        }
+        pauses
+    };
+    let pauses = join_all(act.nodes.clone().into_iter().map(pause_node)).await;
+    act.heal();
+    act.healed(format!("pauses per node: {pauses:?}"));
+    Ok(())
+}
+
+/// Returns true if the process was seen to stop. Another fault may kill it at any time.
+async fn pause_for(act: &Act<'_>, id: u32, millis: u64) -> bool {
+    let node = act.cluster().node(id);
+    let _ = node.signal(Signal::STOP).await;
+    act.hold_for(Duration::from_millis(millis)).await;
+    let was_stopped = node.is_stopped().await;
+    let _ = node.signal(Signal::CONT).await;
+    was_stopped
 }
 
 /// Restarts each node in turn with SIGTERM, and waits for each to be ready before restarting the

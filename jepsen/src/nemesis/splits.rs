@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::act::{Act, FaultError};
 use super::kind::Fault;
-use crate::cluster::network::{Affected, Link, Rule, Rules, Token, partition};
+use crate::cluster::network::{Affected, Link, Port, Rule, Rules, Token, partition};
 use crate::cluster::{Cluster, wait_for};
 
 /// The time limit for a rule to affect some traffic. Heartbeats normally hit the rule much sooner.
@@ -18,6 +18,7 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(4);
 const FLAP_MS: (u64, u64) = (100, 700);
 const LOSS_PERCENT: (u32, u32) = (10, 50);
 const DELAY_MS: (u64, u64) = (20, 200);
+const LASTING_ROUND_TRIP: Duration = Duration::from_millis(300);
 const TORN_PERCENT: (u32, u32) = (2, 10);
 /// The range of bandwidth limits. The bandwidth is sufficient for heartbeats, but not for the
 /// test's writes.
@@ -28,7 +29,11 @@ pub(super) async fn split(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     let order = act.shuffled(Some(leader));
     let rules = rules(act.planned.fault, leader, &order, &mut act.rng);
-    act.nodes = nodes_of(&rules);
+    act.nodes = if act.planned.fault.blocks_peer_port() {
+        vec![leader]
+    } else {
+        nodes_of(&rules)
+    };
     act.begin(describe(&rules));
     let network = &act.cluster().network;
     let token = network.disturb(rules.clone()).await?;
@@ -107,6 +112,7 @@ fn describe(rules: &Rules) -> String {
         rule if rule.cut => format!("{from}>{to}"),
         rule if rule.loss_percent > 0 => format!("{from}>{to} loses {} %", rule.loss_percent),
         rule if rule.torn_percent > 0 => format!("{from}>{to} cuts {} %", rule.torn_percent),
+        rule if rule.peer_port != Port::Open => format!("{from}>{to} peer port"),
         rule if rule.half_open => format!("{from}>{to} half-open"),
         Rule {
             bytes_per_second: Some(rate),
@@ -127,6 +133,13 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
             .flat_map(|&a| all.iter().map(move |&b| (a, b)))
             .filter(|(a, b)| a != b);
         pairs.map(|link| (link, rule)).collect::<Rules>()
+    };
+    let to_leader = |peer_port| {
+        let rule = Rule {
+            peer_port,
+            ..Rule::SOUND
+        };
+        others.iter().map(|&id| ((id, leader), rule)).collect()
     };
     match fault {
         Fault::PartitionLeaderMinority => {
@@ -171,6 +184,12 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
                 .map(|(a, b)| ((ring[a], ring[b]), Rule::CUT))
                 .collect()
         }
+        Fault::PeerPortRefused => to_leader(Port::Refused),
+        Fault::PeerPortDropped => to_leader(Port::Dropped),
+        Fault::LastingDelay => everywhere(Rule {
+            delay: LASTING_ROUND_TRIP / 2,
+            ..Rule::SOUND
+        }),
         Fault::Loss => everywhere(Rule {
             loss_percent: rng.u32(LOSS_PERCENT.0..=LOSS_PERCENT.1),
             ..Rule::SOUND
