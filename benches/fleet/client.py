@@ -94,7 +94,9 @@ async def read_body(reader: asyncio.StreamReader, headers: bytes) -> bytes:
         chunks = []
         while size := int(await reader.readuntil(b"\r\n"), 16):
             chunks.append((await reader.readexactly(size + 2))[:-2])
-        await reader.readexactly(2)
+        # etcd's error responses have trailers.
+        while await reader.readuntil(b"\r\n") != b"\r\n":
+            pass
         return b"".join(chunks)
     length = headers.partition(b"\r\ncontent-length:")[2].partition(b"\r\n")[0]
     return await reader.readexactly(int(length or 0))
