@@ -113,17 +113,18 @@ class Case:
     async def measure(self, seconds: int) -> str:
         if not await until(partial(self.write, 1), TIMEOUT):
             return f"no write within {TIMEOUT} s of the start"
-        await self.write_for(WARM_UP)
+        await self.write_for(WARM_UP, list(NODES))
         _, leads, leader = await self.latest()
         if not leads:
             return "no leader to kill"
         self.kill(leader)
-        failover = await self.time_to_write([node for node in NODES if node != leader])
+        survivors = [node for node in NODES if node != leader]
+        failover = await self.time_to_write(survivors)
         if failover > TIMEOUT:
             return f"no write within {TIMEOUT} s of the leader's death"
         first_term, *_ = await self.latest()
         self.start(leader)
-        results = await self.write_for(seconds)
+        results = await self.write_for(seconds, survivors)
         last_term, *_ = await self.latest()
         return f"{failover:.1f} s, {last_term - first_term} elections, {results.count(False)} of {len(results)} writes failed"
 
@@ -162,8 +163,8 @@ class Case:
             return True
         return False
 
-    async def write_for(self, seconds: int) -> list[bool]:
-        writes = [asyncio.create_task(self.write(NODES[tick % len(NODES)])) async for tick in ticks(RATE, seconds)]
+    async def write_for(self, seconds: int, nodes: list[int]) -> list[bool]:
+        writes = [asyncio.create_task(self.write(nodes[tick % len(nodes)])) async for tick in ticks(RATE, seconds)]
         return await asyncio.gather(*writes)
 
     async def time_to_write(self, nodes: list[int]) -> float:
