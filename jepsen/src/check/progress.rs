@@ -4,6 +4,8 @@
 //! the next leader must last. The check applies if a test has at most one fault next to the lasting
 //! ones, because several together may break a majority.
 
+use std::ops::Range;
+
 use super::Finding;
 use super::fault::{Faults, Window};
 use super::operation::Operation;
@@ -94,12 +96,14 @@ impl Evidence<'_> {
             Fault::KillLeaderOnce => findings.extend(self.elections(begin)),
             Fault::HungDiskFollower | Fault::HungDiskLeader | Fault::HungDiskMajority => {
                 for &node in self.broken.iter().chain(&self.sound) {
-                    findings.push(self.naming(node, "RaftgateDiskHung", begin, HUNG_DISK_NANOS));
+                    let alert = "RaftgateDiskHung";
+                    findings.push(self.naming(node, alert, begin..window.healing, HUNG_DISK_NANOS));
                 }
             }
             Fault::PeerPortRefused | Fault::PeerPortDropped => {
                 let alert = "RaftgatePeerPortUnreachable";
-                findings.push(self.naming(*self.broken.first()?, alert, begin, PROGRESS_NANOS));
+                let node = *self.broken.first()?;
+                findings.push(self.naming(node, alert, begin..window.healing, PROGRESS_NANOS));
             }
             _ => {}
         }
@@ -156,11 +160,26 @@ impl Evidence<'_> {
         Some(finding(elections <= ELECTIONS_MAX, detail))
     }
 
-    fn naming(&self, node: u32, alert: &str, begin: u64, limit: u64) -> Finding {
-        self.within(&format!("{alert} at node {node}"), begin, limit, |report| {
+    /// Requires the alert in a node's status within `limit` nanoseconds, and at the fault's end.
+    fn naming(&self, node: u32, alert: &str, fault: Range<u64>, limit: u64) -> Finding {
+        let names = |report: &Report<'_>| {
             let mut problems = report.status.iter().flat_map(|status| &status.problems);
             report.node == node && problems.any(|name| name == alert)
-        })
+        };
+        let named = self.within(
+            &format!("{alert} at node {node}"),
+            fault.start,
+            limit,
+            names,
+        );
+        let last = self
+            .reports
+            .iter()
+            .rfind(|report| report.node == node && report.end < fault.end);
+        if named.outcome == Outcome::Pass && !last.is_some_and(names) {
+            return finding(false, format!("{}, but not at the end", named.detail));
+        }
+        named
     }
 
     fn handover(&self, begin: u64) -> Finding {
@@ -258,6 +277,13 @@ mod tests {
                 |second| status(2, leader, (second >= delay).then_some(alert).as_slice());
             during(fault, 0, status_at).is("I16", outcome, "");
         }
+    }
+
+    #[test]
+    fn an_alert_must_last_as_long_as_its_fault() {
+        let alert = "RaftgatePeerPortUnreachable";
+        let status_at = |second| status(2, 2, (second == 4).then_some(alert).as_slice());
+        during("peer-port-refused", 0, status_at).is("I16", Fail, "not at the end");
     }
 
     #[test]
