@@ -4,6 +4,7 @@
 Each case is a cluster of three on loopback addresses, and all cases run concurrently. A fault applies
 from the first start. The leader is killed, and restarts after the first successful write.
 Needs etcd and strace, which delays the syncs because etcd does not use the C library for them.
+Exits with status 1 if raftgate needs more than 15 s for that write, or has more than two elections afterwards.
 """
 
 import argparse
@@ -14,6 +15,7 @@ import os
 import random
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from contextlib import AsyncExitStack, closing, suppress
@@ -27,11 +29,13 @@ from fleet.cluster import ADMIN_PORT, HARNESS, PEER_PORT, PROXY_PORT, until
 NODES = (1, 2, 3)
 # The peer port of a node that is behind a delaying relay.
 INNER_PORT = 18704
+ELECTIONS_MAX = 2
 # These times are in seconds. The pauses are those of the fault suite's `lasting-pauses`.
 PAUSE = (0.08, 0.5)
 BETWEEN_PAUSES = (0.2, 1.5)
 WARM_UP = 15
 TIMEOUT = 90
+FAILOVER_MAX = 15
 # These rates are writes per second.
 RATE = 1
 FAILOVER_RATE = 10
@@ -83,6 +87,7 @@ class Case:
         self.peer_port = INNER_PORT if fault.round_trip_ms else PEER_PORT
         self.clients = {node: Client(f"{subnet}.{node}", ADMIN_PORT) for node in NODES}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.has_passed = False
 
     def command(self, node: int) -> list[str]:
         """Configures a node, and returns its command line."""
@@ -126,13 +131,15 @@ class Case:
         self.start(leader)
         results = await self.write_for(seconds, survivors)
         last_term, *_ = await self.latest()
-        return f"{failover:.1f} s, {last_term - first_term} elections, {results.count(False)} of {len(results)} writes failed"
+        elections = last_term - first_term
+        self.has_passed = failover <= FAILOVER_MAX and elections <= ELECTIONS_MAX
+        return f"{failover:.1f} s, {elections} elections, {results.count(False)} of {len(results)} writes failed"
 
     def start(self, node: int) -> None:
         command = self.command(node)
         if self.fault.sync_ms:
             # With -D, the node is the child process, and strace exits after it.
-            injection = f"--inject=fsync,fdatasync:delay_enter={self.fault.sync_ms}ms"
+            injection = f"--inject=fsync,fdatasync:delay_exit={self.fault.sync_ms}ms"
             command = ["strace", "-Df", "--seccomp-bpf", "--trace=fsync,fdatasync", injection, "-o", f"syncs{node}.log", *command]
         with (self.work / f"node{node}.log").open("a") as log:
             self.processes[node] = subprocess.Popen(command, cwd=self.work, stdout=log, stderr=log, env={"PATH": os.environ["PATH"]})
@@ -220,23 +227,26 @@ class Etcd(Case):
 
     async def put(self, node: int, value: int) -> None:
         encoded = base64.b64encode(str(value).encode()).decode()
-        await self.clients[node].call("POST", "/v3/kv/put", {"key": encoded, "value": encoded})
+        await self.clients[node].call("POST", "/v3/kv/put", {"key": base64.b64encode(b"key").decode(), "value": encoded})
 
     async def status(self, node: int) -> tuple[int, bool]:
         status = await self.clients[node].call("POST", "/v3/maintenance/status", {})
         return int(status["raftTerm"]), status.get("leader") == status["header"]["member_id"]
 
 
-async def compare(program: str, seconds: int, work: Path) -> None:
-    async def row(index: int, fault: Fault) -> str:
+async def compare(program: str, seconds: int, work: Path) -> bool:
+    """Prints the table, and returns true if raftgate has met its goals."""
+
+    async def row(index: int, fault: Fault) -> tuple[str, bool]:
         ours = Raftgate(program, fault, f"127.71.{index}", work)
         theirs = Etcd("etcd", fault, f"127.72.{index}", work)
         cells = await asyncio.gather(ours.run(seconds), theirs.run(seconds))
-        return f"| {fault.name} | {' | '.join(cells)} |"
+        return f"| {fault.name} | {' | '.join(cells)} |", ours.has_passed
 
     rows = await asyncio.gather(*(row(index, fault) for index, fault in enumerate(FAULTS)))
-    print("| fault | raftgate | etcd |", "|---|---|---|", *rows, sep="\n")
+    print("| fault | raftgate | etcd |", "|---|---|---|", *(text for text, _ in rows), sep="\n")
     print(f"load average over five minutes: {os.getloadavg()[1]:.1f} on {os.cpu_count()} cores")
+    return all(has_passed for _, has_passed in rows)
 
 
 def main() -> None:
@@ -246,7 +256,8 @@ def main() -> None:
     parser.add_argument("--keep", type=Path, help="a new directory in which to keep the nodes' logs and data")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as work:
-        asyncio.run(compare(options.program, options.seconds, options.keep or Path(work)))
+        has_passed = asyncio.run(compare(options.program, options.seconds, options.keep or Path(work)))
+    sys.exit(0 if has_passed else 1)
 
 
 if __name__ == "__main__":
