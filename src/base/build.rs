@@ -6,25 +6,16 @@ use std::{env, fs};
 
 const PROTO: &str = "../../proto";
 
-/// The comment that marks the lines which the released messages lack.
-const LATER: &str = "// Since ";
-
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed={PROTO}");
-    let descriptors = protox::compile(["peer.proto"], [PROTO])?;
-    tonic_prost_build::configure()
-        .bytes(".")
-        .compile_fds(descriptors)?;
-
-    let released = PathBuf::from(env::var("OUT_DIR")?).join("released");
-    fs::create_dir_all(&released)?;
-    let text = fs::read_to_string(format!("{PROTO}/peer.proto"))?;
-    let lines: Vec<_> = text.lines().filter(|line| !line.contains(LATER)).collect();
-    fs::write(released.join("peer.proto"), lines.join("\n"))?;
-    let descriptors = protox::compile(["peer.proto"], [&released])?;
-    tonic_prost_build::configure()
-        .bytes(".")
-        .out_dir(released)
-        .compile_fds(descriptors)?;
+    for folder in ["", "released"] {
+        let output = PathBuf::from(env::var("OUT_DIR")?).join(folder);
+        fs::create_dir_all(&output)?;
+        let descriptors = protox::compile(["peer.proto"], [format!("{PROTO}/{folder}")])?;
+        tonic_prost_build::configure()
+            .bytes(".")
+            .out_dir(output)
+            .compile_fds(descriptors)?;
+    }
     Ok(())
 }
