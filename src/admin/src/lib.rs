@@ -13,10 +13,12 @@
 //! | `server` | connections, TLS, origin checks |
 //! | `access` | authentication, roles and scopes, the audit log |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
+//! | `responder` | this node's reports for the queries of members |
 //! | `handlers` | one module per group of calls |
 //! | `impact` | the predicted and the real effect of a change on requests |
 //! | `trials` | tries a change on a share of the requests, and promotes or aborts it |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
+//! | `members` | queries to all members |
 //!
 //! Each folder imports only from the folders below it in this table. The bodies of requests and
 //! responses are declared in `crate::api`. Configurations are streamed, so they can be of any size:
@@ -32,7 +34,9 @@ mod console;
 mod handlers;
 mod impact;
 mod listeners;
+mod members;
 mod protocol;
+mod responder;
 mod server;
 mod trials;
 mod write;
@@ -40,7 +44,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::Router;
 use axum::extract::Request;
@@ -84,10 +88,11 @@ use self::access::audit::Audit;
 use self::access::budget::Budget;
 use self::access::identities::Overlaps;
 use self::handlers::overview::losses::{self, Losses};
-use self::handlers::overview::members::{Responder, SharedReports};
 use self::handlers::overview::status::CountCache;
+use self::members::Members;
 use self::protocol::backlog::Backlog;
 use self::protocol::problem::Problem;
+use self::responder::Responder;
 use self::write::growth::Turns;
 
 /// The parts of a node that the admin API depends on.
@@ -149,8 +154,7 @@ struct Shared {
     /// One permit per call that waits for the latest accounts.
     refreshes: Semaphore,
     audit: Audit,
-    /// The members' latest reports about themselves.
-    reports: SharedReports,
+    members: Members,
     counts: CountCache,
     losses: Losses,
     /// The revisions that have harmed this node's requests.
@@ -191,7 +195,15 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
     let backups = Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX));
     let watches = Budget::new(handlers::watch::WATCHES_MAX);
     let checks = Checks::new(Arc::clone(&admin.issuer_keys), Arc::clone(&admin.limits));
-    let shared = Arc::new(Shared {
+    let shared = Arc::new_cyclic(|shared: &Weak<Shared>| Shared {
+        members: Members {
+            cluster: Arc::clone(&admin.cluster),
+            own_report: {
+                let shared = shared.clone();
+                Box::new(move |query| responder::report(&shared, query))
+            },
+            rounds: Default::default(),
+        },
         admin,
         calls: Budget::new(CALLS_MAX),
         bodies,
@@ -203,7 +215,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         watches,
         refreshes: Semaphore::new(access::accounts::REFRESHES_MAX),
         audit,
-        reports: SharedReports::default(),
+
         counts: CountCache::default(),
         losses: Losses::default(),
         harm: Default::default(),

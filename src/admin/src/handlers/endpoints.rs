@@ -9,11 +9,11 @@ use axum::response::Response;
 use http::StatusCode;
 use serde_json::Value;
 
-use super::overview::members::{Query, Reports};
 use super::reads::only_local;
 use super::target::Segments;
 use crate::Shared;
 use crate::api;
+use crate::members::Query;
 use crate::model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
 use crate::model::{Kind, Name, Revision, State as Resources};
 use crate::protocol::call::Call;
@@ -39,7 +39,7 @@ pub(crate) async fn list(
         ..api::EndpointViews::default()
     };
     if of_all {
-        let reports = Reports::of_all(&shared, &Query::Endpoints(service)).await;
+        let reports = shared.members.all(&Query::Endpoints(service)).await;
         body.nodes = Some(reports.received.into_iter().map(|(_, it)| it).collect());
         body.missing = Some(reports.missing);
     }
@@ -47,7 +47,7 @@ pub(crate) async fn list(
 }
 
 /// Returns this node's view of a service, and the revision of its table.
-pub(super) fn view(
+pub(crate) fn view(
     shared: &Shared,
     service: String,
 ) -> Result<(Revision, api::ServiceEndpoints), Problem> {

@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::certificates::table_of;
-use super::overview::members::{Query, Reports};
 use super::target::Segments;
 use crate::Shared;
 use crate::access::accounts;
 use crate::api::{self, field_names};
+use crate::members::Query;
 use crate::model::limits::{CACHE_LEVEL, SITES_LEVEL, SUBJECTS_LEVEL};
 use crate::model::login::Logout;
 use crate::model::path::{EscapedSlashes, escaped_for_clients, normalize};
@@ -184,7 +184,10 @@ pub(crate) async fn cache_use(
     if !has_route(&table, &name) {
         return Err(no_route(&name));
     }
-    let reports = Reports::<BTreeMap<String, u64>>::of_all(&shared, &Query::Cache(name)).await;
+    let reports = shared
+        .members
+        .all::<BTreeMap<String, u64>>(&Query::Cache(name))
+        .await;
     let mut body = api::CacheUse {
         missing: reports.missing,
         ..api::CacheUse::default()

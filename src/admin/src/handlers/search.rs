@@ -14,12 +14,12 @@ use http::StatusCode;
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
 
-use super::overview::members::{Query, Reports};
 use super::overview::report::{NodeReport, endpoint_count};
 use super::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
 use super::route_path::protection;
 use crate::Shared;
 use crate::api::{self, Page, SearchHit};
+use crate::members::Query;
 use crate::model::schema::walk::references_in;
 use crate::model::{Kind, Name, Resource, ResourceKey, Selection, State};
 use crate::protocol::body::offload;
@@ -81,7 +81,7 @@ async fn add_health(shared: &Shared, hits: &mut [SearchHit]) {
     if !hits.iter().any(is_service) {
         return;
     }
-    let reports = Reports::<NodeReport>::of_all(shared, &Query::Status).await;
+    let reports = shared.members.all::<NodeReport>(&Query::Status).await;
     let excluded = reports.excluded_counts();
     let table = shared.admin.live.load();
     for hit in hits.iter_mut().filter(|hit| is_service(hit)) {

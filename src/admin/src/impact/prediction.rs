@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
-use serde::{Deserialize, Serialize};
 
 use super::wording::{former_route, predicted, sees, sees_requests, subject};
 use crate::Shared;
 use crate::access::Principal;
 use crate::api;
-use crate::handlers::overview::members::{Query, Reports};
+use crate::members::{Query, Reports, ShapeQuery};
 use crate::model::hostname::intersect;
 use crate::model::{Kind, ResourceKey, State};
 use crate::protocol::body::offload;
@@ -63,15 +62,6 @@ impl Period {
     }
 }
 
-/// A request for a member's shapes.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct ShapeQuery {
-    seconds: u64,
-    /// The hosts and wildcards that the write can affect, or `None` for all.
-    hosts: Option<BTreeSet<String>>,
-    count_max: usize,
-}
-
 impl ShapeQuery {
     /// Returns this node's shapes.
     pub(crate) fn report(&self, shared: &Shared) -> Result<Samples, String> {
@@ -111,7 +101,7 @@ pub(crate) async fn predict(
         hosts: affected_hosts(&before, &after),
         count_max: MEMBER_SHAPES_MAX.min(SHAPES_MAX / members),
     });
-    let reports = Reports::<Samples>::unshared(shared, &query).await;
+    let reports = shared.members.unshared::<Samples>(&query).await;
     let live = shared.admin.live.load();
     let latest = shared.admin.cluster.state();
     let client = Arc::clone(&call.principal);

@@ -14,9 +14,9 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api;
 use crate::handlers::invalidations::current_state;
-use crate::handlers::overview::members::{Query, query_one};
 use crate::handlers::reads::state_for;
 use crate::handlers::target::Segments;
+use crate::members::Query;
 use crate::model::trial::{
     Cause, Counts, Ended, Judged, Point, Progress, Record, Running, TrialId, Verdict,
 };
@@ -79,7 +79,10 @@ fn find_visible(state: &State, id: &str, client: &Principal) -> Result<Known, Pr
 async fn progress(shared: &Shared, id: TrialId) -> Option<Progress> {
     let status = shared.admin.cluster.status();
     let query = Query::TrialProgress(id);
-    query_one(shared, status.node_id, status.leader?, query).await?
+    shared
+        .members
+        .one(status.node_id, status.leader?, query)
+        .await?
 }
 
 pub(super) fn of_running(record: &Record, progress: Option<&Progress>) -> api::Trial {

@@ -12,7 +12,7 @@ use super::conclusion::{Decision, conclude, conflict, discard};
 use super::member::Report;
 use super::run::Run;
 use crate::Shared;
-use crate::handlers::overview::members::{Query, query_one};
+use crate::members::Query;
 use crate::model::trial::{Cause, Progress, Running, TrialId, Verdict};
 use crate::model::{NodeId, State, Stored as _, UploadId};
 use crate::table::trial::GRANT_TIME;
@@ -201,12 +201,9 @@ async fn query_all(shared: &Shared, run: &Run) -> Vec<(NodeId, Report)> {
     let nodes = reachable.map(|member| member.id).chain(run.nodes());
     let now = Instant::now();
     let query = async |node| {
-        let report = query_one(
-            shared,
-            status.node_id,
-            node,
-            Query::Trial(run.order(node, now)),
-        );
+        let report = shared
+            .members
+            .one(status.node_id, node, Query::Trial(run.order(node, now)));
         Some((node, report.await?))
     };
     let queries = Vec::from_iter(BTreeSet::from_iter(nodes).into_iter().map(query));

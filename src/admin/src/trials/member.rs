@@ -1,4 +1,4 @@
-//! The orders that the leader sends to each member, and the member's reports.
+//! Follows the leader's orders on this member, and reports the result.
 
 use std::time::{Duration, Instant};
 
@@ -6,23 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::Shared;
 use crate::cluster::Phase;
-use crate::model::trial::{Tally, TrialId};
+use crate::members::Order;
+use crate::model::trial::Tally;
 use crate::protocol::render::now;
 use crate::table::Snapshot;
 
 /// The time for which a trial waits for a new issuer. After that, its requests show the failure.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The leader's query about one trial.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Order {
-    pub(super) trial: TrialId,
-    pub(super) slow_after: Duration,
-    /// The process that is to compile the trial. A restarted node therefore does not crash twice.
-    pub(super) process: Option<u64>,
-    /// The percentage for each group, and the time in the member's previous report.
-    pub(super) grant: Option<(u8, u64)>,
-}
 
 /// A member's response to an [`Order`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

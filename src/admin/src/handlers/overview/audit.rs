@@ -7,10 +7,10 @@ use axum::extract::State;
 use axum::response::Response;
 use http::StatusCode;
 
-use super::members::{Query, Reports};
 use crate::Shared;
 use crate::api::{AuditGap, AuditLine, AuditLines};
 use crate::handlers::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
+use crate::members::Query;
 use crate::observe::AuditRecord;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
@@ -24,8 +24,8 @@ pub(crate) async fn list(
     let limit = (call.parameters).number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
     let query = Query::Audit(limit);
     let (reports, gaps) = tokio::join!(
-        Reports::<Vec<AuditRecord>>::of_all(&shared, &query),
-        Reports::<Option<AuditGap>>::of_all(&shared, &Query::AuditGap)
+        shared.members.all::<Vec<AuditRecord>>(&query),
+        shared.members.all::<Option<AuditGap>>(&Query::AuditGap)
     );
     let mut items = Vec::new();
     for (node, entries) in reports.received {

@@ -7,11 +7,11 @@ use axum::extract::State;
 use axum::response::Response;
 use http::StatusCode;
 
-use super::members::{Query, Reports};
 use super::problems::Rule;
 use super::report::NodeReport;
 use crate::Shared;
 use crate::api::{Alert, FileListener, NodePorts, PortFailure, Ports};
+use crate::members::{Query, Reports};
 use crate::model::{Kind, Name};
 use crate::protocol::call::Call;
 use crate::protocol::render::json_at;
@@ -52,8 +52,8 @@ pub(crate) async fn get(
 /// changed since.
 pub(crate) async fn of_members(shared: &Shared, may_reuse: bool) -> Ports {
     let reports = match may_reuse {
-        true => Reports::<NodePorts>::of_all(shared, &Query::Ports).await,
-        false => Reports::unshared(shared, &Query::Ports).await,
+        true => shared.members.all::<NodePorts>(&Query::Ports).await,
+        false => shared.members.unshared(&Query::Ports).await,
     };
     Ports {
         nodes: reports.received.into_iter().map(|(_, it)| it).collect(),

@@ -10,13 +10,13 @@ use axum::response::Response;
 use http::StatusCode;
 use itertools::Itertools as _;
 
-use super::members::{Query, Reports};
 use super::traffic::route_filter;
 use crate::Shared;
 use crate::access::Principal;
 use crate::api;
 use crate::api::openapi::Right;
 use crate::handlers::target::Segments;
+use crate::members::Query;
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Kind, Name, ResourceKey, Timestamp};
 use crate::observe::{CredentialUses, ErrorExample, ErrorGroup};
@@ -33,8 +33,10 @@ pub(crate) async fn errors(
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
     let client = &call.principal;
-    let reports =
-        Reports::<Vec<ErrorGroup>>::of_all(&shared, &Query::Errors(route_filter(&call)?)).await;
+    let reports = shared
+        .members
+        .all::<Vec<ErrorGroup>>(&Query::Errors(route_filter(&call)?))
+        .await;
     let all = reports
         .received
         .iter()
@@ -147,7 +149,10 @@ pub(crate) async fn consumer_use(
             "Consumer {name:?} does not exist; see `raftgate get consumers`"
         )));
     }
-    let reports = Reports::<CredentialUses>::of_all(&shared, &Query::Consumer(name)).await;
+    let reports = shared
+        .members
+        .all::<CredentialUses>(&Query::Consumer(name))
+        .await;
     let mut totals: BTreeMap<Box<str>, (u64, Timestamp)> = BTreeMap::new();
     for (credential, count, at) in reports.received.into_iter().flat_map(|(_, uses)| uses) {
         let (total, last) = totals.entry(credential).or_insert((0, at));

@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
-use super::members::Reports;
 use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
 use crate::Shared;
 use crate::api::{Alert, Process, Stretch};
 use crate::impact::aftermath::Finding;
+use crate::members::Reports;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Kind, NodeId, ResourceKey, Revision, Timestamp};
 use crate::observe::{ErrorOrigins, Machine, RecentTraffic};
@@ -57,7 +57,7 @@ pub(super) struct Excluded {
 }
 
 impl NodeReport {
-    pub(super) fn of(shared: &Shared) -> NodeReport {
+    pub(crate) fn of(shared: &Shared) -> NodeReport {
         let table = shared.admin.live.load();
         let excluded = shared.admin.endpoints.excluded(&table).into_iter();
         // A new endpoint is only waiting for its first check.

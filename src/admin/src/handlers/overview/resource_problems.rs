@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools as _;
 
-use super::members::Reports;
 use super::problems::{
     CERTIFICATE_WARNING_DAYS, DAY_MILLIS, Rule, expiry_phrase, is_near, node_list,
 };
@@ -13,6 +12,7 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api::Alert;
 use crate::handlers::certificates::fallback_note;
+use crate::members::Reports;
 use crate::model::kinds::columns::joined;
 use crate::model::schema::walk::references_in;
 use crate::model::trial::{Ended, Running, TrialId};

@@ -8,7 +8,6 @@ use axum::extract::State as Shares;
 use axum::response::Response;
 use http::StatusCode;
 
-use super::members::{Query, Reports};
 use super::problems::node_list;
 use super::report::NodeReport;
 use super::tolerance::Tolerance;
@@ -18,6 +17,7 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api::{self, Alert};
 use crate::handlers::reads::member;
+use crate::members::{Query, Reports};
 use crate::model::access::Role;
 use crate::model::{Kind, NodeId, Revision, Selection, State};
 use crate::protocol::body::offload;
@@ -52,7 +52,7 @@ pub(crate) async fn get(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    let reports = Reports::of_all(&shared, &Query::Status);
+    let reports = shared.members.all(&Query::Status);
     let (reports, ()) = tokio::join!(reports, shared.admin.cluster.refresh_status());
     offload(usize::MAX, move || {
         let status = status(&shared, &call.principal, reports);

@@ -17,13 +17,13 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::members::{Query, Reports};
 use super::traffic::route_filter;
 use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::is_current;
 use crate::api::{JsonObject, TailNotice};
 use crate::cluster::Phase;
+use crate::members::{Query, Reports};
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Kind, NodeId, hostname, units};
 use crate::observe::{POLL_TIMEOUT, TailFilter};
@@ -167,7 +167,10 @@ impl Tail {
     }
 
     async fn poll(&self) -> Reports<Polled> {
-        Reports::unshared(&self.shared, &Query::PollTail(self.id, self.filter.clone())).await
+        self.shared
+            .members
+            .unshared(&Query::PollTail(self.id, self.filter.clone()))
+            .await
     }
 
     fn lines(&mut self, reports: Reports<Polled>) -> String {
@@ -232,7 +235,7 @@ impl Drop for Tail {
         let query = Query::EndTail(self.id);
         // The task ends within a second. Without it, the members would wait for the tail to expire.
         if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(async move { Reports::<()>::unshared(&shared, &query).await });
+            runtime.spawn(async move { shared.members.unshared::<()>(&query).await });
         }
     }
 }

@@ -10,12 +10,12 @@ use axum::response::Response;
 use http::StatusCode;
 use itertools::Itertools as _;
 
-use super::members::{Query, Reports};
 use super::report::NodeReport;
 use crate::Shared;
 use crate::access::Principal;
 use crate::api;
 use crate::handlers::reads::PAGE_ITEMS_MAX;
+use crate::members::{Query, Reports};
 use crate::model::{Kind, Name, NodeId, ResourceKey, Timestamp};
 use crate::observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
 use crate::protocol::call::Call;
@@ -41,7 +41,10 @@ pub(crate) async fn get(
     let by_errors = call.parameters.choice("order", "errors", "requests")?;
     let mut skipped = other_nodes(&shared, &call)?;
 
-    let reports = Reports::<NodeReport>::except(&shared, &Query::Status, &skipped).await;
+    let reports = shared
+        .members
+        .except::<NodeReport>(&Query::Status, &skipped)
+        .await;
     let ranking = Ranking {
         reports: &reports,
         filter: &filter,
@@ -75,7 +78,7 @@ pub(crate) async fn get(
     let query = Query::Series([filter.clone()].into_iter().chain(charted).collect(), range);
     // A silent member must not delay the response twice.
     skipped.extend(reports.missing.iter().map(|node| node.id));
-    let histories = Reports::except(&shared, &query, &skipped).await;
+    let histories = shared.members.except(&query, &skipped).await;
     let mut series = sum_series(histories.received).into_iter();
     let slots = series.next().unwrap_or_default();
 

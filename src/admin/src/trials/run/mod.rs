@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::conclusion::Decision;
-use super::member::{MemberState, Order, Report};
+use super::member::{MemberState, Report};
+use crate::members::Order;
 use crate::model::NodeId;
 use crate::model::trial::{
     Cause, Finding, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings, Tally,

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::Warnings;
 use super::findings::Findings;
 use crate::Shared;
-use crate::handlers::overview::members::{Query, Reports};
 use crate::listeners::Listener;
+use crate::members::Query;
 use crate::model::{Kind, Name, Operation, ResourceKey, Revision, State, hostname};
 use crate::protocol::body::offload;
 use crate::protocol::call::{Call, wait_published};
@@ -230,7 +230,7 @@ async fn missing_roots(shared: &Shared, mut roots: BTreeMap<String, ResourceKey>
     if roots.is_empty() {
         return Vec::new();
     }
-    let reports = Reports::<Vec<String>>::of_all(shared, &Query::Roots).await;
+    let reports = shared.members.all::<Vec<String>>(&Query::Roots).await;
     roots.retain(|root, _| {
         reports
             .received
