@@ -126,37 +126,43 @@ pub trait Cluster: Send + Sync + 'static {
     /// Returns the problems of the members that [`Cluster::status`] does not show.
     #[doc(hidden)]
     fn troubles(&self) -> Vec<Trouble> {
-        Vec::new()
+        self.node().map(Node::troubles).unwrap_or_default()
     }
 
     /// Returns the reasons why the control plane is not ready, beyond [`Cluster::status`].
     #[doc(hidden)]
     fn obstacles(&self) -> Vec<String> {
-        Vec::new()
+        self.node().map(Node::obstacles).unwrap_or_default()
     }
 
     /// Returns true once a leader has reached this process, and it has applied that leader's log.
     #[doc(hidden)]
     fn has_caught_up(&self) -> bool {
-        true
+        self.node().is_none_or(Node::has_caught_up)
     }
 
     /// Returns this node's longer timeouts, unless the configured ones apply.
     #[doc(hidden)]
     fn stretch(&self) -> Option<Stretch> {
-        None
+        self.node().and_then(Node::stretch)
     }
 
     /// Returns true if the voters confirm this node's time.
     #[doc(hidden)]
     fn is_clock_confirmed(&self) -> bool {
-        true
+        self.node().is_none_or(Node::is_clock_confirmed)
     }
 
     /// Returns true if nothing prevents the members from sharing a key.
     #[doc(hidden)]
     fn can_share_keys(&self) -> bool {
-        false
+        self.node().is_some_and(Node::can_share_keys)
+    }
+
+    /// Returns the Raft node, whose role starts and cancels controllers.
+    #[doc(hidden)]
+    fn node(&self) -> Option<&Node> {
+        None
     }
 
     /// Changes a member's peer address.
@@ -176,7 +182,7 @@ pub trait Cluster: Send + Sync + 'static {
 
     /// Returns true if this node joins and leaves by itself.
     fn is_ephemeral(&self) -> bool {
-        false
+        self.node().is_some_and(Node::is_ephemeral)
     }
     /// Fetches the details of all members for [`Cluster::status`].
     fn refresh_status(&self) -> BoxFuture<'_, ()> {
@@ -185,24 +191,8 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 impl Cluster for Node {
-    fn can_share_keys(&self) -> bool {
-        Node::can_share_keys(self)
-    }
-
-    fn is_clock_confirmed(&self) -> bool {
-        Node::is_clock_confirmed(self)
-    }
-
-    fn stretch(&self) -> Option<Stretch> {
-        Node::stretch(self)
-    }
-
-    fn has_caught_up(&self) -> bool {
-        Node::has_caught_up(self)
-    }
-
-    fn obstacles(&self) -> Vec<String> {
-        Node::obstacles(self)
+    fn node(&self) -> Option<&Node> {
+        Some(self)
     }
 
     fn move_member(
@@ -212,10 +202,6 @@ impl Cluster for Node {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), MemberError>> {
         Box::pin(Node::move_member(self, id, peer_address, deadline))
-    }
-
-    fn troubles(&self) -> Vec<Trouble> {
-        Node::troubles(self)
     }
 
     fn wait_status_served(
@@ -310,10 +296,6 @@ impl Cluster for Node {
 
     fn silence_of(&self, id: NodeId) -> Option<Duration> {
         Node::silence_of(self, id)
-    }
-
-    fn is_ephemeral(&self) -> bool {
-        Node::is_ephemeral(self)
     }
 
     fn refresh_status(&self) -> BoxFuture<'_, ()> {

@@ -60,7 +60,7 @@ use raftgate_admission as admission;
 use raftgate_api::{api, documents};
 use raftgate_base::{config, descriptors, limits, observe, secrets, tls};
 use raftgate_model as model;
-use raftgate_raft::{raft, store};
+use raftgate_raft::{controller, raft, store};
 use raftgate_script as script;
 use raftgate_table::{policy, table};
 use raftgate_upstream::upstream;

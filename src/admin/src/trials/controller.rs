@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::conclusion::{Decision, conclude, conflict, discard};
 use super::member::Report;
 use super::run::Run;
 use crate::Shared;
+use crate::controller::{self, Controller, Leadership};
 use crate::members::Query;
 use crate::model::trial::{Cause, Progress, Running, TrialId, Verdict};
 use crate::model::{NodeId, State, Stored as _, UploadId};
@@ -54,34 +55,68 @@ fn running_ids(state: &State) -> impl Iterator<Item = TrialId> {
     documents.filter_map(|(id, _)| id.parse().ok())
 }
 
-/// Starts a task for each trial, until the admin API stops.
-pub(crate) async fn run(weak: Weak<Shared>) {
-    let Some(mut published) = weak.upgrade().map(|it| it.admin.live.published()) else {
-        return;
+/// The controller that starts a task for each trial.
+struct Trials {
+    shared: Weak<Shared>,
+    /// The tasks, which end with their term, because a trial outlasts a short loss of the quorum.
+    tasks: Mutex<HashMap<TrialId, AbortOnDropHandle<()>>>,
+}
+
+/// Runs the trials whenever this node leads.
+pub(crate) async fn run(shared: Weak<Shared>) {
+    let node = shared
+        .upgrade()
+        .and_then(|shared| shared.admin.cluster.node().cloned());
+    let trials = Trials {
+        shared,
+        tasks: Mutex::default(),
     };
-    let mut tasks = JoinSet::new();
-    let mut followed: HashMap<TrialId, tokio::task::AbortHandle> = HashMap::new();
-    let mut abandoned = HashMap::new();
-    while let Some(shared) = weak.upgrade() {
-        while tasks.try_join_next().is_some() {}
-        followed.retain(|_, task| !task.is_finished());
-        (shared.trials.all()).retain(|id, _| followed.contains_key(id));
-        let state = shared.admin.cluster.state();
-        let is_idle = running_ids(&state).count() + state.trial_uploads().count() == 0;
-        if !is_idle && let Some(term) = own_term(&shared) {
-            for id in running_ids(&state) {
-                if !followed.contains_key(&id)
-                    && let Some(running) = Running::read(state.status(), &id.to_string())
-                {
-                    followed.insert(id, tasks.spawn(follow(Arc::clone(&shared), running, term)));
-                }
+    match node {
+        Some(node) => controller::run(node, &trials).await,
+        // Another implementation of `Cluster` has only its status.
+        None => trials.lead(own_term).await,
+    }
+}
+
+impl Controller for Trials {
+    const NAME: &'static str = "trials";
+
+    async fn run(&self, leader: Leadership) {
+        self.lead(|_| Some(leader.term())).await;
+    }
+}
+
+impl Trials {
+    async fn lead(&self, term_of: impl Fn(&Shared) -> Option<u64>) {
+        let mut abandoned = HashMap::new();
+        while let Some(shared) = self.shared.upgrade() {
+            let mut published = shared.admin.live.published();
+            published.mark_unchanged();
+            let state = shared.admin.cluster.state();
+            let is_idle = running_ids(&state).count() + state.trial_uploads().count() == 0;
+            if let Some(term) = term_of(&shared) {
+                self.follow_all(&shared, &state, term);
+                discard_abandoned(&shared, &state, &mut abandoned).await;
             }
-            discard_abandoned(&shared, &state, &mut abandoned).await;
+            drop((shared, state));
+            sleep(START_INTERVAL).await;
+            if is_idle {
+                let _ = tokio::time::timeout(IDLE_INTERVAL, published.changed()).await;
+            }
         }
-        drop((shared, state));
-        sleep(START_INTERVAL).await;
-        if is_idle {
-            let _ = tokio::time::timeout(IDLE_INTERVAL, published.changed()).await;
+    }
+
+    fn follow_all(&self, shared: &Arc<Shared>, state: &State, term: u64) {
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        tasks.retain(|_, task| !task.is_finished());
+        shared.trials.all().retain(|id, _| tasks.contains_key(id));
+        for id in running_ids(state) {
+            if !tasks.contains_key(&id)
+                && let Some(running) = Running::read(state.status(), &id.to_string())
+            {
+                let task = tokio::spawn(follow(Arc::clone(shared), running, term));
+                tasks.insert(id, AbortOnDropHandle::new(task));
+            }
         }
     }
 }

@@ -51,7 +51,7 @@ impl Leadership {
     }
 
     /// Returns the term in which this node was elected.
-    pub(crate) fn term(&self) -> u64 {
+    pub fn term(&self) -> u64 {
         self.term
     }
 

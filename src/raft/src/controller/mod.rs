@@ -35,7 +35,7 @@ use crate::model::{Command, State};
 
 pub use leadership::{Leadership, WriteError};
 pub use reports::Reports;
-pub(crate) use runner::run;
+pub use runner::run;
 pub use session_key::SessionKey;
 pub use thread::ControllerThread;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Controller, Leadership, Replica, Role};
 
 /// Runs `controller` according to the role of `replica`, until the future is dropped.
-pub(crate) async fn run<C: Controller>(replica: impl Replica, controller: &C) {
+pub async fn run<C: Controller>(replica: impl Replica, controller: &C) {
     let replica: Arc<dyn Replica> = Arc::new(replica);
     loop {
         let role = replica.role();
