@@ -11,7 +11,7 @@ use super::resource::{Name, ResourceKey};
 use super::spec;
 use super::staging::{Activation, Chunk, UploadId};
 use super::status::StatusChanges;
-use super::trial::is_trial;
+use super::trial::TrialUpload;
 
 /// One entry of the log. `store` wraps it in a versioned envelope. A node stops if it reads an
 /// unknown command or envelope.
@@ -153,7 +153,7 @@ impl CommandBody {
         match self {
             CommandBody::Transaction(transaction) => level_of(&transaction.operations),
             CommandBody::RaiseFeatureLevel(_) => 0,
-            CommandBody::Stage(chunk) if is_trial(chunk.upload) => {
+            CommandBody::Stage(chunk) if TrialUpload::of(chunk.upload).is_some() => {
                 level_of(&chunk.operations).max(TRIAL_LEVEL)
             }
             CommandBody::Stage(chunk) => level_of(&chunk.operations).max(1),

@@ -21,7 +21,7 @@ use super::limits::{
     TRANSACTION_OPERATIONS_MAX, UPLOAD_RETENTION, UPLOADS_MAX,
 };
 use super::outcome::Refusal;
-use super::trial::{has_slot, is_trial};
+use super::trial::TrialUpload;
 
 /// The id of an upload, chosen at random by its author.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -169,11 +169,11 @@ impl Staging {
         {
             return Some(Refusal::too_large(what, count, limit));
         }
-        let (trials, others): (Vec<_>, Vec<_>) = self.ids().partition(|id| is_trial(*id));
-        if is_trial(chunk.upload) {
-            return (!is_new || !has_slot(chunk.upload, &trials)).then_some(Refusal::StagingFull);
+        let trials = Vec::from_iter(self.ids().filter_map(TrialUpload::of));
+        if let Some(trial) = TrialUpload::of(chunk.upload) {
+            return (!is_new || !trial.has_slot(&trials)).then_some(Refusal::StagingFull);
         }
-        let is_full = is_new && others.len() >= UPLOADS_MAX
+        let is_full = is_new && self.ids().count() - trials.len() >= UPLOADS_MAX
             || self.operation_count + operations > STAGED_OPERATIONS_MAX
             || self.byte_count + bytes > STAGED_BYTES_MAX;
         is_full.then_some(Refusal::StagingFull)
@@ -205,7 +205,8 @@ impl Staging {
     pub(super) fn expire(&mut self, clock: Timestamp) {
         let retention = UPLOAD_RETENTION.as_millis() as u64;
         let if_expired = |(id, upload): (&UploadId, &Upload)| {
-            (upload.last_chunk_at.plus_millis(retention) < clock && !is_trial(*id)).then_some(*id)
+            (upload.last_chunk_at.plus_millis(retention) < clock && TrialUpload::of(*id).is_none())
+                .then_some(*id)
         };
         let expired: Vec<UploadId> = self.uploads.iter().filter_map(if_expired).collect();
         expired.into_iter().for_each(|id| self.remove(id));

@@ -123,11 +123,9 @@ impl Trials {
 
 /// Discards the uploads whose node has failed between the two writes of a start.
 async fn discard_abandoned(shared: &Shared, state: &State, seen: &mut HashMap<UploadId, Instant>) {
-    let is_abandoned = |upload: &UploadId| {
-        let id = TrialId::of_upload(*upload);
-        running_ids(state).all(|running| running != id)
-    };
-    let uploads = Vec::from_iter(state.trial_uploads().filter(is_abandoned));
+    let uploads = state.trial_uploads();
+    let abandoned = uploads.filter(|upload| running_ids(state).all(|id| id != upload.trial));
+    let uploads = Vec::from_iter(abandoned.map(|upload| upload.id));
     seen.retain(|upload, _| uploads.contains(upload));
     for upload in uploads {
         if seen.entry(upload).or_insert_with(Instant::now).elapsed() >= ABANDONED_AFTER {

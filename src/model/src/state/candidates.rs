@@ -3,14 +3,14 @@
 
 use super::State;
 use crate::idempotency::Lookup;
-use crate::trial::{Record, Running, is_trial};
-use crate::{Operation, Outcome, Precondition, Refusal, Revision, UploadId};
+use crate::trial::{Record, Running, TrialUpload};
+use crate::{Operation, Outcome, Precondition, Refusal, Revision};
 
 impl State {
     /// Returns the uploads of trials.
     #[doc(hidden)]
-    pub fn trial_uploads(&self) -> impl Iterator<Item = UploadId> {
-        self.staging.ids().filter(|upload| is_trial(*upload))
+    pub fn trial_uploads(&self) -> impl Iterator<Item = TrialUpload> {
+        self.staging.ids().filter_map(TrialUpload::of)
     }
 
     /// Returns the operations of a trial, unless it was promoted or aborted.

@@ -57,12 +57,6 @@ impl TrialId {
         u32::try_from(offset).ok().map(TrialId)
     }
 
-    /// Returns the trial of an upload that [`TrialId::upload`] has named.
-    pub fn of_upload(upload: UploadId) -> TrialId {
-        let [.., first, second, third, fourth] = upload.0;
-        TrialId(u32::from_be_bytes([first, second, third, fourth]))
-    }
-
     /// Returns the ID of the trial's upload. It names the team, so that the log can limit each team.
     pub fn upload(self, team: Option<&str>) -> UploadId {
         let mut bytes = [0; 16];
@@ -87,17 +81,32 @@ impl Kind {
     }
 }
 
-/// Returns true for the upload of a trial.
-pub(crate) fn is_trial(upload: UploadId) -> bool {
-    upload.0.starts_with(&UPLOAD_PREFIX)
+/// The meaning of an upload ID from [`TrialId::upload`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TrialUpload {
+    /// The stored form.
+    pub id: UploadId,
+    /// The trial whose changes the upload has.
+    pub trial: TrialId,
+    /// The digest of the team that has started the trial.
+    team: Option<[u8; 5]>,
 }
 
-/// Returns true if the trial with the upload `new` may start while the `running` ones do.
-pub(crate) fn has_slot(new: UploadId, running: &[UploadId]) -> bool {
-    let team = |upload: &UploadId| (upload.0[7] != 0).then(|| upload.0[7..12].to_vec());
-    let teams = running.iter().filter_map(team).collect_vec();
-    running.len() < TRIALS_MAX
-        && team(&new).is_none_or(|own| teams.len() < TEAM_TRIALS_MAX && !teams.contains(&own))
+impl TrialUpload {
+    /// Decodes an ID, unless it is that of an ordinary upload.
+    pub(crate) fn of(id: UploadId) -> Option<TrialUpload> {
+        let (team, trial) = id.0.strip_prefix(&UPLOAD_PREFIX)?.split_first_chunk()?;
+        let trial = TrialId(u32::from_be_bytes(trial.try_into().ok()?));
+        let team = (team[0] != 0).then_some(*team);
+        Some(TrialUpload { id, trial, team })
+    }
+
+    /// Returns true if this trial may start while the `running` ones do.
+    pub(crate) fn has_slot(self, running: &[TrialUpload]) -> bool {
+        let teams = running.iter().filter_map(|other| other.team).collect_vec();
+        let is_free = |own| teams.len() < TEAM_TRIALS_MAX && !teams.contains(&own);
+        running.len() < TRIALS_MAX && self.team.is_none_or(is_free)
+    }
 }
 
 impl fmt::Display for TrialId {

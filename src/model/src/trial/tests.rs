@@ -287,7 +287,7 @@ fn trials_have_their_own_slots_and_never_expire() {
     assert!(
         state
             .trial_uploads()
-            .any(|it| TrialId::of_upload(it) == TrialId(9))
+            .any(|upload| upload.trial == TrialId(9))
     );
     assert_eq!(
         stage(TrialId(1).upload(None), Vec::new()).feature_level(),

@@ -71,7 +71,7 @@ pub(super) fn find_rule(
     if admitted.has_checked_slash && matched.leads_elsewhere(&request) {
         return Err(ProxyError::escaped_slash(SlashRefusal::Elsewhere));
     }
-    if matched.rule.rule.timeouts.is_some() || !matched.rule.rule.filters.is_empty() {
+    if matched.rule.rule.timeouts.is_some() || matched.rule.options().is_some() {
         apply_options(connection, &matched, head.uri.path())?;
     }
     if matched.is_on_guarded_host(request.host) {

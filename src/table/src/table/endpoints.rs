@@ -99,7 +99,7 @@ pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
 /// not draining. The address drains only if all its registrations are draining.
 fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
     let mut id = service.id.clone();
-    if service.is_on_trial()
+    if service.id.trial().is_some()
         && let Some(resource) = state.get(&ResourceKey::new(Kind::Service, id.name.clone()))
     {
         id.created_revision = resource.created_revision;

@@ -47,10 +47,7 @@ pub(super) async fn serve(
             None,
         ),
     };
-    let remainder = match &body {
-        ClientBody::Http2(body) => Some(body.remainder()),
-        ClientBody::Empty | ClientBody::Http1(_) => None,
-    };
+    let remainder = body.stream().map(StreamBody::remainder);
     let response = {
         let mut exchanging = pin!(run_exchange(
             Rc::clone(&stream),
@@ -124,7 +121,7 @@ fn body_of(
     let go_ahead = reply.map(|reply| GoAhead::new(move || reply.go_ahead()));
     let stream = receiving.stream_id().as_u32();
     let are_malformed = Box::new(move || findings.take_trailers(stream));
-    ClientBody::Http2(StreamBody::new(
+    ClientBody::from(StreamBody::new(
         receiving,
         &head.headers,
         go_ahead,

@@ -218,10 +218,7 @@ async fn respond(
     let is_head = request.method() == Method::HEAD;
     let is_malformed = Rc::clone(&body.is_malformed);
     let body = client_body(stream, request.headers(), body);
-    let mut remainder = match &body {
-        ClientBody::Http2(body) => Some(body.remainder()),
-        ClientBody::Empty | ClientBody::Http1(_) => None,
-    };
+    let mut remainder = body.stream().map(StreamBody::remainder);
     let response = {
         let mut exchanging = pin!(run_exchange(Rc::clone(stream), request.map(|()| body)));
         let response = reply
@@ -317,5 +314,5 @@ fn client_body(stream: &Rc<ClientConnection>, headers: &HeaderMap, body: Frames)
             stream.wake();
         })
     });
-    ClientBody::Http2(StreamBody::of_frames(body, go_ahead))
+    ClientBody::from(StreamBody::of_frames(body, go_ahead))
 }

@@ -200,16 +200,16 @@ impl TrialTable {
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         let affected = self.reach.services.iter();
         let affected = affected.filter_map(|name| self.table.service(name));
-        affected.filter(|service| service.is_on_trial())
+        affected.filter(|service| service.id.trial().is_some())
     }
 }
 
-impl Service {
-    /// Returns true if this is a trial's version of the service.
+impl ServiceId {
+    /// Returns the trial if this is its version of the service.
     #[doc(hidden)]
     #[inline]
-    pub fn is_on_trial(&self) -> bool {
-        TrialId::of_revision(self.id.created_revision).is_some()
+    pub fn trial(&self) -> Option<TrialId> {
+        TrialId::of_revision(self.created_revision)
     }
 }
 
@@ -244,7 +244,7 @@ impl Snapshot {
     /// Returns the table of the trial that has changed a service, or else this table.
     #[doc(hidden)]
     pub fn table_of(&self, service: &ServiceId) -> &Snapshot {
-        let trial = TrialId::of_revision(service.created_revision);
+        let trial = service.trial();
         let mut tables = self.with_trials();
         tables.find(|table| table.trial == trial).unwrap_or(self)
     }
@@ -264,7 +264,7 @@ impl Snapshot {
     #[doc(hidden)]
     #[inline]
     pub fn shields(&self, service: &Service) -> bool {
-        self.trial.is_some() && !service.is_on_trial()
+        self.trial.is_some() && !service.id.trial().is_some()
     }
 }
 

@@ -27,6 +27,25 @@ pub enum ClientBody {
     Http2(StreamBody),
 }
 
+impl From<StreamBody> for ClientBody {
+    /// Wraps the body of an HTTP/2 or HTTP/3 stream. The released enum has one variant for both.
+    fn from(body: StreamBody) -> ClientBody {
+        ClientBody::Http2(body)
+    }
+}
+
+impl ClientBody {
+    /// Returns the body if it arrives on a stream of HTTP/2 or HTTP/3.
+    #[doc(hidden)]
+    #[inline]
+    pub fn stream(&self) -> Option<&StreamBody> {
+        match self {
+            ClientBody::Http2(body) => Some(body),
+            ClientBody::Empty | ClientBody::Http1(_) => None,
+        }
+    }
+}
+
 /// The reason why a client's body ended prematurely.
 #[derive(Debug, Error)]
 pub enum ClientBodyError {

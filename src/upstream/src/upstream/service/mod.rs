@@ -34,8 +34,7 @@ pub(super) type Key = (Name, Option<TrialId>);
 
 #[inline]
 pub(super) fn key_of(service: &ServiceId) -> Key {
-    let trial = TrialId::of_revision(service.created_revision);
-    (service.name.clone(), trial)
+    (service.name.clone(), service.trial())
 }
 
 /// All services of one worker.
