@@ -10,6 +10,7 @@ use crate::annotations::{
 use crate::locations::{Location, Role};
 use crate::matches::{Match, encoded};
 use crate::model::acme::CHALLENGE_PATH;
+use crate::model::managed::FilterType;
 use crate::model::{Kind, Name};
 use crate::object::Path;
 use crate::planner::Planner;
@@ -28,7 +29,7 @@ const CLIENT_HEADERS: [&str; 4] = [
 ];
 
 fn redirect(settings: &Value) -> Value {
-    json!({"type": "RequestRedirect", "requestRedirect": settings})
+    FilterType::RequestRedirect.with(settings.clone())
 }
 
 impl<'a> Planner<'a, '_> {
@@ -139,7 +140,7 @@ impl<'a> Planner<'a, '_> {
             .filter(|_| !is_challenge);
         let policies = guards.iter().flat_map(|it| &it.general).chain(logins);
         let mut filters =
-            Vec::from_iter(policies.map(|it| json!({"type": "Policy", "policy": {"name": it}})));
+            Vec::from_iter(policies.map(|it| FilterType::Policy.with(json!({"name": it}))));
         if location.path.is_default && location.path.backend.is_none() {
             rule["filters"] = filters.into();
             // Older members respond with 500 instead.
@@ -340,11 +341,10 @@ fn rewrite(location: &Location<'_>) -> Result<Vec<Value>, String> {
         .map(parameter)
         .collect::<Result<_, String>>()?;
     let mut filters = vec![
-        json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplaceFullPath", "replaceFullPath": path}}}),
+        FilterType::UrlRewrite
+            .with(json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": path}})),
     ];
-    filters.extend(
-        (!added.is_empty())
-            .then(|| json!({"type": "QueryModifier", "queryModifier": {"add": added}})),
-    );
+    filters
+        .extend((!added.is_empty()).then(|| FilterType::QueryModifier.with(json!({"add": added}))));
     Ok(filters)
 }

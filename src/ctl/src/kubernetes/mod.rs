@@ -30,7 +30,7 @@ use self::gateways::Gateways;
 use super::arguments::GatewayArgument;
 use super::formats::other_gateway;
 use crate::model::Name;
-use crate::model::managed::ObjectType;
+use crate::model::managed::{ObjectType, RuleConverter};
 
 type Fields = Map<String, Value>;
 
@@ -289,96 +289,10 @@ impl Reading<'_> {
         }
         // The standard defaults to one rule that matches every path.
         let rules = spec.entry("rules").or_insert_with(|| json!([{}]));
-        for (rule, path) in objects(Some(rules), "/spec/rules") {
-            self.rule(rule, &path)?;
+        for (index, rule) in rules.as_array_mut().into_iter().flatten().enumerate() {
+            self.convert(rule, &format!("/spec/rules/{index}"))?;
         }
         Ok(Some((name, Value::Object(spec))))
-    }
-
-    fn rule(&mut self, rule: &mut Fields, path: &str) -> Result<(), String> {
-        self.filters(rule, path)?;
-        for (backend, path) in objects(rule.get_mut("backendRefs"), &format!("{path}/backendRefs"))
-        {
-            self.backend(backend, &path)?;
-            self.filters(backend, &path)?;
-        }
-        Ok(())
-    }
-
-    fn filters(&mut self, owner: &mut Fields, path: &str) -> Result<(), String> {
-        for (filter, path) in objects(owner.get_mut("filters"), &format!("{path}/filters")) {
-            if let Some(Value::Object(backend)) = filter
-                .get_mut("requestMirror")
-                .and_then(|mirror| mirror.get_mut("backendRef"))
-            {
-                self.backend(backend, &format!("{path}/requestMirror/backendRef"))?;
-            }
-            for field in ["requestHeaderModifier", "responseHeaderModifier"] {
-                if let Some(Value::Object(modifier)) = filter.get_mut(field) {
-                    self.drop_connection_headers(modifier, &format!("{path}/{field}"));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes `Connection` and `Upgrade` from a header modifier. Manifests often set these headers
-    /// because nginx needs them for WebSockets.
-    fn drop_connection_headers(&mut self, modifier: &mut Fields, path: &str) {
-        for (list, headers) in modifier
-            .iter_mut()
-            .filter_map(|(list, headers)| Some((list, headers.as_array_mut()?)))
-        {
-            headers.retain(|header| {
-                let name = header
-                    .get("name")
-                    .unwrap_or(header)
-                    .as_str()
-                    .unwrap_or_default();
-                let is_own = ["connection", "upgrade"]
-                    .iter()
-                    .any(|own| name.eq_ignore_ascii_case(own));
-                if is_own {
-                    let text = format!(
-                        "{path}/{list}: header {name} was skipped, because the gateway sets \
-                         this header itself and WebSockets need no filter"
-                    );
-                    self.note(&format!("{path}/{name}"), &text);
-                }
-                !is_own
-            });
-        }
-    }
-
-    /// Maps a backend reference to a service name. Other fields are left for the node to validate.
-    fn backend(&mut self, backend: &mut Fields, path: &str) -> Result<(), String> {
-        for (field, served) in [("group", ""), ("kind", "Service")] {
-            match text(backend, path, field)? {
-                Some(other) if other != served => {
-                    return Err(format!(
-                        "{path}/{field}: {other:?} is not supported; a backend must be a \
-                         Service in the core group"
-                    ));
-                }
-                Some(_) => self.ignore(&format!("{path}/{field}"), "a backend is always a Service"),
-                None => {}
-            }
-        }
-        let name = text(backend, path, "name")?.ok_or(format!("{path}/name is missing"))?;
-        let namespace = text(backend, path, "namespace")?.unwrap_or_else(|| self.namespace.clone());
-        if namespace != self.namespace {
-            self.note(
-                &format!("{path}/namespace"),
-                &format!("{path}/namespace: raftgate does not enforce ReferenceGrant"),
-            );
-        }
-        let service =
-            resource_name(&namespace, &name).map_err(|error| format!("{path}: {error}"))?;
-        if let Some(port) = backend.remove("port") {
-            self.port(&service, port, &format!("{path}/port"))?;
-        }
-        backend.insert("name".to_owned(), json!(service));
-        Ok(())
     }
 
     /// Checks that `service` is always referenced with the same port. In raftgate, ports belong to
@@ -410,6 +324,57 @@ impl Reading<'_> {
             .filter(|step| step.parse::<usize>().is_err());
         let field = steps.collect::<Vec<_>>().join("/");
         self.state.note(field, format!("{}: {text}", self.place));
+    }
+}
+
+impl RuleConverter for Reading<'_> {
+    type Error = String;
+
+    /// Maps a backend reference to a service name. Other fields are left for the node to validate.
+    fn backend(&mut self, backend: &mut Value, path: &str) -> Result<(), String> {
+        let Value::Object(backend) = backend else {
+            return Ok(());
+        };
+        for (field, served) in [("group", ""), ("kind", "Service")] {
+            match text(backend, path, field)? {
+                Some(other) if other != served => {
+                    return Err(format!(
+                        "{path}/{field}: {other:?} is not supported; a backend must be a \
+                         Service in the core group"
+                    ));
+                }
+                Some(_) => self.ignore(&format!("{path}/{field}"), "a backend is always a Service"),
+                None => {}
+            }
+        }
+        let name = text(backend, path, "name")?.ok_or(format!("{path}/name is missing"))?;
+        let namespace = text(backend, path, "namespace")?.unwrap_or_else(|| self.namespace.clone());
+        if namespace != self.namespace {
+            self.note(
+                &format!("{path}/namespace"),
+                &format!("{path}/namespace: raftgate does not enforce ReferenceGrant"),
+            );
+        }
+        let service =
+            resource_name(&namespace, &name).map_err(|error| format!("{path}: {error}"))?;
+        if let Some(port) = backend.remove("port") {
+            self.port(&service, port, &format!("{path}/port"))?;
+        }
+        backend.insert("name".to_owned(), json!(service));
+        Ok(())
+    }
+
+    fn filter(&mut self, filter: &mut Value, path: &str) -> Result<bool, String> {
+        if let Some(backend) = filter.pointer_mut("/requestMirror/backendRef") {
+            self.backend(backend, &format!("{path}/requestMirror/backendRef"))?;
+        }
+        Ok(true)
+    }
+
+    fn note_header(&mut self, name: &str, path: &str, list: &str) {
+        let reason = "the gateway sets this header itself and WebSockets need no filter";
+        let text = format!("{path}/{list}: header {name} was skipped, because {reason}");
+        self.note(&format!("{path}/{name}"), &text);
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::urls::expand;
+use crate::model::managed::FilterType;
 use crate::model::managed::ManagedBy;
 use crate::object::Path;
 
@@ -122,9 +123,7 @@ pub(crate) fn modifier<'e>(
         }
     }
     Ok((!lists.is_empty()).then(|| match side {
-        Side::Request => json!({"type": "RequestHeaderModifier", "requestHeaderModifier": lists}),
-        Side::Response => {
-            json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": lists})
-        }
+        Side::Request => FilterType::RequestHeaderModifier.with(json!(lists)),
+        Side::Response => FilterType::ResponseHeaderModifier.with(json!(lists)),
     }))
 }

@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Options, Reader, Redirect, Statics, list, urls, valid, valid_rule};
 use crate::model::Kind;
+use crate::model::managed::FilterType;
 use crate::object::Path;
 
 /// The longest `timeouts.idle`, in seconds.
@@ -110,8 +111,12 @@ fn header(reader: &mut Reader<'_>, annotation: &str, name: &str, value: &str) ->
         owner: reader.owner,
         path: &Path::default(),
     };
-    let checked = urls::expand(value, str::to_owned, |it| statics.get(it).map(|_| "1".to_owned())).and_then(|value| {
-        let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": name, "value": value}]}});
+    let checked = urls::expand(value, str::to_owned, |it| {
+        statics.get(it).map(|_| "1".to_owned())
+    })
+    .and_then(|value| {
+        let filter = FilterType::RequestHeaderModifier
+            .with(json!({"set": [{"name": name, "value": value}]}));
         valid_rule(json!({"filters": [filter]}))
     });
     reader

@@ -5,6 +5,7 @@ use http::Uri;
 use serde_json::{Value, json};
 
 use super::valid_rule;
+use crate::model::managed::FilterType;
 
 /// A redirect.
 #[derive(Clone)]
@@ -144,7 +145,7 @@ pub(super) fn redirect(target: &str, status: u32) -> Result<Redirect, String> {
 
 fn checked(url: String, status: u32, older: Option<Value>) -> Result<Redirect, String> {
     valid_rule(
-        json!({"filters": [{"type": "RequestRedirect", "requestRedirect": {"url": url, "statusCode": status}}]}),
+        json!({"filters": [FilterType::RequestRedirect.with(json!({"url": url, "statusCode": status}))]}),
     )?;
     Ok(Redirect { url, status, older })
 }

@@ -1,7 +1,7 @@
 //! Translates the rules of a route. A rule that cannot be served as written becomes a
 //! [refusal](crate::model::refusal), so that its requests do not reach a less specific rule.
 
-use serde::Deserialize as _;
+use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 
 use super::attachments::{self, Attachments};
@@ -10,7 +10,9 @@ use super::objects::Reference;
 use super::reader::{Checked, Fault, digest, validated};
 use crate::model::access::change_past_guards;
 use crate::model::limits::{CLOUD_LEVEL, NAMESPACE_LEVEL};
-use crate::model::managed::{Budget, InvalidField, ManagedBy, OBJECT_GROUP};
+use crate::model::managed::{
+    Budget, FilterType, InvalidField, ManagedBy, OBJECT_GROUP, RuleConverter,
+};
 use crate::model::refusal::{Unserved, pattern_count};
 use crate::model::{Kind, Name};
 
@@ -42,6 +44,8 @@ struct Translator<'a, 'b> {
     surroundings: &'a Surroundings<'a>,
     /// The name of the current rule, or an empty string.
     section: String,
+    /// The current rule's first reference to a missing policy.
+    missing: Option<Value>,
     resolved: Checked,
 }
 
@@ -57,6 +61,7 @@ pub(super) fn translate(
         backends,
         surroundings,
         section: String::new(),
+        missing: None,
         resolved: Ok(()),
     };
     let mut translated = Vec::new();
@@ -147,10 +152,6 @@ fn may_guard(rule: &Value) -> bool {
         || filters.any(|filter| !FORWARDING.iter().any(|it| filter["type"] == *it))
 }
 
-fn list<'v>(owner: &'v mut Value, field: &str) -> Option<&'v mut Vec<Value>> {
-    owner.get_mut(field)?.as_array_mut()
-}
-
 impl Translator<'_, '_> {
     /// Records the first reference that cannot be resolved.
     fn keep<T>(&mut self, result: Checked<T>) -> Option<T> {
@@ -195,37 +196,20 @@ impl Translator<'_, '_> {
         {
             fields.remove("retry");
         }
-        let mut missing = self.filters(&mut rule)?;
-        for backend in list(&mut rule, "backendRefs").into_iter().flatten() {
-            missing = missing.or(self.filters(backend)?);
-            // A service that does not exist responds to its share with 500.
-            let name = self
-                .service(backend)
-                .map_or_else(|| self.unresolved(Kind::Service, backend), Ok);
-            if let Value::Object(fields) = backend {
-                fields.retain(|field, _| matches!(field.as_str(), "weight" | "filters"));
-                fields.insert("name".to_owned(), json!(name?));
-            }
-        }
-        let Some(policy) = missing else {
+        self.missing = None;
+        self.convert(&mut rule, "")?;
+        let Some(policy) = self.missing.take() else {
             if !policies.is_empty() {
-                let mut filters = list(&mut rule, "filters")
-                    .map(std::mem::take)
-                    .unwrap_or_default();
-                let added = Vec::from_iter(
-                    policies
-                        .iter()
-                        .map(|it| policy_filter(json!(it)))
-                        .filter(|it| !filters.contains(it)),
-                );
-                filters.extend(added);
+                let mut filters = rule["filters"].as_array().cloned().unwrap_or_default();
+                let added = policies.iter().map(policy_filter);
+                filters.extend(Vec::from_iter(added.filter(|new| !filters.contains(new))));
                 rule["filters"] = filters.into();
             }
             return Ok(rule);
         };
         // A policy that does not exist fails closed, also for other spellings of the path.
         let name = self.unresolved(Kind::Policy, &policy)?;
-        let mut failing = json!({"filters": [policy_filter(json!(name))]});
+        let mut failing = json!({"filters": [policy_filter(name)]});
         if let Some(matches) = rule.get("matches") {
             failing["matches"] = matches.clone();
         }
@@ -241,52 +225,6 @@ impl Translator<'_, '_> {
         let suffix = format!("_unresolved_{}", target.unwrap_or("reference"));
         let key = reader.key(kind, route, &suffix);
         Ok(key.map_err(|fault| invalid("", &fault.message))?.name)
-    }
-
-    /// Translates the filters of a rule or a backend. Returns the reference to a missing policy.
-    fn filters(&mut self, owner: &mut Value) -> Result<Option<Value>, InvalidField> {
-        let Some(filters) = list(owner, "filters") else {
-            return Ok(None);
-        };
-        let mut missing = None;
-        for mut filter in std::mem::take(filters) {
-            let name = filter["type"].as_str().unwrap_or_default().to_owned();
-            match name.as_str() {
-                "RequestHeaderModifier" => {
-                    drop_connection_headers(&mut filter["requestHeaderModifier"])
-                }
-                "ResponseHeaderModifier" => {
-                    drop_connection_headers(&mut filter["responseHeaderModifier"])
-                }
-                "RequestRedirect" => escape_braces(&mut filter["requestRedirect"]),
-                "URLRewrite" => escape_braces(&mut filter["urlRewrite"]),
-                "CORS" => {}
-                "RequestMirror" => {
-                    let Some(name) = self.service(&filter["requestMirror"]["backendRef"]) else {
-                        continue;
-                    };
-                    filter["requestMirror"]["backendRef"] = json!({"name": name});
-                }
-                "ExtensionRef" => {
-                    let policy = self.policy(
-                        &Reference::deserialize(&filter["extensionRef"]).unwrap_or_default(),
-                    );
-                    let policy = self.keep(policy);
-                    missing = missing.or(policy.is_none().then(|| filter["extensionRef"].take()));
-                    filter = policy_filter(json!(policy));
-                }
-                "ExternalAuth" => {
-                    let policy = self.external_auth(filter["externalAuth"].clone())?;
-                    missing = missing.or(policy
-                        .is_none()
-                        .then(|| filter["externalAuth"]["backendRef"].take()));
-                    filter = policy_filter(json!(policy));
-                }
-                _ => return Err(invalid("/filters", &format!("{name} is not supported"))),
-            }
-            filters.push(filter);
-        }
-        Ok(missing)
     }
 
     /// Returns the name of the policy in an `ExtensionRef`.
@@ -357,29 +295,54 @@ impl Translator<'_, '_> {
     }
 }
 
-fn policy_filter(name: Value) -> Value {
-    json!({"type": "Policy", "policy": Value::from_iter([("name", name)])})
+impl RuleConverter for Translator<'_, '_> {
+    type Error = InvalidField;
+
+    fn backend(&mut self, backend: &mut Value, _: &str) -> Result<(), InvalidField> {
+        // A service that does not exist responds to its share with 500.
+        let name = self.service(backend);
+        let name = name.map_or_else(|| self.unresolved(Kind::Service, backend), Ok);
+        if let Value::Object(fields) = backend {
+            fields.retain(|field, _| matches!(field.as_str(), "weight" | "filters"));
+            fields.insert("name".to_owned(), json!(name?));
+        }
+        Ok(())
+    }
+
+    fn filter(&mut self, filter: &mut Value, _: &str) -> Result<bool, InvalidField> {
+        match filter["type"].as_str().unwrap_or_default() {
+            "RequestHeaderModifier" | "ResponseHeaderModifier" | "CORS" => {}
+            "RequestRedirect" => escape_braces(&mut filter["requestRedirect"]),
+            "URLRewrite" => escape_braces(&mut filter["urlRewrite"]),
+            "RequestMirror" => {
+                let Some(name) = self.service(&filter["requestMirror"]["backendRef"]) else {
+                    return Ok(false);
+                };
+                filter["requestMirror"]["backendRef"] = json!({"name": name});
+            }
+            "ExtensionRef" => {
+                let reference = filter["extensionRef"].take();
+                let policy = self.policy(&Reference::deserialize(&reference).unwrap_or_default());
+                match self.keep(policy) {
+                    Some(policy) => *filter = policy_filter(policy),
+                    None => _ = self.missing.get_or_insert(reference),
+                }
+            }
+            "ExternalAuth" => {
+                let settings = filter["externalAuth"].take();
+                match self.external_auth(settings.clone())? {
+                    Some(policy) => *filter = policy_filter(policy),
+                    None => _ = self.missing.get_or_insert(settings["backendRef"].clone()),
+                }
+            }
+            name => return Err(invalid("/filters", &format!("{name} is not supported"))),
+        }
+        Ok(true)
+    }
 }
 
-/// Removes `Connection` and `Upgrade`, which the gateway sets itself. Manifests often have them
-/// because nginx needs them for WebSockets.
-fn drop_connection_headers(modifier: &mut Value) {
-    let lists = modifier
-        .as_object_mut()
-        .into_iter()
-        .flat_map(|it| it.values_mut());
-    for headers in lists.filter_map(Value::as_array_mut) {
-        headers.retain(|header| {
-            let name = header
-                .get("name")
-                .unwrap_or(header)
-                .as_str()
-                .unwrap_or_default();
-            !["connection", "upgrade"]
-                .iter()
-                .any(|own| name.eq_ignore_ascii_case(own))
-        });
-    }
+fn policy_filter(name: impl Serialize) -> Value {
+    FilterType::Policy.with(json!({"name": name}))
 }
 
 /// Keeps the braces in a new path from being read as parameters.

@@ -5,6 +5,7 @@ mod budget;
 mod derived;
 mod grants;
 mod objects;
+mod rules;
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -18,6 +19,8 @@ pub use self::budget::Budget;
 pub use self::derived::{InvalidField, digest, resource_name, validated};
 pub use self::grants::{Grants, Rights};
 pub use self::objects::{OBJECT_GROUP, ObjectType, Resolver, SECRET_LABEL};
+pub use self::rules::RuleConverter;
+pub use crate::kinds::route::parse::filters::FilterType;
 use crate::limits::KUBERNETES_LEVEL;
 use crate::schema::cursor::Object;
 use crate::schema::report::Report;

@@ -55,8 +55,10 @@ const RESERVED_HEADERS: [&str; 8] = [
 const CONTROL_CHARACTERS: &str =
     "a header value must not contain control characters other than tabs (RFC 9110 5.5)";
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FilterType {
+/// The `type` of a filter, in the order of [`TYPES`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the declarations of the filters describe them")]
+pub enum FilterType {
     RequestHeaderModifier,
     ResponseHeaderModifier,
     RequestRedirect,
