@@ -1,6 +1,7 @@
 //! The admin API's requests and responses ([`api`]), and resources in JSON and YAML
 //! ([`documents`]). The server and the command line share them.
 
+#[path = "mod.rs"]
 pub mod api;
 pub mod documents;
 

@@ -2,6 +2,7 @@
 //! leader does ([`controller`]).
 
 pub mod controller;
+#[path = "mod.rs"]
 pub mod raft;
 pub mod store;
 

@@ -1,6 +1,7 @@
 //! The state compiled for matching ([`table`]), and the policies that guard a request ([`policy`]).
 
 pub mod policy;
+#[path = "mod.rs"]
 pub mod table;
 
 // Other crates appear as modules, so that all paths start with `crate::`.

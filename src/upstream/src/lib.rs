@@ -2,6 +2,7 @@
 //! hostnames ([`dns`]).
 
 pub mod dns;
+#[path = "mod.rs"]
 pub mod upstream;
 pub mod wire;
 
