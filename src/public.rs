@@ -265,7 +265,7 @@ pub mod proxy {
 /// The Raft node: proposals, linearizable reads, membership, and the protocol between
 /// nodes.
 pub mod raft {
-    pub use raftgate_raft::raft::{
+    pub use raftgate_raft::{
         ClusterStatus, Connection, Dialer, Inspector, MemberChange, MemberError, MemberLive,
         MemberStatus, NOT_A_PEER_ADDRESS, Node, NodeOptions, NotAppliedKind, ProposeError, Proved,
         RaftSettings, ReadError, RegistryStatus, Role, StartError, Transport,
@@ -299,7 +299,7 @@ pub mod store {
 /// The replicated state compiled for matching, and the handle through which requests read
 /// it.
 pub mod table {
-    pub use raftgate_table::table::{
+    pub use raftgate_table::{
         AttachedPolicy, Attachment, Bypass, CANDIDATES_MAX, CLOSEST_MAX, CandidateReport, Captures,
         Certificate, CertificateError, Chain, CompiledRule, Condition, Consumer, Consumers, Counts,
         Credential, Explanation, Live, Matched, MonitoredServices, Others, PUBLICATIONS_MAX,
@@ -320,7 +320,7 @@ pub mod tls {
 
 /// Services at run time: their endpoints, load balancing and connections.
 pub mod upstream {
-    pub use raftgate_upstream::upstream::{
+    pub use raftgate_upstream::{
         Admission, BodyCopy, BodyError, BodyProgress, BodyState, ClientBody, ClientBodyError,
         Connection, Connector, CopyWatch, Delivery, Endpoint, EndpointId, EndpointMonitor,
         EndpointRegistry, EndpointStatus, ExchangeError, Exclusion, ExclusionReport, GoAhead,
@@ -331,7 +331,7 @@ pub mod upstream {
 
     /// Weighted load balancing.
     pub mod balance {
-        pub use raftgate_upstream::upstream::balance::{Points, RoundRobin, choose};
+        pub use raftgate_upstream::balance::{Points, RoundRobin, choose};
     }
 }
 

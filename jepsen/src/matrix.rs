@@ -178,7 +178,7 @@ const ELSEWHERE: [(&str, &str); 3] = [
     (
         "a node of another cluster",
         "its first message is rejected before it can have any effect; see \
-         src/raft/src/raft/tests/strangers.rs",
+         src/raft/src/tests/strangers.rs",
     ),
 ];
 

@@ -11,10 +11,10 @@ use raftgate_base::membership::MembershipLease;
 use raftgate_base::observe::{AuditLog, Metrics, RequestSinks};
 use raftgate_controllers::discovery;
 use raftgate_proxy::{BoundListener, ProxyHandle, StartError};
-use raftgate_raft::raft::Node;
+use raftgate_raft::Node;
+use raftgate_table::Live;
 use raftgate_table::policy::IssuerKeys;
-use raftgate_table::table::Live;
-use raftgate_upstream::upstream::EndpointRegistry;
+use raftgate_upstream::EndpointRegistry;
 use tokio::sync::watch::Receiver;
 
 /// The options for starting a proxy.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use raftgate_base::config::{EscapedSlashes, ListenerConfig, NodeConfig};
 use raftgate_proxy::{self as proxy, BindError, BoundListener, ListenerOptions, ProxyHandle, Tls};
-use raftgate_table::table::OpenListener;
+use raftgate_table::OpenListener;
 use serde::Serialize;
 use tokio::net::TcpListener;
 

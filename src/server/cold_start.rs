@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use raftgate_model::NodeId;
-use raftgate_raft::raft::Node;
+use raftgate_raft::Node;
 use raftgate_raft::store::AppliedState;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::{info, warn};

@@ -8,7 +8,7 @@ use raftgate_base::secrets::KeyFileError;
 use raftgate_base::tls::FileError;
 use raftgate_model::NodeId;
 use raftgate_proxy as proxy;
-use raftgate_raft::raft;
+use raftgate_raft as raft;
 use raftgate_raft::store::OpenError;
 use thiserror::Error;
 

@@ -11,7 +11,7 @@ use raftgate_base::config::{
 use raftgate_model::Name;
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_model::spec::ListenerSpec;
-use raftgate_table::table::{ListenerFailure, Snapshot, closed_listener};
+use raftgate_table::{ListenerFailure, Snapshot, closed_listener};
 
 use super::addresses::Group;
 

@@ -10,9 +10,7 @@ use raftgate_base::descriptors;
 use raftgate_model::Name;
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_proxy::ProxyHandle;
-use raftgate_table::table::{
-    ListenerFailure, ListenerResources, NodeListeners, Snapshot, UdpProblem,
-};
+use raftgate_table::{ListenerFailure, ListenerResources, NodeListeners, Snapshot, UdpProblem};
 use tokio::time::Instant;
 use tracing::{info, warn};
 

@@ -21,7 +21,7 @@ use raftgate_raft::store::{
     self, Backup, BackupError, ClusterId, LogId, Member, Recovered, RecoveryError, Survivor,
     SurvivorReport,
 };
-use raftgate_table::table::Snapshot;
+use raftgate_table::Snapshot;
 use thiserror::Error;
 
 /// The outcome of a recovery.

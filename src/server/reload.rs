@@ -15,7 +15,7 @@ use std::time::SystemTime;
 use raftgate_base::config::{ConfigError, LocalConfig, LocalSettings};
 use raftgate_model::Timestamp;
 use raftgate_proxy::BoundListener;
-use raftgate_upstream::upstream::EndpointRegistry;
+use raftgate_upstream::EndpointRegistry;
 use thiserror::Error;
 use tokio::task;
 use tracing::{error, info, warn};

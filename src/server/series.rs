@@ -8,7 +8,7 @@ use raftgate_admin::Cluster;
 use raftgate_base::clock::now;
 use raftgate_base::observe::{Metrics, Range};
 use raftgate_model::{Kind, Name, ResourceKey, State};
-use raftgate_table::table::{Live, Snapshot};
+use raftgate_table::{Live, Snapshot};
 use tokio::{task, time};
 
 /// Runs until the task is dropped.

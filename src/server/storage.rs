@@ -10,8 +10,8 @@ use raftgate_base::observe::Metrics;
 use raftgate_base::tls::PeerTls;
 use raftgate_model::NodeId;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
-use raftgate_raft::raft::{Ephemeral, Replacement, ReplacementError, Transport};
 use raftgate_raft::store::{self, DirectoryLock, IdentityFile, OpenError, Opened, StoreOptions};
+use raftgate_raft::{Ephemeral, Replacement, ReplacementError, Transport};
 use tokio::net::TcpListener;
 use tokio::task;
 

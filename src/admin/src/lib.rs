@@ -57,13 +57,13 @@ use tokio::sync::watch::{Receiver, Sender};
 
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_admission as admission;
-use raftgate_api::{api, documents};
+use raftgate_api::{self as api, documents};
 use raftgate_base::{config, descriptors, limits, observe, secrets, tls};
 use raftgate_model as model;
-use raftgate_raft::{controller, raft, store};
+use raftgate_raft::{self as raft, controller, store};
 use raftgate_script as script;
-use raftgate_table::{policy, table};
-use raftgate_upstream::upstream;
+use raftgate_table::{self as table, policy};
+use raftgate_upstream as upstream;
 
 use crate::api::openapi::Right;
 use crate::limits::Limits;

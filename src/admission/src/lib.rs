@@ -18,7 +18,7 @@ use bytes::Bytes;
 use raftgate_base::secrets;
 use raftgate_model as model;
 use raftgate_script as script;
-use raftgate_table::table;
+use raftgate_table as table;
 use serde::Deserialize as _;
 use serde_json::Value;
 

@@ -12,6 +12,6 @@ pub mod slow_start;
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_base::{backoff, config, observe, pb, secrets, tls};
 use raftgate_model as model;
-use raftgate_raft::{controller, raft};
-use raftgate_table::{policy, table};
-use raftgate_upstream::{dns, upstream};
+use raftgate_raft::{self as raft, controller};
+use raftgate_table::{self as table, policy};
+use raftgate_upstream::{self as upstream, dns};

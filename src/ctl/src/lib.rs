@@ -60,7 +60,7 @@ use std::process::ExitCode;
 use futures_util::future::BoxFuture;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_api::api;
+use raftgate_api as api;
 use raftgate_base::{config, observe, tls};
 use raftgate_model as model;
 

@@ -30,15 +30,15 @@ mod translation;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_admission as admission;
-use raftgate_api::api;
+use raftgate_api as api;
 use raftgate_base::{backoff, config, secrets};
 use raftgate_controllers::discovery;
 use raftgate_ingress as ingress;
 use raftgate_model as model;
+use raftgate_raft as raft;
 use raftgate_raft::controller::Leadership;
-use raftgate_raft::raft;
-use raftgate_table::table;
-use raftgate_upstream::upstream;
+use raftgate_table as table;
+use raftgate_upstream as upstream;
 
 /// The entry points for service discovery.
 pub const EXTENSION: discovery::Extension = discovery::Extension {

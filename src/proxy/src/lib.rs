@@ -44,8 +44,8 @@ use raftgate_base::secrets;
 use raftgate_base::{backoff, config, descriptors, limits, membership, observe};
 use raftgate_model as model;
 use raftgate_script as script;
-use raftgate_table::{policy, table};
-use raftgate_upstream::{upstream, wire};
+use raftgate_table::{self as table, policy};
+use raftgate_upstream::{self as upstream, wire};
 
 pub use self::worker::workers::{Proxy, ProxyHandle, ProxyOptions, StartError};
 pub use framing::{FramingChecker as Follower, FramingError as Flaw, Refusal};

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::controllers;
 use super::election::timing::Stretch;
 use super::ephemeral::Ephemeral;
 use super::error::{MemberError, ProposeError, ReadError, StartError};
@@ -18,6 +17,7 @@ use super::options::NodeOptions;
 use super::proposals::reads;
 use super::proposals::wait_live::Awaited;
 use super::rate_limits::{self, CountSharing};
+use super::replica;
 use super::reports::{DISCOVERY_CONTROLLER, RegistryStatus};
 use super::shared::Shared;
 use super::start::{Kind, start};
@@ -52,7 +52,7 @@ impl Node {
     pub async fn start(options: NodeOptions) -> Result<Node, StartError> {
         let shared = Box::pin(start(options, Kind::Numbered)).await?;
         let node = Node::of(&shared, None);
-        shared.tasks.spawn(controllers::run_leases(node.clone()));
+        shared.tasks.spawn(replica::run_leases(node.clone()));
         shared.tasks.spawn(readmission::run(node.clone()));
         shared.tasks.spawn(writes::run(node.clone()));
         Ok(node)

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::model::Name;
     use crate::model::Operation;
-    use crate::table::tests::documents::{apply, put};
+    use crate::tests::documents::{apply, put};
     use serde_json::{Value, json};
 
     fn key(name: &str) -> ResourceKey {

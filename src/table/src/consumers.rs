@@ -177,9 +177,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::Snapshot;
     use crate::model::{Kind, Operation, ResourceKey, State};
-    use crate::table::Snapshot;
-    use crate::table::tests::documents::{apply, put};
+    use crate::tests::documents::{apply, put};
 
     #[test]
     fn a_shared_credential_belongs_to_the_older_consumer() {

@@ -353,7 +353,7 @@ mod tests {
     use crate::model::{
         Command, CommandBody, EndpointChange, EndpointChanges, Revision, Timestamp,
     };
-    use crate::table::tests::documents::{apply, put};
+    use crate::tests::documents::{apply, put};
 
     /// Returns a service that selects the tag `a` from these stored documents.
     fn served(documents: &[Value]) -> Arc<Service> {

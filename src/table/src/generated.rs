@@ -193,10 +193,10 @@ fn route_spec(template: &RouteTemplate, service: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::RequestView;
+    use crate::Snapshot;
     use crate::model::{Command, CommandBody, EndpointChange, EndpointChanges};
-    use crate::table::RequestView;
-    use crate::table::Snapshot;
-    use crate::table::tests::documents::{apply, put};
+    use crate::tests::documents::{apply, put};
 
     fn view(path: &str) -> RequestView<'_> {
         let headers = Box::leak(Box::default());

@@ -507,9 +507,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::RequestView;
     use crate::model::{Kind, State};
-    use crate::table::RequestView;
-    use crate::table::tests::documents::{apply, put};
+    use crate::tests::documents::{apply, put};
 
     #[test]
     fn policies_from_all_attachments_are_combined() {

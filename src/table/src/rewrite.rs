@@ -7,7 +7,7 @@ use http::Method;
 use crate::model::redirect::{ClientOrigin, location};
 use crate::model::request_text::RequestParts;
 use crate::model::spec::{PathModifier, RequestRedirect};
-use crate::table::{Captures, Matched};
+use crate::{Captures, Matched};
 
 impl Matched {
     /// Returns the `Location` with which a `redirect` of the rule responds to the request.

@@ -132,7 +132,7 @@ pub type Content = (&'static str, Body);
 /// The structure of a body.
 #[derive(Debug, Clone, Copy)]
 pub enum Body {
-    /// A type from [`crate::api`].
+    /// A type of this crate.
     Typed(fn(&mut SchemaGenerator) -> Schema),
     /// The spec of a kind.
     Spec(Kind),

@@ -5,9 +5,9 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use super::Body;
-use crate::api::{Page, Resource};
 use crate::model::Kind;
 use crate::model::schema::json::spec_schema;
+use crate::{Page, Resource};
 
 /// The schemas that have a `kind` and a `spec` whose structure depends on it.
 const WITH_SPEC: [&str; 3] = ["Resource", "ConfigItem", "Operation"];

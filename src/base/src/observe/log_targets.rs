@@ -6,46 +6,73 @@
 use std::io::{self, Write};
 
 use tracing::Metadata;
+use tracing::level_filters::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The crates whose root is the module of the same name.
-const SINGLE_MODULES: [&str; 8] = [
-    "admin",
-    "admission",
-    "ctl",
-    "ingress",
-    "kubernetes",
-    "model",
-    "proxy",
-    "script",
-];
+/// The crates whose root is no module for users.
+const GROUPS: [&str; 2] = ["base", "controllers"];
 
-/// The crates that contain several modules.
-const GROUPS: [&str; 6] = ["api", "base", "controllers", "raft", "table", "upstream"];
+/// The modules of other crates that users know without their crate's name.
+const GUESTS: [(&str, &str); 6] = [
+    ("api", "documents"),
+    ("raft", "controller"),
+    ("raft", "store"),
+    ("table", "policy"),
+    ("upstream", "dns"),
+    ("upstream", "wire"),
+];
 
 /// Adds the forms in which the crates' events match each directive that starts with `raftgate::`.
 pub(super) fn with_crate_names(directives: &str) -> String {
     let mut all = vec![directives.to_owned()];
-    for directive in directives.split(',') {
-        let Some(rest) = directive.strip_prefix("raftgate::") else {
-            continue;
-        };
-        if SINGLE_MODULES.iter().any(|name| rest.starts_with(name)) {
+    for rest in directives
+        .split(',')
+        .filter_map(|directive| directive.strip_prefix("raftgate::"))
+    {
+        let target = rest.split(['=', '[']).next().unwrap_or(rest);
+        if !GROUPS.iter().any(|name| name.starts_with(target)) {
             all.push(format!("raftgate_{rest}"));
-        } else {
-            all.extend(GROUPS.map(|name| format!("raftgate_{name}::{rest}")));
+        }
+        all.extend(GROUPS.map(|name| format!("raftgate_{name}::{rest}")));
+        for (host, guest) in GUESTS {
+            // A guest must not inherit the level of its crate.
+            let level = level_of(&format!("raftgate::{guest}"), directives);
+            all.push(format!("raftgate_{host}::{guest}={level}"));
+            all.extend(
+                rest.starts_with(guest)
+                    .then(|| format!("raftgate_{host}::{rest}")),
+            );
         }
     }
     all.join(",")
 }
 
+/// Returns the level in the most specific directive that covers `target`.
+fn level_of<'a>(target: &str, directives: &'a str) -> &'a str {
+    let parts = directives
+        .split(',')
+        .map(|text| match text.split_once('=') {
+            Some(parts) => parts,
+            None if text.parse::<LevelFilter>().is_ok() => ("", text),
+            None => (text, "trace"),
+        });
+    let covering = parts.filter(|(prefix, level)| target.starts_with(prefix) && !level.is_empty());
+    covering
+        .max_by_key(|(prefix, _)| prefix.len())
+        .map_or("off", |(_, level)| level)
+}
+
 /// Returns the name that users know for a target in one of our crates.
 fn shown(target: &str) -> Option<String> {
     let path = target.strip_prefix("raftgate_")?;
-    Some(match path.split_once("::") {
-        Some((name, rest)) if GROUPS.contains(&name) => format!("raftgate::{rest}"),
-        _ => format!("raftgate::{path}"),
-    })
+    let without_crate = path.split_once("::").filter(|&(name, rest)| {
+        let module = rest.split("::").next().unwrap_or(rest);
+        GROUPS.contains(&name) || GUESTS.contains(&(name, module))
+    });
+    Some(format!(
+        "raftgate::{}",
+        without_crate.map_or(path, |(_, rest)| rest)
+    ))
 }
 
 /// A source of writers that show each event's target as `raftgate::…`.
@@ -88,22 +115,5 @@ impl<W: Write> Write for EventWriter<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.writer.flush()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_crate_is_listed() {
-        for entry in std::fs::read_dir(raftgate_testing::in_repository("src")).unwrap() {
-            let folder = entry.unwrap().path();
-            let name = folder.file_name().unwrap().to_str().unwrap();
-            let is_product =
-                folder.join("Cargo.toml").exists() && !["features", "testing"].contains(&name);
-            let is_listed = SINGLE_MODULES.contains(&name) || GROUPS.contains(&name);
-            assert!(is_listed || !is_product, "{name}");
-        }
     }
 }

@@ -194,16 +194,19 @@ mod tests {
     fn modules_are_selected_and_shown_without_their_crates() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let writer = std::sync::Mutex::new(file.reopen().unwrap());
-        let filter = "warn,raftgate::proxy=debug,raftgate::proxy::tls=off,raftgate::raft=info,raftgate::server";
+        let filter = "warn,raftgate::proxy=debug,raftgate::proxy::tls=off,raftgate::raft=info,raftgate::server,raftgate::controller=debug";
         let log = subscriber(parse(filter).unwrap(), writer, false);
         tracing::subscriber::with_default(log, || {
             tracing::debug!(target: "raftgate_proxy", "shown");
             tracing::debug!(target: "raftgate_proxy::exchange", "raftgate_proxy::exchange");
             tracing::error!(target: "raftgate_proxy::tls::handshake", "hidden");
-            tracing::info!(target: "raftgate_raft::raft::node", "shown");
+            tracing::info!(target: "raftgate_raft::node", "shown");
             tracing::info!(target: "raftgate_raft::store", "hidden");
             tracing::warn!(target: "raftgate_raft::store", "shown");
             tracing::debug!(target: "raftgate::server", "shown");
+            tracing::debug!(target: "raftgate_raft::server", "hidden");
+            tracing::debug!(target: "raftgate_controllers::acme", "hidden");
+            tracing::debug!(target: "raftgate_raft::controller::leases", "shown");
         });
         let text = std::fs::read_to_string(file.path()).unwrap();
         let events = text.lines().map(|line| line.split_once(' ').unwrap().1);
@@ -215,6 +218,7 @@ mod tests {
                 "INFO raftgate::raft::node: shown",
                 "WARN raftgate::store: shown",
                 "DEBUG raftgate::server: shown",
+                "DEBUG raftgate::controller::leases: shown",
             ]
         );
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use itertools::Itertools as _;
-use raftgate_table::table::{Matched, OpenListener, RequestView, Snapshot, rewrite::modified_path};
+use raftgate_table::{Matched, OpenListener, RequestView, Snapshot, rewrite::modified_path};
 use serde_json::{Value, json};
 
 use crate::annotations::PREFIX;

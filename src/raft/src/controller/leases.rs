@@ -212,7 +212,7 @@ mod tests {
     use crate::model::{
         Command, CommandBody, EndpointChanges, Name, Operation, Revision, Timestamp, Transaction,
     };
-    use crate::raft::tests::{Cluster, SOON, until};
+    use crate::tests::{Cluster, SOON, until};
 
     fn command(body: CommandBody) -> Command {
         Command {

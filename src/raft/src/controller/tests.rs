@@ -9,10 +9,10 @@ use tokio::task::JoinSet;
 
 use super::leadership::WriteError;
 use super::*;
+use crate::Node;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{EndpointChange, EndpointSource, Name, NodeId, Revision};
-use crate::raft::Node;
-use crate::raft::tests::{Cluster, SOON, until};
+use crate::tests::{Cluster, SOON, until};
 
 /// The method of a [`Probe`] that is running.
 #[derive(Clone, Default)]

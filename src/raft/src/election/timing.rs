@@ -19,7 +19,7 @@ use openraft::type_config::alias::InstantOf;
 use tokio::time::Instant;
 
 use crate::model::NodeId;
-use crate::raft::options::RaftSettings;
+use crate::options::RaftSettings;
 use crate::store::delay::{Delay, Peak};
 use crate::store::{DiskWatch, TypeConfig};
 

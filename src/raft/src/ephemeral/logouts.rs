@@ -13,10 +13,7 @@ use crate::store::{decode_command, encode_command};
 const REQUEST_BYTES_MAX: usize = 1024;
 
 /// Returns the logout, if that is all that `proposals` request.
-pub(in crate::raft) fn requested(
-    proposals: &[pb::Proposal],
-    state: &State,
-) -> Option<ProviderLogout> {
+pub(crate) fn requested(proposals: &[pb::Proposal], state: &State) -> Option<ProviderLogout> {
     let [only] = proposals else {
         return None;
     };
@@ -29,7 +26,7 @@ pub(in crate::raft) fn requested(
 }
 
 /// Returns the command that writes a logout, or bytes that are refused as no command.
-pub(in crate::raft) fn command(logout: &ProviderLogout, state: &State) -> Bytes {
+pub(crate) fn command(logout: &ProviderLogout, state: &State) -> Bytes {
     let now = crate::clock::now();
     let changes = StatusChanges {
         term: None,

@@ -9,11 +9,11 @@ use openraft::{ChangeMembers, Instant as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::error::{MemberError, NotAppliedKind};
+use crate::membership::Proposed;
 use crate::model::limits::{EPHEMERAL_NODES_MAX, EPHEMERAL_TIMEOUT};
 use crate::model::{EPHEMERAL_IDS, NodeId};
-use crate::raft::error::{MemberError, NotAppliedKind};
-use crate::raft::membership::Proposed;
-use crate::raft::shared::Shared;
+use crate::shared::Shared;
 use crate::store::Member;
 
 /// The pause after each batch, in which the next one fills.
@@ -212,7 +212,7 @@ fn apply(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::tests::member;
+    use crate::tests::member;
 
     #[test]
     fn a_join_is_repeatable_and_replaces_only_an_ephemeral_member() {

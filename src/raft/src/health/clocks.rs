@@ -11,7 +11,7 @@ use super::troubles::{Trouble, TroubleKind};
 use crate::clock;
 use crate::model::clock::{SKEW_MAX, Stopwatch, agreed_time};
 use crate::model::{Command, CommandBody, NodeId, Timestamp};
-use crate::raft::shared::Shared;
+use crate::shared::Shared;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TICK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::raft::shared::{Raft, Shared};
+use crate::shared::{Raft, Shared};
 use crate::store::{Advice, SnapshotTrigger};
 
 /// The delay before a snapshot is requested again if none was built, for example because another

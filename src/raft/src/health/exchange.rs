@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use super::report::{ago, millis_since};
 use crate::model::NodeId;
 use crate::pb::peer as pb;
-use crate::raft::peers::{CallError, call};
-use crate::raft::shared::{Raft, Shared};
+use crate::peers::{CallError, call};
+use crate::shared::{Raft, Shared};
 
 /// The interval between exchanges, and the timeout of one.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
+use crate::membership::leader_transfer::HAND_OVER_TIMEOUT;
 use crate::model::NodeId;
-use crate::raft::membership::leader_transfer::HAND_OVER_TIMEOUT;
-use crate::raft::shared::Shared;
+use crate::shared::Shared;
 
 /// The time without progress after which a disk hangs.
 const DISK_STALL_MAX: Duration = Duration::from_secs(5);

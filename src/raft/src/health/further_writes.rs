@@ -5,7 +5,7 @@
 //! isolates itself, so that an operator can recover the changes.
 
 use super::troubles::{Trouble, TroubleKind};
-use crate::raft::shared::{Raft, Shared};
+use crate::shared::{Raft, Shared};
 use crate::store::{LogId, Vote};
 
 /// Returns true if no log can contain both entries.

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use super::report::Report;
 use crate::model::{EPHEMERAL_IDS, NodeId, Revision};
 use crate::pb::peer as pb;
-use crate::raft::peers::wire::WireError;
-use crate::raft::shared::Shared;
+use crate::peers::wire::WireError;
+use crate::shared::Shared;
 
 /// How long a member that is polled counts as reachable after its last response.
 const POLLED_REACHABLE_FOR: Duration = Duration::from_secs(1);

@@ -21,8 +21,8 @@ use crate::controller::Role;
 use crate::model::NodeId;
 use crate::observe::LogThrottle;
 use crate::pb::peer as pb;
-use crate::raft::peers::{CallError, call};
-use crate::raft::shared::{Raft, Shared};
+use crate::peers::{CallError, call};
+use crate::shared::{Raft, Shared};
 use crate::store::delay::DELAY_MAX;
 
 /// The interval between status requests to one member, while there is no leader and below feature

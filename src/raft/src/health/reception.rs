@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::troubles::{Trouble, TroubleKind};
 use crate::model::NodeId;
-use crate::raft::shared::Shared;
+use crate::shared::Shared;
 
 /// The time without an append after which a leader does not reach this node. Learners get a heartbeat
 /// only every two seconds.

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
+use crate::membership::cluster_keys::{KeyReport, KeySharing};
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Digest, NodeId, Revision, Timestamp};
 use crate::pb::peer as pb;
-use crate::raft::membership::cluster_keys::{KeyReport, KeySharing};
-use crate::raft::peers::wire::{self, WireError};
-use crate::raft::reports::{self, RegistryStatus};
-use crate::raft::server::VERSION;
-use crate::raft::shared::{Raft, Shared};
+use crate::peers::wire::{self, WireError};
+use crate::reports::{self, RegistryStatus};
+use crate::server::VERSION;
+use crate::shared::{Raft, Shared};
 use crate::store::{LogId, Sample};
 
 /// The maximum number of samples read from one response.

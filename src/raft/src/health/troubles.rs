@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use crate::model::NodeId;
 use crate::observe::KnownBug;
-use crate::raft::shared::Shared;
+use crate::shared::Shared;
 
 /// A kind of problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

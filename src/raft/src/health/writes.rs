@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
-use crate::raft::ProposeError;
-use crate::raft::node::Node;
-use crate::raft::shared::Shared;
+use crate::ProposeError;
+use crate::node::Node;
+use crate::shared::Shared;
 
 /// The time without a successful write that is a problem.
 const FAILING_MAX: Duration = Duration::from_secs(10);

@@ -30,11 +30,11 @@ use crate::model::NodeId;
 use crate::observe::KnownBug;
 use crate::pb::peer as pb;
 use crate::pb::peer::peer_client::PeerClient;
-use crate::raft::peers::identity::PROTOCOL;
-use crate::raft::peers::transport::RESOLVE_TIMEOUT;
-use crate::raft::peers::{CallError, Peer, call, wire};
-use crate::raft::server::VERSION;
-use crate::raft::shared::{Raft, Shared};
+use crate::peers::identity::PROTOCOL;
+use crate::peers::transport::RESOLVE_TIMEOUT;
+use crate::peers::{CallError, Peer, call, wire};
+use crate::server::VERSION;
+use crate::shared::{Raft, Shared};
 use crate::store::delay::DELAY_MAX;
 use crate::store::{ClusterId, Incarnation, Member};
 

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::health::report::Report;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
-use crate::raft::health::report::Report;
-use crate::raft::peers::{CallError, call};
-use crate::raft::shared::Shared;
+use crate::peers::{CallError, call};
 use crate::secrets::ClusterKeys;
+use crate::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The interval once this node's keys are settled, when only a new voter could need them.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::MEMBER_POLL_TIMEOUT;
+use crate::error::MemberError;
+use crate::health::report::Report;
 use crate::model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
 use crate::model::{Command, CommandBody, EPHEMERAL_IDS, NodeId, Timestamp};
-use crate::raft::error::MemberError;
-use crate::raft::health::report::Report;
-use crate::raft::shared::Shared;
+use crate::shared::Shared;
 
 impl Shared {
     /// Raises the feature level to `level` if all members support it.

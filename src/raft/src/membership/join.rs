@@ -21,14 +21,14 @@ use openraft::ChangeMembers;
 use tokio::time::Instant;
 
 use super::{Proposed, describe};
+use crate::ephemeral::roster::Change;
+use crate::error::{MemberError, NotAppliedKind};
 use crate::model::limits::{CLOCK_LEVEL, SCALE_LEVEL};
 use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::pb::peer as pb;
-use crate::raft::ephemeral::roster::Change;
-use crate::raft::error::{MemberError, NotAppliedKind};
-use crate::raft::peers::identity::PROTOCOL;
-use crate::raft::peers::{CallError, Peer, call, wire};
-use crate::raft::shared::Shared;
+use crate::peers::identity::PROTOCOL;
+use crate::peers::{CallError, Peer, call, wire};
+use crate::shared::Shared;
 use crate::store::{AppliedState, ClusterId, Incarnation, Member};
 
 /// The maximum length of an advertised address.
@@ -466,7 +466,7 @@ pub(super) fn read_response(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::tests::member;
+    use crate::tests::member;
 
     #[test]
     fn admission_depends_on_id_address_and_incarnation() {

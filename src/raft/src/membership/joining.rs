@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::join::{Invitation, read_response, send_join};
+use crate::NOT_A_PEER_ADDRESS;
+use crate::error::MemberError;
+use crate::health::troubles::{Trouble, TroubleKind};
 use crate::model::NodeId;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::pb::peer as pb;
-use crate::raft::NOT_A_PEER_ADDRESS;
-use crate::raft::error::MemberError;
-use crate::raft::health::troubles::{Trouble, TroubleKind};
-use crate::raft::peers::CallError;
-use crate::raft::peers::identity::PROTOCOL;
-use crate::raft::shared::Shared;
+use crate::peers::CallError;
+use crate::peers::identity::PROTOCOL;
+use crate::shared::Shared;
 use crate::store::ClusterId;
 
 /// The delay between join requests.

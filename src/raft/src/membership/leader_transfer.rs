@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::model::NodeId;
-use crate::raft::shared::{Raft, Shared};
+use crate::shared::{Raft, Shared};
 
 /// How long a leader searches for a successor. Other nodes wait just as long to see the new leader.
 pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -12,13 +12,13 @@ use openraft::ChangeMembers;
 use tokio::time::Instant;
 
 use super::{MEMBER_POLL_TIMEOUT, MemberChange, Proposed, no_member};
+use crate::error::MemberError;
+use crate::health::troubles::TroubleKind;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
-use crate::raft::error::MemberError;
-use crate::raft::health::troubles::TroubleKind;
-use crate::raft::peers::call;
-use crate::raft::peers::exclusions::Standing;
-use crate::raft::shared::Shared;
+use crate::peers::call;
+use crate::peers::exclusions::Standing;
+use crate::shared::Shared;
 use crate::store::Member;
 
 /// The process at the new address.

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::health::troubles::{Trouble, TroubleKind};
 use crate::pb::peer as pb;
-use crate::raft::health::troubles::{Trouble, TroubleKind};
-use crate::raft::peers::wire;
-use crate::raft::shared::Shared;
+use crate::peers::wire;
+use crate::shared::Shared;
 use crate::store::ClusterId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Demotes a member that has lost entries ([`crate::raft::peers::exclusions`]), and promotes it once it
+//! Demotes a member that has lost entries ([`crate::peers::exclusions`]), and promotes it once it
 //! has caught up.
 //!
 //! The leader first writes a status document, so that a later leader continues the work. The document
@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use super::MemberChange;
 use crate::clock;
 use crate::controller::{self, Controller, Leadership, WriteError};
+use crate::error::MemberError;
+use crate::health::troubles::{Trouble, TroubleKind};
 use crate::model::NodeId;
 use crate::model::Stored as _;
 use crate::model::limits::ACME_LEVEL;
-use crate::raft::error::MemberError;
-use crate::raft::health::troubles::{Trouble, TroubleKind};
-use crate::raft::node::Node;
-use crate::raft::peers::exclusions::{Excluded, Reversion, Standing};
-use crate::raft::shared::Shared;
+use crate::node::Node;
+use crate::peers::exclusions::{Excluded, Reversion, Standing};
+use crate::shared::Shared;
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -7,12 +7,12 @@ use tokio::time::Instant;
 
 use super::leader_transfer::HAND_OVER_TIMEOUT;
 use super::{MEMBER_POLL_TIMEOUT, MemberChange};
+use crate::error::{MemberError, NotAppliedKind};
 use crate::model::NodeId;
 use crate::pb::peer::ChangeMemberRequest;
 use crate::pb::peer::change_member_request::Change;
-use crate::raft::error::{MemberError, NotAppliedKind};
-use crate::raft::peers::{CallError, call, wire_outcome};
-use crate::raft::shared::Shared;
+use crate::peers::{CallError, call, wire_outcome};
+use crate::shared::Shared;
 
 impl Shared {
     /// Makes a change from any node, and waits until this node's status reflects it.

@@ -4,7 +4,7 @@
 //! voted. It learns that from the first append whose previous entry it had acknowledged and now lacks.
 //! It stores the leader's last log ID as its *floor*, and only then says so in every response. The
 //! leader withholds its acknowledgements from openraft until
-//! [`crate::raft::membership::readmission`] has demoted it.
+//! [`crate::membership::readmission`] has demoted it.
 //!
 //! The floor replaces what the member has forgotten: it votes and campaigns only in later terms, and
 //! only for a log that reaches the floor.
@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::election::Candidacy;
 use crate::model::Stored;
 use crate::model::{NodeId, Timestamp};
-use crate::raft::election::Candidacy;
-use crate::raft::tiers::Tiers;
 use crate::store::LogCloser;
+use crate::tiers::Tiers;
 
 /// The status document about a member's old disk, which a later leader acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -31,17 +31,17 @@ use super::learner_link::LearnerLink;
 use super::wire::{self, WireError};
 use super::{CallError, Peer, Peers, call};
 use crate::backoff::Backoff;
+use crate::election::ElectionTimer;
+use crate::election::timing::Timing;
+use crate::health::reception::Reception;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::snapshot_request::Part;
-use crate::raft::election::ElectionTimer;
-use crate::raft::election::timing::Timing;
-use crate::raft::health::reception::Reception;
-use crate::raft::tiers::Tiers;
 use crate::store::delay::DELAY_MAX;
 use crate::store::{
     Blocking, Entry, Member, Snapshot, SnapshotFile, SnapshotTrigger, TypeConfig, Vote,
 };
+use crate::tiers::Tiers;
 
 /// The maximum total size of the entries in one append. A single larger entry is sent alone.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -1,11 +1,11 @@
 //! Encodes and decodes the outcomes and errors that the leader returns for forwarded commands.
 
 use super::wire::WireError;
+use crate::error::{MemberError, NotAppliedKind, ProposeError, not_applied, unknown};
 use crate::model::access::AccessRefusal;
 use crate::model::{Kind, Name, Outcome, Refusal, ResourceKey, ResultItem, Revision};
 use crate::pb::peer as pb;
 use crate::pb::peer::refused::{self, Refusal as Message};
-use crate::raft::error::{MemberError, NotAppliedKind, ProposeError, not_applied, unknown};
 
 fn key(key: ResourceKey) -> Option<pb::ResourceKey> {
     Some(pb::ResourceKey {

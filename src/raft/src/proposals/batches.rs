@@ -21,14 +21,14 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Admitted, COMMAND_BYTES_MAX};
+use crate::error::{NotAppliedKind, ProposeError, not_applied, unknown};
+use crate::membership::bootstrap::HELLO_TIMEOUT;
 use crate::model::{NodeId, Outcome};
 use crate::observe::crash_point;
 use crate::pb::peer as pb;
-use crate::raft::error::{NotAppliedKind, ProposeError, not_applied, unknown};
-use crate::raft::membership::bootstrap::HELLO_TIMEOUT;
-use crate::raft::peers::wire_outcome::read_propose_result;
-use crate::raft::peers::{CallError, Peer, call};
-use crate::raft::shared::Shared;
+use crate::peers::wire_outcome::read_propose_result;
+use crate::peers::{CallError, Peer, call};
+use crate::shared::Shared;
 
 /// The maximum number of commands in one batch.
 pub(crate) const BATCH_COUNT_MAX: usize = 1024;
@@ -355,7 +355,7 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::proposals::Admission;
+    use crate::proposals::Admission;
 
     /// Pushes a command of the given size.
     fn push(lane: &Lane, bytes: usize) -> (u64, bool, oneshot::Receiver<ProposalResult>) {

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use crate::model::{NodeId, Published, Revision};
 use crate::pb::peer as pb;
-use crate::raft::peers::call;
-use crate::raft::shared::Shared;
-use crate::raft::status::{MemberLive, SILENT_EPHEMERAL};
+use crate::peers::call;
+use crate::shared::Shared;
+use crate::status::{MemberLive, SILENT_EPHEMERAL};
 
 /// How long a member may wait before responding to each request. The wait is short so that regular
 /// responses show that the member is alive.

@@ -7,8 +7,8 @@ use tonic::Status;
 
 use super::{FURTHER_WRITES, PeerService, core_failed, disk_failed, malformed, refused};
 use crate::pb::peer as pb;
-use crate::raft::peers::wire;
-use crate::raft::shared::Raft;
+use crate::peers::wire;
+use crate::shared::Raft;
 use crate::store::LogId;
 
 impl PeerService {

@@ -6,8 +6,8 @@ use tonic::{Status, Streaming};
 use super::{PeerService, core_failed, disk_failed};
 use crate::pb::peer as pb;
 use crate::pb::peer::snapshot_request::Part;
-use crate::raft::peers::network::SNAPSHOT_CHUNK_TIMEOUT;
-use crate::raft::shared::Raft;
+use crate::peers::network::SNAPSHOT_CHUNK_TIMEOUT;
+use crate::shared::Raft;
 use crate::store::{Snapshot, SnapshotFile, Vote};
 
 /// Installs a snapshot, waits until the entries that it covers are durable, and returns this node's

@@ -3,7 +3,7 @@
 use raftgate_testing::files::copy_directory;
 
 use super::*;
-use crate::raft::peers::{call, wire};
+use crate::peers::{call, wire};
 
 /// The offset of the labels under which the copies are stored.
 const COPY: u64 = 10;

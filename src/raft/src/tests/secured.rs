@@ -3,7 +3,7 @@
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::raft::peers::transport::Transport;
+use crate::peers::transport::Transport;
 use crate::tls::PeerTls;
 use crate::tls::pki::Pki;
 

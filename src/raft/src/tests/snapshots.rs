@@ -8,7 +8,7 @@ use tonic::transport::Channel;
 
 use super::*;
 use crate::pb::peer::snapshot_request::Part;
-use crate::raft::peers::wire;
+use crate::peers::wire;
 
 /// A receiving node, and another node's snapshot with the header that a peer would send.
 struct Receiving {

@@ -10,7 +10,7 @@ use crate::model::Stored as _;
 use crate::model::Timestamp;
 use crate::model::acme::{Schedule, certificate_id};
 use crate::model::hostname::wildcard_of;
-use crate::table::{Certificate, Snapshot};
+use crate::{Certificate, Snapshot};
 
 /// The longest time before its expiry at which a certificate stops covering other hosts.
 const MARGIN_SECONDS_MAX: i64 = 7 * 86_400;
@@ -63,7 +63,7 @@ impl Snapshot {
     }
 
     /// Returns the wildcard of `host`, if a route has it and both have the same issuer.
-    pub(in crate::table) fn route_wildcard_of(&self, host: &str) -> Option<String> {
+    pub(crate) fn route_wildcard_of(&self, host: &str) -> Option<String> {
         let wildcard = wildcard_of(host).filter(|it| self.index.hosts().contains(it))?;
         let issuer = self.acme.issuer_of_routes(&wildcard)?;
         (self.acme.issuer_of_routes(host)?.name == issuer.name).then_some(wildcard)

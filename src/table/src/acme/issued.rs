@@ -7,12 +7,12 @@ use imbl::OrdMap;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
+use crate::Certificate;
 use crate::model::Stored as _;
 use crate::model::acme::{Challenge, Issued, Order, SealedCopies};
 use crate::model::spec::Chain;
 use crate::model::{Kind, Name, Revision, Status, Timestamp};
 use crate::secrets::{Keyring, OpenError, SecretLocation};
-use crate::table::Certificate;
 
 #[derive(Debug)]
 struct Entry {
@@ -25,10 +25,10 @@ struct Entry {
 
 /// An issued certificate that can be served.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::table) struct Candidate<'a> {
-    pub(in crate::table) certificate: &'a Arc<Certificate>,
+pub(crate) struct Candidate<'a> {
+    pub(crate) certificate: &'a Arc<Certificate>,
     /// Whether its CA is neither the issuer's nor the fallback's. It may be a staging CA.
-    pub(in crate::table) is_former: bool,
+    pub(crate) is_former: bool,
     pub(super) server: &'a str,
     /// The hosts for which it is stored.
     pub(super) hosts: &'a [String],

@@ -24,11 +24,7 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    pub(in crate::table) fn new(
-        name: Name,
-        revision: Revision,
-        settings: IssuerSettings,
-    ) -> Issuer {
+    pub(crate) fn new(name: Name, revision: Revision, settings: IssuerSettings) -> Issuer {
         let spec = settings.spec;
         let key_id = spec.binding.as_ref().map_or("", |binding| &binding.key_id);
         Issuer {
@@ -43,7 +39,7 @@ impl Issuer {
     }
 
     /// Returns the reason why an order for `hosts` must fail, if that is known.
-    pub(in crate::table) fn obstacle(&self, hosts: &[impl AsRef<str>]) -> Option<String> {
+    pub(crate) fn obstacle(&self, hosts: &[impl AsRef<str>]) -> Option<String> {
         let mut hosts = hosts.iter().map(AsRef::as_ref);
         let lacks_dns = self.dns.is_none() && hosts.clone().any(|host| host.starts_with('*'));
         hosts

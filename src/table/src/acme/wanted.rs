@@ -6,11 +6,11 @@ use std::time::SystemTime;
 
 use super::coverage::Coverage;
 use super::{Issuer, Request};
+use crate::certificates::best_at;
 use crate::model::Stored as _;
 use crate::model::acme::{Issued, certificate_id, unissuable};
 use crate::model::{Name, Revision, Timestamp};
-use crate::table::certificates::best_at;
-use crate::table::{Certificate, Snapshot};
+use crate::{Certificate, Snapshot};
 
 /// An issuer, and the ID of the status documents about the certificate that it orders.
 pub type Source = (Arc<Issuer>, String);

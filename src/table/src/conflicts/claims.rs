@@ -8,9 +8,9 @@ use equivalent::{Comparable, Equivalent};
 use imbl::OrdSet;
 use smol_str::SmolStr;
 
+use crate::index::key::{ANY_HOST, HostPattern, suffixes};
+use crate::index::rule::{CompiledRoute, CompiledRule};
 use crate::model::{Kind, Name, Revision};
-use crate::table::index::key::{ANY_HOST, HostPattern, suffixes};
-use crate::table::index::rule::{CompiledRoute, CompiledRule};
 
 /// A placeholder that means all listeners. No real listener has an empty name.
 pub(super) const EVERY_LISTENER: &str = "";

@@ -10,12 +10,12 @@ use std::ops::ControlFlow;
 use itertools::Itertools as _;
 
 use super::{CLOSEST_MAX, failure_text, path_text};
+use crate::AcceptedRoutes;
+use crate::index::conditions::{Condition, Failure, RequestView};
+use crate::index::key::HostPattern;
+use crate::index::rule::Candidate;
 use crate::model::spelling::suggestion;
-use crate::table::AcceptedRoutes;
-use crate::table::index::conditions::{Condition, Failure, RequestView};
-use crate::table::index::key::HostPattern;
-use crate::table::index::rule::Candidate;
-use crate::table::snapshot::Snapshot;
+use crate::snapshot::Snapshot;
 
 /// The maximum number of routes to scan for candidates with a different path.
 const CLOSEST_SCANNED_MAX: usize = 100_000;

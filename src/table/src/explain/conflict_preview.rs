@@ -1,5 +1,5 @@
 //! Predicts which routes a write will deactivate because of a conflict
-//! ([`crate::table::conflicts`]), before the write is proposed.
+//! ([`crate::conflicts`]), before the write is proposed.
 //!
 //! The prediction uses the current table. If another write is committed first, `/v1/table` shows
 //! the actual result. If a write has too many routes to check in advance, its conflicts are read
@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::compile::compile_route;
+use crate::conflicts::RouteConflicts;
+use crate::index::rule::CompiledRoute;
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::{Resource, ResourceKey, Timestamp};
-use crate::table::compile::compile_route;
-use crate::table::conflicts::RouteConflicts;
-use crate::table::index::rule::CompiledRoute;
-use crate::table::snapshot::Snapshot;
+use crate::snapshot::Snapshot;
 
 /// The parts of an HTTP or gRPC route that determine its conflicts.
 #[derive(Debug, Clone)]

@@ -14,8 +14,8 @@ use super::index::conditions::{Condition, Failure, RequestView};
 use super::index::key::{ANY_HOST, HostPattern};
 use super::index::rule::Candidate;
 use super::snapshot::Snapshot;
+use crate::listeners::AcceptedRoutes;
 use crate::model::Revision;
-use crate::table::listeners::AcceptedRoutes;
 
 /// The result of [`Snapshot::explain`](super::Snapshot::explain). It is serialised in camelCase for
 /// `POST /v1/explain`.

@@ -9,7 +9,7 @@ use memchr::memmem::Finder;
 
 use crate::model::schema::walk::references;
 use crate::model::{Kind, Resource, ResourceKey};
-use crate::table::snapshot::Snapshot;
+use crate::snapshot::Snapshot;
 
 /// The maximum number of referring resources that are listed by name.
 const USERS_NAMED_MAX: usize = 3;

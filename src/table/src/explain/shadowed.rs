@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use super::conflict_preview::Others;
+use crate::index::Index;
+use crate::index::rule::{Candidate, CompiledRoute};
+use crate::index::shard::fits;
 use crate::model::ResourceKey;
 use crate::model::spec::{PathMatch, PathMatchType, RouteSpec};
-use crate::table::index::Index;
-use crate::table::index::rule::{Candidate, CompiledRoute};
-use crate::table::index::shard::fits;
-use crate::table::snapshot::Snapshot;
+use crate::snapshot::Snapshot;
 
 /// The maximum number of candidates with the same host and path that each match is compared with.
 const COMPARED_MAX: usize = 256;

@@ -10,7 +10,7 @@ use crate::model::hostname::intersect;
 use crate::model::spec::{AddressRules, Authentication, Filter, PathMatch, PolicySpec, Rule};
 use crate::model::{Kind, Name, ResourceKey};
 use crate::policy::section_for_requests;
-use crate::table::{AttachedPolicy, CompiledRule, Snapshot};
+use crate::{AttachedPolicy, CompiledRule, Snapshot};
 
 /// The number of new paths with identifiers that each masked shape is compared with.
 const PATHS_MAX: usize = 1_000;

@@ -7,13 +7,13 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method};
 
 use super::shape::{Met, Shape, conditions, masked};
+use crate::index::conditions::Failure;
+use crate::index::key::ANY_HOST;
+use crate::index::rule::Candidate;
 use crate::model::Name;
 use crate::model::hostname::intersect;
 use crate::model::spec::{ListenerRole, PathMatch, PathMatchType, StreamMode, ValueMatch};
-use crate::table::index::conditions::Failure;
-use crate::table::index::key::ANY_HOST;
-use crate::table::index::rule::Candidate;
-use crate::table::{AcceptedRoutes, CompiledRule, OpenListener, RequestView, Snapshot};
+use crate::{AcceptedRoutes, CompiledRule, OpenListener, RequestView, Snapshot};
 
 /// The rule that a shape finds, if it matches none of the doubtful candidates before it.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::spec::{RouteMatch, StreamMode, ValueMatch};
 use crate::model::{Kind, Revision};
-use crate::table::{AcceptedRoutes, Matched, OpenListener, RequestView, Snapshot};
+use crate::{AcceptedRoutes, Matched, OpenListener, RequestView, Snapshot};
 
 /// The longest path segment or name that is kept.
 const WORD_BYTES_MAX: usize = 24;

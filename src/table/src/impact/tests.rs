@@ -11,7 +11,7 @@ use super::*;
 use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
-use crate::table::{AcceptedRoutes, RequestView, Snapshot};
+use crate::{AcceptedRoutes, RequestView, Snapshot};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const ONCE: Amount = Amount {
@@ -531,8 +531,8 @@ fn a_scanner_displaces_neither_a_rare_request_nor_the_shares() {
 
 #[test]
 fn a_route_behind_a_wide_expression_is_shadowed() {
+    use crate::Others;
     use crate::model::spec::read_route;
-    use crate::table::Others;
 
     let shadowed = |state: &State, spec: Value| {
         let written = (

@@ -24,7 +24,7 @@ use crate::model::spec::{
     AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
     JwtMethod, TokenSubject,
 };
-use crate::table::{Consumer, Consumers, Credential};
+use crate::{Consumer, Consumers, Credential};
 
 /// The reason for refusing a request that has no credential at all.
 pub const NO_CREDENTIAL: &str = "no credential was provided";

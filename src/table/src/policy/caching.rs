@@ -3,8 +3,8 @@
 use http::header::{AUTHORIZATION, COOKIE, IF_MATCH, IF_UNMODIFIED_SINCE, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
+use crate::AttachedPolicy;
 use crate::model::spec::{Filter, KeySettings, NameFilter};
-use crate::table::AttachedPolicy;
 
 /// The parts of header names that suggest a credential, which the backend may check itself.
 const CREDENTIAL_WORDS: [&str; 17] = [

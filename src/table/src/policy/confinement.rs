@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::Caller;
+use crate::Matched;
 use crate::model::Name;
-use crate::table::Matched;
 
 /// The confined callers of a request: their indexes, and the prefixes of their namespaces.
 #[derive(Debug, Clone, Default)]

@@ -8,7 +8,7 @@ use http::{HeaderMap, Method};
 use super::{Checks, NoAuthService, Question, Section, Step, decide, explain_with};
 use crate::model::Name;
 use crate::model::spec::PolicySpec;
-use crate::table::{AttachedPolicy, Matched};
+use crate::{AttachedPolicy, Matched};
 
 /// The reason why a section that needs a request closes a connection.
 const NEEDS_REQUEST: &str = "it needs an HTTP request";

@@ -4,7 +4,7 @@ use super::{
     Checks, Confinement, Evaluation, NoAuthService, Passed, Question, Reason, Section, Verdict,
     steps,
 };
-use crate::table::AttachedPolicy;
+use crate::AttachedPolicy;
 
 /// One step of an explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]

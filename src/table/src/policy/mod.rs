@@ -83,7 +83,7 @@ use crate::model::Name;
 use crate::model::spec::{
     AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse, PolicySpec,
 };
-use crate::table::{AttachedPolicy, Consumer, Consumers, Matched, Policy};
+use crate::{AttachedPolicy, Consumer, Consumers, Matched, Policy};
 
 /// A policy section that can reject a request. The variants are in evaluation order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use super::{Caller, Question};
 use crate::limits::{KeyHasher, Limits, Rate, Verdict};
 use crate::model::Name;
 use crate::model::spec::{LimitKey, Quota, RateLimit};
-use crate::table::{Policy, Snapshot};
+use crate::{Policy, Snapshot};
 
 /// The state of a rate limit after a request.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,11 +15,11 @@ use thiserror::Error;
 
 use super::session_claims::Namers;
 use super::{Claims, Question, User, cookie_values};
+use crate::Snapshot;
 use crate::model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS, WITHOUT_SID};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Login, Renewal};
 use crate::model::{Digest, Name, Timestamp};
-use crate::table::Snapshot;
 
 /// The start of the names of all login cookies. Backends never get them.
 pub const LOGIN_COOKIE_PREFIX: &str = "__Host-raftgate-login-";

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use super::{Hidden, cookie_value, parameter_value};
 use crate::model::client_info::{is_consumer_claim, is_spelled_like};
 use crate::model::overrides::remove_where;
-use crate::table::{AttachedPolicy, Service, Snapshot};
+use crate::{AttachedPolicy, Service, Snapshot};
 
 /// The headers of one request that tell a backend who the caller is.
 #[derive(Debug, Clone, Default)]

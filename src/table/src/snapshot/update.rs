@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 use imbl::{OrdMap, OrdSet};
 
 use super::Snapshot;
+use crate::compile::{Compilation, Compiled, PARALLEL_MIN, compile, run_in_parallel};
+use crate::guards::Guards;
+use crate::index::Index;
+use crate::index::routes::Routes;
+use crate::index::rule::CompiledRoute;
 use crate::model::{Kind, Resource, ResourceKey, State};
-use crate::table::compile::{Compilation, Compiled, PARALLEL_MIN, compile, run_in_parallel};
-use crate::table::guards::Guards;
-use crate::table::index::Index;
-use crate::table::index::routes::Routes;
-use crate::table::index::rule::CompiledRoute;
-use crate::table::unreadable::closed_listener;
+use crate::unreadable::closed_listener;
 
 impl Snapshot {
     /// Rebuilds the guard index if a service or a listener has gained its first guard.
@@ -47,11 +47,7 @@ impl Snapshot {
 
     /// Replaces everything that a trial has not `changed` with the equal values of `current`. The
     /// proxy compares them by address, and would otherwise rebuild its state whenever the table switches.
-    pub(in crate::table) fn share_unchanged(
-        &mut self,
-        current: &Snapshot,
-        changed: &[ResourceKey],
-    ) {
+    pub(crate) fn share_unchanged(&mut self, current: &Snapshot, changed: &[ResourceKey]) {
         let own_services = std::mem::replace(&mut self.services, current.services.clone());
         let own_policies = std::mem::replace(&mut self.policies, current.policies.clone());
         for ResourceKey { kind, name } in changed {
@@ -135,7 +131,7 @@ impl Snapshot {
         None
     }
 
-    pub(in crate::table) fn add_route(&mut self, route: Arc<CompiledRoute>) {
+    pub(crate) fn add_route(&mut self, route: Arc<CompiledRoute>) {
         self.pattern_count += route.pattern_count();
         self.conflicts.enter(&route, self.routes.values());
         self.index_route(&route);
@@ -180,7 +176,7 @@ impl Snapshot {
     }
 
     /// Adds all routes to a snapshot that has none. This is faster than adding them one by one.
-    pub(in crate::table) fn fill(&mut self, routes: Vec<Arc<CompiledRoute>>) {
+    pub(crate) fn fill(&mut self, routes: Vec<Arc<CompiledRoute>>) {
         // Conflicts are possible only if there is a gRPC route.
         if routes.iter().any(|route| route.key.kind.is_grpc()) {
             for (entered, route) in routes.iter().enumerate() {
@@ -231,7 +227,7 @@ impl Snapshot {
             .for_each(|(listener, key)| self.unbind(listener, &key));
     }
 
-    pub(in crate::table) fn remove(&mut self, key: &ResourceKey) {
+    pub(crate) fn remove(&mut self, key: &ResourceKey) {
         self.not_compiled.remove(key);
         match key.kind {
             kind if kind.is_route() => {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::documents::{apply, put};
 use crate::model::path::{EscapedSlashes, normalize};
 use crate::model::{Kind, Name, Operation, ResourceKey, State};
-use crate::table::{Matched, RequestView, Snapshot};
+use crate::{Matched, RequestView, Snapshot};
 
 /// Builds a rule from a string such as `+=/admin`.
 ///

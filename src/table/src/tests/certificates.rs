@@ -12,7 +12,7 @@ use super::documents::{apply, put};
 use crate::model::spec::canonical;
 use crate::model::{Kind, Name, Operation, ResourceKey, State};
 use crate::secrets::{Keyring, SecretLocation};
-use crate::table::{Chain, Snapshot};
+use crate::{Chain, Snapshot};
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()

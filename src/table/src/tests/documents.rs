@@ -11,13 +11,13 @@ use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, Revision, State, Timestamp,
     Transaction,
 };
-use crate::table::{CANDIDATES_MAX, CLOSEST_MAX, Live, Snapshot};
+use crate::{CANDIDATES_MAX, CLOSEST_MAX, Live, Snapshot};
 
 pub(super) fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-pub(in crate::table) fn apply(state: &mut State, operations: Vec<Operation>) {
+pub(crate) fn apply(state: &mut State, operations: Vec<Operation>) {
     let body = CommandBody::Transaction(Transaction {
         operations,
         ..Transaction::default()
@@ -36,7 +36,7 @@ pub(super) fn put_bytes(kind: Kind, resource: &str, spec: &[u8]) -> Operation {
     }
 }
 
-pub(in crate::table) fn put(kind: Kind, resource: &str, spec: &Value) -> Operation {
+pub(crate) fn put(kind: Kind, resource: &str, spec: &Value) -> Operation {
     put_bytes(kind, resource, spec.to_string().as_bytes())
 }
 

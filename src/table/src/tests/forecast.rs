@@ -11,7 +11,7 @@ use super::seeds::seeds;
 use super::updates::random_operation;
 use crate::model::spec::{parse_grpc_route, parse_route};
 use crate::model::{Kind, Operation, ResourceKey, State};
-use crate::table::{Others, RouteOutline, Snapshot};
+use crate::{Others, RouteOutline, Snapshot};
 
 /// Returns the outline that the admin API would pass on for `operation`. The outer `None` means
 /// that the API would reject the document.

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::TestRequest;
 use super::documents::{apply, get, grpc, name, put};
+use crate::Snapshot;
 use crate::model::{Kind, Operation, ResourceKey, State};
-use crate::table::Snapshot;
 
 /// Returns the route that serves the request, or the status of its refusal.
 fn outcome(table: &Arc<Snapshot>, request: &TestRequest) -> String {

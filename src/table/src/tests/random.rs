@@ -11,9 +11,9 @@ use super::{
     PathMatchType, RouteMatch, RouteSpec, Snapshot, TestRequest, TestRoute, add, header_match,
     matched_rule, path_match, push, query_match, reference, rule_of, snapshot_of,
 };
+use crate::index::shard::{captures, literal_prefix};
 use crate::model::spec::{PathMatch, Pattern};
 use crate::model::template::{Segment, Template};
-use crate::table::index::shard::{captures, literal_prefix};
 
 const HOSTS: [&str; 6] = ["com", "a.com", "b.a.com", "c.b.a.com", "d.com", "x.y.a.com"];
 const PATTERNS: [&str; 7] = [
@@ -266,7 +266,7 @@ fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestReq
         assert!(
             closest
                 .clone()
-                .all(|over| over.condition == crate::table::Condition::Path),
+                .all(|over| over.condition == crate::Condition::Path),
             "seed {seed}"
         );
         return assert_eq!(closest.count(), explained.candidates.len(), "seed {seed}");
@@ -276,7 +276,7 @@ fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestReq
         .iter()
         .map(|candidate| {
             let condition = candidate.passed_over.as_ref().map(|over| over.condition);
-            let is_match = matches!(condition, None | Some(crate::table::Condition::Precedence));
+            let is_match = matches!(condition, None | Some(crate::Condition::Precedence));
             (
                 format!(
                     "{}/{}/{}",
@@ -286,7 +286,7 @@ fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestReq
             )
         })
         .collect();
-    let shown = expected.len().min(crate::table::CANDIDATES_MAX);
+    let shown = expected.len().min(crate::CANDIDATES_MAX);
     assert_eq!(found, expected[..shown], "seed {seed}: {request:?}");
     let outcome = explained
         .outcome

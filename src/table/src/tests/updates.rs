@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::documents::{apply, call, get, grpc, name, put, put_bytes, service, to};
 use super::seeds::seeds;
+use crate::Snapshot;
 use crate::model::{Kind, Operation, ResourceKey, Revision, State};
-use crate::table::Snapshot;
 
 pub(super) fn random_operation(rng: &mut Rng, state: &State) -> Operation {
     let names = ["a", "b", "c", "d", "e"];

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::reach::Reach;
 use super::{Trial, TrialTable};
+use crate::Snapshot;
 use crate::model::trial::{Record, Running};
 use crate::model::{Kind, ResourceKey, State, Stored as _};
-use crate::table::Snapshot;
 
 const OVER: &str = "the trial has ended, or another write has changed one of its resources";
 

@@ -8,8 +8,8 @@ use memchr::memmem;
 use super::TrialTable;
 use crate::model::schema::walk::references_in;
 use crate::model::{Kind, Name, ResourceKey, State};
-use crate::table::policies::references;
-use crate::table::{CompiledRule, Snapshot};
+use crate::policies::references;
+use crate::{CompiledRule, Snapshot};
 
 /// The services and policies that a trial changes, or that use one that it changes.
 #[derive(Debug, Default)]

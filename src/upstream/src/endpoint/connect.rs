@@ -11,28 +11,22 @@ use tokio_rustls::client::TlsStream;
 
 use super::Endpoint;
 use super::counted_stream::CountedStream;
+use crate::addresses::Target;
 use crate::descriptors;
-use crate::upstream::addresses::Target;
-use crate::upstream::error::{ExchangeError, SendFailure};
-use crate::upstream::http1::{Http1, Wire};
-use crate::upstream::http2::{self, HandshakeError};
-use crate::upstream::monitor::host_name::HostName;
-use crate::upstream::overload::Slot;
-use crate::upstream::tls::{Secured, TlsError, TlsProblem};
+use crate::error::{ExchangeError, SendFailure};
+use crate::http1::{Http1, Wire};
+use crate::http2::{self, HandshakeError};
+use crate::monitor::host_name::HostName;
+use crate::overload::Slot;
+use crate::tls::{Secured, TlsError, TlsProblem};
 
 /// A connection with or without TLS.
-pub(in crate::upstream) trait ByteStream:
-    AsyncRead + AsyncWrite + Unpin
-{
-}
+pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> ByteStream for T {}
 
 impl Endpoint {
-    pub(in crate::upstream) async fn open_http1(
-        &self,
-        slot: Option<Slot>,
-    ) -> Result<Box<Http1>, SendFailure> {
+    pub(crate) async fn open_http1(&self, slot: Option<Slot>) -> Result<Box<Http1>, SendFailure> {
         let stream = self.connect().await?;
         let wire = match &self.tls {
             None => Wire::Clear(stream),
@@ -41,7 +35,7 @@ impl Endpoint {
         Ok(Http1::new(wire, slot))
     }
 
-    pub(in crate::upstream) async fn begin_http2(
+    pub(crate) async fn begin_http2(
         &self,
         slot: Option<Slot>,
     ) -> Result<http2::Begun, SendFailure> {
@@ -90,9 +84,7 @@ impl Endpoint {
 
     /// Opens a raw connection, with TLS if the service uses it, for callers that speak HTTP
     /// themselves.
-    pub(in crate::upstream) async fn open_stream(
-        &self,
-    ) -> Result<Box<dyn ByteStream>, SendFailure> {
+    pub(crate) async fn open_stream(&self) -> Result<Box<dyn ByteStream>, SendFailure> {
         let stream = self.connect_for_check().await?;
         Ok(match &self.tls {
             None => Box::new(stream),
@@ -101,7 +93,7 @@ impl Endpoint {
     }
 
     /// Opens a connection without TLS.
-    pub(in crate::upstream) async fn connect(&self) -> Result<TcpStream, SendFailure> {
+    pub(crate) async fn connect(&self) -> Result<TcpStream, SendFailure> {
         let stream = match &self.target {
             Target::Address(address) => self.connect_to(*address).await,
             Target::Name(name, port) => self.connect_by_name(name, *port).await?,

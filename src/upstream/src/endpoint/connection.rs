@@ -11,10 +11,10 @@ use http::{Request, Response, StatusCode};
 
 use super::Endpoint;
 use super::response_body::UpstreamBody;
-use crate::upstream::body::RequestBody;
-use crate::upstream::error::{ExchangeError, SendError};
-use crate::upstream::http1::Http1;
-use crate::upstream::http2::{Exchange, Slot, Unsent};
+use crate::body::RequestBody;
+use crate::error::{ExchangeError, SendError};
+use crate::http1::Http1;
+use crate::http2::{Exchange, Slot, Unsent};
 
 /// The transport of a request, by protocol.
 #[derive(Debug)]
@@ -138,7 +138,7 @@ impl Connection {
         let Channel::Http1(connection) = &mut self.0 else {
             return;
         };
-        while connection.listen() == crate::upstream::http1::IdleInput::Nothing {
+        while connection.listen() == crate::http1::IdleInput::Nothing {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::upstream::overload::Slot;
+use crate::overload::Slot;
 
 #[derive(Debug)]
 pub(super) struct CountedStream<S> {

@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::upstream::error::SendFailure;
-use crate::upstream::http1::Http1;
+use crate::error::SendFailure;
+use crate::http1::Http1;
 
 /// The maximum age at which an attempt can be taken over by another request. The age is also capped
 /// at a quarter of the connect timeout.

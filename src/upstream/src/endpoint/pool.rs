@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use tokio::task::{spawn_local, yield_now};
 
 use super::{Endpoint, IDLE_MAX};
-use crate::upstream::addresses::Target;
-use crate::upstream::http1::{Http1, IdleInput};
+use crate::addresses::Target;
+use crate::http1::{Http1, IdleInput};
 
 /// How long connection reuse is suspended after an endpoint sends bytes beyond the end of a
 /// response. Such bytes could arrive just after the next request has taken the connection, and be
@@ -16,7 +16,7 @@ const NO_REUSE_PERIOD: Duration = Duration::from_secs(60);
 
 impl Endpoint {
     /// Drops the connections that were idle for too long or were closed by the backend.
-    pub(in crate::upstream) fn sweep(&self, now: Instant) {
+    pub(crate) fn sweep(&self, now: Instant) {
         if matches!(&self.target, Target::Socket(socket) if !socket.is_allowed()) {
             // Busy connections must not return to the pool either.
             self.distrusted_since.set(Some(now));
@@ -34,7 +34,7 @@ impl Endpoint {
 
     /// Removes the endpoint from use. Idle connections close now, and busy ones when their requests
     /// finish.
-    pub(in crate::upstream) fn retire(&self) {
+    pub(crate) fn retire(&self) {
         self.is_retired.set(true);
         let idle = std::mem::take(&mut *self.idle.borrow_mut());
         self.budget.remove(idle.len());
@@ -57,7 +57,7 @@ impl Endpoint {
     }
 
     /// Ends the exchange on `connection`, and returns it to the pool if it can be reused.
-    pub(in crate::upstream) fn take_back(self: &Rc<Self>, mut connection: Box<Http1>) {
+    pub(crate) fn take_back(self: &Rc<Self>, mut connection: Box<Http1>) {
         if connection.has_extra_bytes() {
             self.distrust();
         }
@@ -67,7 +67,7 @@ impl Endpoint {
     }
 
     /// Hands `connection` to a waiting request, or stores it for the next one.
-    pub(in crate::upstream) fn keep(self: &Rc<Self>, mut connection: Box<Http1>) {
+    pub(crate) fn keep(self: &Rc<Self>, mut connection: Box<Http1>) {
         if self.waiting.is_empty() {
             return self.set_aside(connection);
         }
@@ -123,12 +123,12 @@ impl Endpoint {
     }
 
     /// Returns the time when the oldest idle connection became idle.
-    pub(in crate::upstream) fn oldest(&self) -> Option<Instant> {
+    pub(crate) fn oldest(&self) -> Option<Instant> {
         self.idle.borrow().front().map(|(since, _)| *since)
     }
 
     /// Closes the oldest idle connection.
-    pub(in crate::upstream) fn close_oldest(&self) {
+    pub(crate) fn close_oldest(&self) {
         if let Some((_, connection)) = self.idle.borrow_mut().pop_front() {
             // If every request opens a new connection, one connection per request is also closed
             // here, so avoid leaving sockets in `TIME_WAIT`.

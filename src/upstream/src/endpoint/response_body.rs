@@ -9,9 +9,9 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
 use super::Endpoint;
-use crate::upstream::error::ExchangeError;
-use crate::upstream::http1::{Http1, Switched};
-use crate::upstream::http2::ResponseStream;
+use crate::error::ExchangeError;
+use crate::http1::{Http1, Switched};
+use crate::http2::ResponseStream;
 
 /// The body of a backend's response. It owns the connection until the last byte has been read.
 ///

@@ -33,9 +33,9 @@ impl MissingSocket {
 
 /// A Unix socket, and the node's current list of allowed ones.
 #[derive(Debug, Clone)]
-pub(in crate::upstream) struct Socket {
-    pub(in crate::upstream) path: Box<str>,
-    pub(in crate::upstream) allowed: watch::Receiver<BTreeSet<String>>,
+pub(crate) struct Socket {
+    pub(crate) path: Box<str>,
+    pub(crate) allowed: watch::Receiver<BTreeSet<String>>,
 }
 
 impl Socket {

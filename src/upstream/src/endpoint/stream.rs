@@ -8,9 +8,9 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use super::Endpoint;
+use crate::error::SendFailure;
+use crate::http1::{Http1, Switched, Wire};
 use crate::model::spec::ProxyVersion;
-use crate::upstream::error::SendFailure;
-use crate::upstream::http1::{Http1, Switched, Wire};
 
 /// Returns the PROXY header for a connection between two addresses, or for one of the gateway's own.
 pub fn proxy_header(version: ProxyVersion, ends: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
@@ -79,12 +79,12 @@ impl Endpoint {
     }
 
     /// Makes each connection of a health check start with a PROXY header.
-    pub(in crate::upstream) fn announce_checks(&self, version: Option<ProxyVersion>) {
+    pub(crate) fn announce_checks(&self, version: Option<ProxyVersion>) {
         self.announces.set(version);
     }
 
     /// Opens a connection for a health check.
-    pub(in crate::upstream) async fn connect_for_check(&self) -> Result<TcpStream, SendFailure> {
+    pub(crate) async fn connect_for_check(&self) -> Result<TcpStream, SendFailure> {
         let mut stream = self.connect().await?;
         if let Some(version) = self.announces.get() {
             // Version 1 has no command for checks, and some servers refuse its unknown family.

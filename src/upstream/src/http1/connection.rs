@@ -15,7 +15,7 @@ use super::framing::{Content, Piece};
 use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::wire::{IdleInput, Wire};
-use crate::upstream::overload::Slot;
+use crate::overload::Slot;
 
 /// An HTTP/1.1 connection to a backend.
 ///
@@ -45,7 +45,7 @@ pub(crate) struct Http1 {
 }
 
 impl Http1 {
-    pub(in crate::upstream) fn new(wire: Wire, slot: Option<Slot>) -> Box<Http1> {
+    pub(crate) fn new(wire: Wire, slot: Option<Slot>) -> Box<Http1> {
         Box::new(Http1 {
             wire,
             outgoing: Outgoing::new(),
@@ -62,19 +62,19 @@ impl Http1 {
     }
 
     /// Begins an exchange; [`poll_head`](Http1::poll_head) drives it.
-    pub(in crate::upstream) fn begin(&mut self, request: Box<Request<RequestBody>>) {
+    pub(crate) fn begin(&mut self, request: Box<Request<RequestBody>>) {
         self.is_between_exchanges = false;
         self.outgoing.begin(request);
     }
 
     /// Returns true if the request has a body.
-    pub(in crate::upstream) fn has_body(&self) -> bool {
+    pub(crate) fn has_body(&self) -> bool {
         self.outgoing.has_body()
     }
 
     /// Polls for the response headers. Read the body with [`poll_frame`](Http1::poll_frame).
     /// `inform` receives all interim responses except `100 Continue`.
-    pub(in crate::upstream) fn poll_head(
+    pub(crate) fn poll_head(
         &mut self,
         cx: &mut Context<'_>,
         inform: &mut impl FnMut(Response<()>),
@@ -164,18 +164,18 @@ impl Http1 {
     }
 
     /// Returns true if it is certain that no part of the request was sent.
-    pub(in crate::upstream) fn is_unsent(&self) -> bool {
+    pub(crate) fn is_unsent(&self) -> bool {
         self.outgoing.is_unsent()
     }
 
     /// Takes back the request after a failure, if no response has started and the body can be
     /// replayed.
-    pub(in crate::upstream) fn take_request(&mut self) -> Option<Box<Request<RequestBody>>> {
+    pub(crate) fn take_request(&mut self) -> Option<Box<Request<RequestBody>>> {
         self.outgoing.take_request()
     }
 
     /// Polls for the next frame of the response body.
-    pub(in crate::upstream) fn poll_frame(
+    pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Http1Error>>> {
@@ -204,7 +204,7 @@ impl Http1 {
     }
 
     /// Takes the whole response body if it arrived with the headers and the request is fully sent.
-    pub(in crate::upstream) fn take_whole(&mut self) -> Option<Bytes> {
+    pub(crate) fn take_whole(&mut self) -> Option<Bytes> {
         let is_whole = matches!(self.content, Content::Length(length) if length == self.incoming.input.len() as u64);
         if !is_whole || !self.outgoing.is_done() {
             return None;
@@ -214,22 +214,22 @@ impl Http1 {
     }
 
     /// Returns true if the whole response has been read.
-    pub(in crate::upstream) fn is_response_complete(&self) -> bool {
+    pub(crate) fn is_response_complete(&self) -> bool {
         self.content.is_done()
     }
 
     /// Returns the remaining length of the response body.
-    pub(in crate::upstream) fn size_hint(&self) -> SizeHint {
+    pub(crate) fn size_hint(&self) -> SizeHint {
         self.content.size_hint()
     }
 
     /// Returns true if bytes arrived after the end of the response.
-    pub(in crate::upstream) fn has_extra_bytes(&self) -> bool {
+    pub(crate) fn has_extra_bytes(&self) -> bool {
         self.content.is_done() && !self.incoming.is_empty()
     }
 
     /// Ends the exchange. Returns true if the connection can be reused.
-    pub(in crate::upstream) fn end(&mut self) -> bool {
+    pub(crate) fn end(&mut self) -> bool {
         // An incomplete request, or bytes after the end of the response, make the connection
         // unusable (CVE-2025-4366).
         self.is_between_exchanges = self.outgoing.is_done() && self.content.is_done();
@@ -240,23 +240,23 @@ impl Http1 {
     }
 
     /// Returns true if the connection carried an earlier exchange.
-    pub(in crate::upstream) fn is_reused(&self) -> bool {
+    pub(crate) fn is_reused(&self) -> bool {
         self.is_reused
     }
 
     /// Checks whether any input has arrived since the last exchange. If so, the connection cannot
     /// be reused.
-    pub(in crate::upstream) fn listen(&mut self) -> IdleInput {
+    pub(crate) fn listen(&mut self) -> IdleInput {
         self.wire.listen()
     }
 
     /// Prepares a healthy connection for closing; see [`Wire::spare_port`].
-    pub(in crate::upstream) fn spare_port(&self) {
+    pub(crate) fn spare_port(&self) {
         self.wire.spare_port();
     }
 
     /// Converts the connection into a raw stream after a 101 response.
-    pub(in crate::upstream) fn into_switched(mut self: Box<Self>) -> Switched {
+    pub(crate) fn into_switched(mut self: Box<Self>) -> Switched {
         // A slice would keep the whole buffer for as long as the tunnel is open.
         let early = Bytes::copy_from_slice(&self.incoming.input);
         self.incoming.rest();

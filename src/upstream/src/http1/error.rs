@@ -40,7 +40,7 @@ pub enum Http1Error {
 
 impl Http1Error {
     /// Returns true if the response headers exceed their size or count limit.
-    pub(in crate::upstream) fn is_head_size(&self) -> bool {
+    pub(crate) fn is_head_size(&self) -> bool {
         matches!(
             self,
             Http1Error::HeadSize(_) | Http1Error::Head(httparse::Error::TooManyHeaders)
@@ -48,12 +48,12 @@ impl Http1Error {
     }
 
     /// Returns true if only part of the response headers arrived.
-    pub(in crate::upstream) fn is_head_truncated(&self) -> bool {
+    pub(crate) fn is_head_truncated(&self) -> bool {
         matches!(self, Http1Error::HeadTruncated)
     }
 
     /// Returns true if the backend sent invalid HTTP or incomplete response headers.
-    pub(in crate::upstream) fn is_malformed(&self) -> bool {
+    pub(crate) fn is_malformed(&self) -> bool {
         matches!(
             self,
             Http1Error::Head(_)

@@ -20,7 +20,7 @@ thread_local! {
 
 /// The input found on an idle connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::upstream) enum IdleInput {
+pub(crate) enum IdleInput {
     Nothing,
     /// Unsolicited bytes.
     Bytes,
@@ -31,7 +31,7 @@ pub(in crate::upstream) enum IdleInput {
 /// A socket. Using an enum avoids dynamic dispatch and, unlike a generic type, lets one pool hold
 /// both kinds of socket.
 #[derive(Debug)]
-pub(in crate::upstream) enum Wire {
+pub(crate) enum Wire {
     /// Plain TCP.
     Clear(TcpStream),
     /// TLS over TCP.

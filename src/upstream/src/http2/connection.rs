@@ -124,7 +124,7 @@ impl Begun {
 
 /// The reason why the HTTP/2 handshake failed.
 #[derive(Debug)]
-pub(in crate::upstream) enum HandshakeError {
+pub(crate) enum HandshakeError {
     /// The connection failed.
     Failed {
         /// The error reported by h2.
@@ -138,7 +138,7 @@ pub(in crate::upstream) enum HandshakeError {
 
 /// Performs the HTTP/2 handshake and waits for the endpoint's settings. Until they arrive the
 /// stream limit is unknown, and h2 would queue excess streams behind each other.
-pub(in crate::upstream) async fn handshake<I>(io: I) -> Result<Begun, HandshakeError>
+pub(crate) async fn handshake<I>(io: I) -> Result<Begun, HandshakeError>
 where
     I: AsyncRead + AsyncWrite + Unpin + 'static,
 {

@@ -39,14 +39,14 @@ pub(crate) struct Exchange {
 /// it.
 #[derive(Debug)]
 pub(crate) struct Unsent {
-    pub(in crate::upstream) source: h2::Error,
-    pub(in crate::upstream) request: Option<Request<RequestBody>>,
+    pub(crate) source: h2::Error,
+    pub(crate) request: Option<Request<RequestBody>>,
 }
 
 impl Exchange {
     /// Sends the headers of `request` on the stream `slot`. [`head`](Exchange::head) sends the
     /// rest.
-    pub(in crate::upstream) fn begin(
+    pub(crate) fn begin(
         slot: Slot,
         request: Request<RequestBody>,
         scheme: Scheme,
@@ -84,7 +84,7 @@ impl Exchange {
     ///
     /// For a status that allows no body, this also waits for the end of the stream. DATA frames
     /// could still follow, and forwarded headers cannot be taken back.
-    pub(in crate::upstream) async fn head(
+    pub(crate) async fn head(
         mut self,
         mut inform: impl FnMut(Response<()>),
     ) -> Result<Response<Option<ResponseStream>>, ExchangeError> {
@@ -205,7 +205,7 @@ impl ResponseStream {
     }
 
     /// Polls for the next frame.
-    pub(in crate::upstream) fn poll_frame(
+    pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
@@ -224,12 +224,12 @@ impl ResponseStream {
     }
 
     /// Returns true if the response is complete.
-    pub(in crate::upstream) fn is_end_stream(&self) -> bool {
+    pub(crate) fn is_end_stream(&self) -> bool {
         self.received.is_end_stream()
     }
 
     /// Returns the remaining length of the body.
-    pub(in crate::upstream) fn size_hint(&self) -> SizeHint {
+    pub(crate) fn size_hint(&self) -> SizeHint {
         self.received.size_hint()
     }
 }

@@ -15,9 +15,9 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::endpoint::Endpoint;
 use crate::model::spec::{ActiveCheck, CheckRequest, HeaderValue, socket_path};
 use crate::pb::health::{self, ServingStatus};
-use crate::upstream::endpoint::Endpoint;
 
 /// The maximum size of the response to a gRPC check.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;

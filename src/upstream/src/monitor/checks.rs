@@ -11,8 +11,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::check::check;
 use super::health::EndpointHealth;
+use crate::endpoint::Endpoint;
 use crate::model::spec::ActiveCheck;
-use crate::upstream::endpoint::Endpoint;
 
 /// The maximum rate of checks. With more endpoints than this allows, the intervals get longer.
 const CHECKS_PER_SECOND: u32 = 2_000;

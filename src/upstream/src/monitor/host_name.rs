@@ -15,7 +15,7 @@ use crate::dns::LookupError;
 
 /// The result of looking up a name.
 #[derive(Debug, Clone)]
-pub(in crate::upstream) enum Resolution {
+pub(crate) enum Resolution {
     /// The first lookup has not finished.
     Pending,
     /// A sorted, non-empty list of addresses.
@@ -26,14 +26,14 @@ pub(in crate::upstream) enum Resolution {
 
 /// A hostname and its current resolution.
 #[derive(Debug)]
-pub(in crate::upstream) struct HostName {
+pub(crate) struct HostName {
     pub(super) host: Box<str>,
     resolution: watch::Sender<Resolution>,
 }
 
 impl HostName {
     /// Returns the current addresses, if there are any.
-    pub(in crate::upstream) fn addresses(&self) -> Option<Arc<[IpAddr]>> {
+    pub(crate) fn addresses(&self) -> Option<Arc<[IpAddr]>> {
         match &*self.resolution.borrow() {
             Resolution::Addresses(addresses) => Some(Arc::clone(addresses)),
             Resolution::Pending | Resolution::Failed(_) => None,
@@ -41,7 +41,7 @@ impl HostName {
     }
 
     /// Waits for the first lookup to finish, then returns the addresses.
-    pub(in crate::upstream) async fn resolved(&self) -> io::Result<Arc<[IpAddr]>> {
+    pub(crate) async fn resolved(&self) -> io::Result<Arc<[IpAddr]>> {
         let mut resolution = self.resolution.subscribe();
         // The channel cannot close, because `self` owns the sender.
         let known = resolution
@@ -57,20 +57,20 @@ impl HostName {
     }
 
     /// Returns true if the first lookup has not finished.
-    pub(in crate::upstream) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         matches!(&*self.resolution.borrow(), Resolution::Pending)
     }
 }
 
 /// The hostnames that are in use.
 #[derive(Debug)]
-pub(in crate::upstream) struct HostNames {
+pub(crate) struct HostNames {
     known: Mutex<HashMap<Box<str>, Weak<HostName>>>,
     changes: watch::Sender<u64>,
     /// Sends new names to the monitor.
     new: mpsc::UnboundedSender<Weak<HostName>>,
     /// The paths of the Unix sockets that may be endpoints.
-    pub(in crate::upstream) sockets: watch::Sender<BTreeSet<String>>,
+    pub(crate) sockets: watch::Sender<BTreeSet<String>>,
 }
 
 impl HostNames {
@@ -85,7 +85,7 @@ impl HostNames {
     }
 
     /// Returns the shared entry for `host`. This takes a lock, so do not call it per request.
-    pub(in crate::upstream) fn name(&self, host: &str) -> Arc<HostName> {
+    pub(crate) fn name(&self, host: &str) -> Arc<HostName> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(name) = known.get(host).and_then(Weak::upgrade) {
             return name;
@@ -104,7 +104,7 @@ impl HostNames {
     }
 
     /// Returns a counter that increases whenever the resolution of any name changes.
-    pub(in crate::upstream) fn changes(&self) -> u64 {
+    pub(crate) fn changes(&self) -> u64 {
         *self.changes.borrow()
     }
 

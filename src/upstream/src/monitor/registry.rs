@@ -8,10 +8,10 @@ use tokio::sync::mpsc;
 
 use super::health::{EndpointHealth, ExcludedEndpoints, ExclusionReport, Owner};
 use super::host_name::{HostName, HostNames};
+use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
 use crate::model::Name;
+use crate::overload::ServiceLoad;
 use crate::table::{Service, ServiceId, Snapshot};
-use crate::upstream::addresses::{EndpointId, ResolvedEndpoint, resolve};
-use crate::upstream::overload::ServiceLoad;
 
 /// The health records of one service's endpoints.
 type Endpoints = HashMap<EndpointId, Weak<EndpointHealth>>;
@@ -39,13 +39,13 @@ pub struct EndpointStatus {
 /// address, so it survives changes to any other field.
 #[derive(Debug)]
 pub struct EndpointRegistry {
-    pub(in crate::upstream) names: Arc<HostNames>,
+    pub(crate) names: Arc<HostNames>,
     services: Mutex<HashMap<ServiceId, Endpoints>>,
     excluded: Arc<ExcludedEndpoints>,
     loads: Mutex<HashMap<ServiceId, Weak<ServiceLoad>>>,
     /// Held while an endpoint is being ejected, so that two workers cannot concurrently eject a
     /// service's last two endpoints.
-    pub(in crate::upstream) ejecting: Mutex<()>,
+    pub(crate) ejecting: Mutex<()>,
     /// The deadline of the first round of checks, while that round is in progress.
     first_round: Mutex<Option<Instant>>,
     /// The receiver of new hostnames, until the monitor takes it.
@@ -90,11 +90,7 @@ impl EndpointRegistry {
 
     /// Returns the health of the endpoint `id` of a service. This takes a lock, so do not call it
     /// per request.
-    pub(in crate::upstream) fn health(
-        &self,
-        service: &Service,
-        id: &EndpointId,
-    ) -> Arc<EndpointHealth> {
+    pub(crate) fn health(&self, service: &Service, id: &EndpointId) -> Arc<EndpointHealth> {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         let endpoints = services.entry(service.id.clone()).or_default();
         if let Some(known) = endpoints.get(id).and_then(Weak::upgrade) {
@@ -118,7 +114,7 @@ impl EndpointRegistry {
 
     /// Records that a worker balances over these endpoints. Those that are new start slowly if any
     /// worker has used the service before.
-    pub(in crate::upstream) fn note_in_use<'a>(
+    pub(crate) fn note_in_use<'a>(
         &self,
         service: &ServiceId,
         endpoints: impl Iterator<Item = &'a EndpointHealth>,
@@ -143,7 +139,7 @@ impl EndpointRegistry {
 
     /// Returns the load of a service that has limits or a breaker. This takes a lock, so do not
     /// call it per request.
-    pub(in crate::upstream) fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
+    pub(crate) fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
         let policy = service.spec.overload.as_ref()?;
         let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
         let load = loads
@@ -269,7 +265,7 @@ impl EndpointRegistry {
     }
 
     /// Forgets a service if none of its endpoints is in use.
-    pub(in crate::upstream) fn forget(&self, service: &ServiceId) {
+    pub(crate) fn forget(&self, service: &ServiceId) {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         if services
             .get(service)

@@ -16,7 +16,7 @@ pub(super) struct Slots {
 
 /// An acquired slot, released on drop.
 #[derive(Debug)]
-pub(in crate::upstream) struct Slot(Arc<Slots>);
+pub(crate) struct Slot(Arc<Slots>);
 
 impl Slots {
     /// Acquires a slot if fewer than `max` are taken, waiting up to `wait_max`. At most

@@ -14,7 +14,7 @@ use tokio_rustls::client::TlsStream;
 use crate::config::OutboundProxy;
 use crate::model::spec::{RegistryServers, ServerAddress, is_public_address};
 use crate::table::{Live, ServiceId};
-use crate::upstream::tls::{ServerProtocol, ServerTls};
+use crate::tls::{ServerProtocol, ServerTls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::connector::Connector;
 use crate::model::spec::ServerAddress;
-use crate::upstream::tls::ServerProtocol;
+use crate::tls::ServerProtocol;
 
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The `User-Agent`. Firewalls in front of some servers refuse requests without one.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::upstream::endpoint::Endpoint;
+use crate::endpoint::Endpoint;
 
 /// The time for which a failed request counts. Otherwise an endpoint that fails quickly would look
 /// like the least loaded one.

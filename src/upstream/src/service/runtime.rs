@@ -9,13 +9,13 @@ use itertools::{Itertools as _, izip};
 use super::policy::Tier;
 use super::starts::Starts;
 use super::{Upstreams, key_of};
+use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
+use crate::balance::{Points, RoundRobin, choose};
+use crate::endpoint::{Connects, Endpoint};
 use crate::model::spec;
+use crate::monitor::health::Exclusion;
+use crate::monitor::host_name::HostName;
 use crate::table::{Certificate, Service};
-use crate::upstream::addresses::{EndpointId, ResolvedEndpoint, resolve};
-use crate::upstream::balance::{Points, RoundRobin, choose};
-use crate::upstream::endpoint::{Connects, Endpoint};
-use crate::upstream::monitor::health::Exclusion;
-use crate::upstream::monitor::host_name::HostName;
 
 /// The maximum number of round-robin turns to skip in search of a usable endpoint. After that, all
 /// endpoints are scanned.

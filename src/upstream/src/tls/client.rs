@@ -36,7 +36,7 @@ pub(super) struct Identity {
 
 /// A TLS client with one service's settings. Its connections resume each other's sessions.
 #[derive(Debug)]
-pub(in crate::upstream) struct TlsClient {
+pub(crate) struct TlsClient {
     pub(super) identity: Identity,
     provider: Arc<CryptoProvider>,
     system: SystemAuthorities,
@@ -47,7 +47,7 @@ pub(in crate::upstream) struct TlsClient {
 
 /// The reason why a TLS connection could not be established.
 #[derive(Debug)]
-pub(in crate::upstream) enum TlsError {
+pub(crate) enum TlsError {
     /// TLS itself failed. The second field is the underlying error, if any.
     Tls(TlsProblem, Option<io::Error>),
     /// The connection failed.
@@ -138,7 +138,7 @@ impl TlsClient {
 
 /// The TLS settings for one endpoint.
 #[derive(Debug)]
-pub(in crate::upstream) struct Secured {
+pub(crate) struct Secured {
     client: Arc<TlsClient>,
     /// The name for which the endpoint's certificate must be valid.
     name: Option<ServerName<'static>>,
@@ -146,7 +146,7 @@ pub(in crate::upstream) struct Secured {
 
 impl Secured {
     /// Creates the settings for the endpoint at `address`.
-    pub(in crate::upstream) fn new(client: &Arc<TlsClient>, address: &str) -> Secured {
+    pub(crate) fn new(client: &Arc<TlsClient>, address: &str) -> Secured {
         let host = match &client.identity.tls.hostname {
             Some(hostname) => hostname,
             None if crate::model::spec::socket_path(address).is_some() => "localhost",
@@ -159,13 +159,13 @@ impl Secured {
     }
 
     /// Returns true if these settings use `client`.
-    pub(in crate::upstream) fn is_of(&self, client: &Arc<TlsClient>) -> bool {
+    pub(crate) fn is_of(&self, client: &Arc<TlsClient>) -> bool {
         Arc::ptr_eq(&self.client, client)
     }
 
     /// Performs the TLS handshake on `stream`. If the service uses HTTP/2, the handshake fails
     /// unless HTTP/2 is negotiated via ALPN.
-    pub(in crate::upstream) async fn handshake(
+    pub(crate) async fn handshake(
         &self,
         stream: TcpStream,
     ) -> Result<TlsStream<TcpStream>, TlsError> {

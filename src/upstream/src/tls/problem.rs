@@ -40,7 +40,7 @@ fn hint(alert: AlertDescription) -> &'static str {
 
 impl TlsProblem {
     /// ALPN did not select HTTP/2.
-    pub(in crate::upstream) const NO_HTTP2: TlsProblem = TlsProblem::Protocol(
+    pub(crate) const NO_HTTP2: TlsProblem = TlsProblem::Protocol(
         "the endpoint did not negotiate HTTP/2 (ALPN h2), which the configured protocol \
          requires",
     );

@@ -63,7 +63,7 @@ impl TlsClients {
 
     /// Returns the client for `service`, with its settings `tls` and the client certificate
     /// `certificate`.
-    pub(in crate::upstream) fn client(
+    pub(crate) fn client(
         &self,
         service: &Service,
         tls: &Arc<ServiceTls>,

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::model::{Digest, NodeId, Revision, State};
-use crate::raft::shared::Shared;
+use crate::shared::Shared;
 use crate::store::{LogId, Membership, Sample, Samples};
 
 /// The maximum number of samples stored per peer.

@@ -1,4 +1,4 @@
-//! Tests of verdicts and reports. `raft::tests::divergence` runs real nodes.
+//! Tests of verdicts and reports. `crate::tests::divergence` runs real nodes.
 
 use super::*;
 use crate::store::{LeaderId, Member};

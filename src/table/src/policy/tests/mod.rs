@@ -10,7 +10,7 @@ use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
 use crate::policy::authentication::hexadecimal;
-use crate::table::{RequestView, Snapshot};
+use crate::{RequestView, Snapshot};
 use sha2::{Digest as _, Sha256};
 
 const KEY: &str = "8SxLpGq4kWn0ZbHyEvUc";

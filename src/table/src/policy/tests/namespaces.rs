@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use super::tokens::{ISSUER, Signer, with};
 use super::*;
-use crate::table::IssuerProblem;
+use crate::IssuerProblem;
 
 /// The administrator has no namespace.
 const OWNERS: [&str; 3] = ["", "a", "b"];
@@ -103,7 +103,7 @@ fn a_policy_has_a_problem_until_its_issuer_has_given_keys() {
     let spec = json!({"authentication": {"jwt": [issuer], "allowedHosts": ["*"]}});
     let table = snapshot_of([resource(Kind::Policy, "a", "login", spec)].into_iter());
     let (source, ..) = table.limited_issuers().next().unwrap();
-    let live = crate::table::Live::default();
+    let live = crate::Live::default();
     let results = live.issuer_results();
     let problem = || results.by_policy(&table).into_values().next();
     assert_eq!(problem(), Some(IssuerProblem::Pending));

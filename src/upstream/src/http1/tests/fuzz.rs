@@ -3,7 +3,7 @@
 //!
 //! `cargo test` runs the target with random input for one second. For a longer run, use
 //! `RAFTGATE_FUZZ_SECONDS=600 cargo test -p raftgate-upstream http1::tests::fuzz`. For libFuzzer,
-//! use `cargo bolero test -p raftgate-upstream upstream::http1::tests::fuzz::answers`.
+//! use `cargo bolero test -p raftgate-upstream http1::tests::fuzz::answers`.
 
 use std::time::Duration;
 

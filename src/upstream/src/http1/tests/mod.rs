@@ -14,12 +14,12 @@ use http::HeaderMap;
 
 use super::framing::{Content, Piece};
 use super::incoming::Incoming;
+use crate::addresses::{EndpointId, ResolvedEndpoint, Target};
+use crate::endpoint::idle::IdleBudget;
+use crate::endpoint::{Connects, Endpoint};
 use crate::model::Name;
 use crate::model::spec::Protocol;
 use crate::observe::Counter;
-use crate::upstream::addresses::{EndpointId, ResolvedEndpoint, Target};
-use crate::upstream::endpoint::idle::IdleBudget;
-use crate::upstream::endpoint::{Connects, Endpoint};
 
 /// Creates a plain-text endpoint with its own idle budget.
 pub(super) fn endpoint(address: &str) -> Rc<Endpoint> {

@@ -14,8 +14,8 @@ use super::super::super::body::RequestBody;
 use super::super::super::error::SendFailure;
 use super::endpoint;
 use super::exchanges::block_on;
-use crate::upstream::body::body_copy::tap;
-use crate::upstream::endpoint::Reuse;
+use crate::body::body_copy::tap;
+use crate::endpoint::Reuse;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

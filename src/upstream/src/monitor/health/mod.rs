@@ -26,10 +26,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 pub use self::recent::RecentRequests;
 use self::recent::Window;
+use crate::addresses::EndpointId;
 use crate::backoff::Backoff;
 use crate::model::spec::{ActiveCheck, PassiveCheck};
 use crate::table::ServiceId;
-use crate::upstream::addresses::EndpointId;
 
 /// The delay between the first failure and the first probe. It doubles after each failed probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -128,7 +128,7 @@ pub(super) struct Owner {
 
 /// The health of one endpoint.
 #[derive(Debug, Default)]
-pub(in crate::upstream) struct EndpointHealth {
+pub(crate) struct EndpointHealth {
     /// `None` if the record is private and never listed.
     pub(super) owner: Option<Owner>,
     /// One bit for each [`Exclusion`], or zero if the endpoint gets requests.
@@ -274,12 +274,12 @@ impl EndpointHealth {
     }
 
     /// Returns true if the balancer prefers other endpoints to this one.
-    pub(in crate::upstream) fn is_excluded(&self) -> bool {
+    pub(crate) fn is_excluded(&self) -> bool {
         self.exclusions.load(Ordering::Relaxed) != 0
     }
 
     /// Returns the strongest reason why the endpoint is excluded.
-    pub(in crate::upstream) fn exclusion(&self) -> Option<Exclusion> {
+    pub(crate) fn exclusion(&self) -> Option<Exclusion> {
         let exclusions = self.exclusions.load(Ordering::Relaxed);
         Exclusion::ALL
             .into_iter()
@@ -288,7 +288,7 @@ impl EndpointHealth {
 
     /// Returns the time at which the endpoint became unreachable. This is used to find the endpoint
     /// that worked most recently.
-    pub(in crate::upstream) fn unreachable_since(&self) -> Option<Instant> {
+    pub(crate) fn unreachable_since(&self) -> Option<Instant> {
         self.lock()
             .unreachable
             .as_ref()
@@ -296,7 +296,7 @@ impl EndpointHealth {
     }
 
     /// Records that a connection was opened. Returns true if the endpoint was unreachable.
-    pub(in crate::upstream) fn note_opened(&self, now: Instant) -> bool {
+    pub(crate) fn note_opened(&self, now: Instant) -> bool {
         self.last_opened.store(stamp(now), Ordering::Relaxed);
         if self.exclusions.load(Ordering::Relaxed) & Exclusion::Unreachable.bit() == 0 {
             return false;
@@ -312,12 +312,7 @@ impl EndpointHealth {
     ///
     /// The failure is ignored if another connection has been opened since `begun`, because a
     /// working backend may drop some connections during a burst.
-    pub(in crate::upstream) fn note_failed(
-        &self,
-        begun: Instant,
-        now: Instant,
-        reason: &dyn ToString,
-    ) -> bool {
+    pub(crate) fn note_failed(&self, begun: Instant, now: Instant, reason: &dyn ToString) -> bool {
         if self.last_opened.load(Ordering::Relaxed) > stamp(begun) {
             return false;
         }
@@ -340,7 +335,7 @@ impl EndpointHealth {
 
     /// Ends an expired ejection. Returns true if the caller should probe the endpoint now. Only one
     /// caller gets true for each probe.
-    pub(in crate::upstream) fn begins_probe(&self, now: Instant) -> bool {
+    pub(crate) fn begins_probe(&self, now: Instant) -> bool {
         let due = self.due.load(Ordering::Relaxed);
         if due == 0 || due > stamp(now) {
             return false;
@@ -369,7 +364,7 @@ impl EndpointHealth {
         is_due
     }
 
-    pub(in crate::upstream) fn count_attempt(
+    pub(crate) fn count_attempt(
         &self,
         at: Instant,
         is_failure: bool,
@@ -386,15 +381,15 @@ impl EndpointHealth {
         }
     }
 
-    pub(in crate::upstream) fn begin_request(&self) {
+    pub(crate) fn begin_request(&self) {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(in crate::upstream) fn end_request(&self) {
+    pub(crate) fn end_request(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub(in crate::upstream) fn requests_in_flight(&self) -> u32 {
+    pub(crate) fn requests_in_flight(&self) -> u32 {
         self.in_flight.load(Ordering::Relaxed)
     }
 
@@ -410,13 +405,13 @@ impl EndpointHealth {
     }
 
     /// Records that the endpoint gets requests again.
-    pub(in crate::upstream) fn note_recovered(&self) {
+    pub(crate) fn note_recovered(&self) {
         self.in_use_since
             .store(stamp(Instant::now()), Ordering::Relaxed);
     }
 
     /// Returns the time since the endpoint was added or recovered, if either has happened.
-    pub(in crate::upstream) fn time_in_use(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn time_in_use(&self, now: Instant) -> Option<Duration> {
         let since = self.in_use_since.load(Ordering::Relaxed);
         (since != 0).then(|| Duration::from_millis(stamp(now).saturating_sub(since)))
     }
@@ -432,14 +427,14 @@ impl EndpointHealth {
     }
 
     /// Records that a request got a response.
-    pub(in crate::upstream) fn note_answer(&self) {
+    pub(crate) fn note_answer(&self) {
         if self.errors.load(Ordering::Relaxed) != 0 {
             self.errors.store(0, Ordering::Relaxed);
         }
     }
 
     /// Records a failed request. Returns true if `policy` calls for ejecting the endpoint.
-    pub(in crate::upstream) fn note_error(&self, policy: &PassiveCheck, now: Instant) -> bool {
+    pub(crate) fn note_error(&self, policy: &PassiveCheck, now: Instant) -> bool {
         let errors = self
             .errors
             .fetch_add(1, Ordering::Relaxed)
@@ -457,7 +452,7 @@ impl EndpointHealth {
 
     /// Ejects the endpoint and returns the duration, or `None` if it is already ejected. `random`
     /// is the jitter, from 0 to 1.
-    pub(in crate::upstream) fn eject(
+    pub(crate) fn eject(
         &self,
         policy: &PassiveCheck,
         reason: &dyn ToString,
@@ -493,7 +488,7 @@ impl EndpointHealth {
     }
 
     /// Ends the ejection and forgets earlier ones, because the policy has changed.
-    pub(in crate::upstream) fn reset_ejections(&self) {
+    pub(crate) fn reset_ejections(&self) {
         let mut details = self.lock();
         details.ejected = None;
         details.ejections = (0, None);
@@ -503,7 +498,7 @@ impl EndpointHealth {
 
     /// Records the result of an active check. If the verdict changed, returns whether the endpoint
     /// is now healthy.
-    pub(in crate::upstream) fn note_check(
+    pub(crate) fn note_check(
         &self,
         check: &ActiveCheck,
         result: Result<(), String>,
@@ -536,19 +531,19 @@ impl EndpointHealth {
     }
 
     /// Returns true if active checks have found the endpoint healthy.
-    pub(in crate::upstream) fn is_checked_healthy(&self) -> bool {
+    pub(crate) fn is_checked_healthy(&self) -> bool {
         matches!(self.lock().check.verdict, Some(Verdict::Healthy))
     }
 
     /// Discards the verdict, because the endpoint no longer has active checks.
-    pub(in crate::upstream) fn forget_checks(&self) {
+    pub(crate) fn forget_checks(&self) {
         let mut details = self.lock();
         details.check = CheckState::default();
         self.publish(&details);
     }
 
     /// Returns a human-readable report of why the endpoint is excluded.
-    pub(in crate::upstream) fn report(&self, now: Instant) -> Option<ExclusionReport> {
+    pub(crate) fn report(&self, now: Instant) -> Option<ExclusionReport> {
         let details = self.lock();
         let report = |exclusion, since: &SystemTime, reason: &str, until| {
             Some(ExclusionReport {

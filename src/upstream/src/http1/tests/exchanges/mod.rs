@@ -21,9 +21,9 @@ use socket2::{Domain, Socket, Type};
 use super::super::super::body::RequestBody;
 use super::super::super::error::SendFailure;
 use super::{endpoint, endpoint_of};
-use crate::upstream::body::body_copy::{Tap, tap};
-use crate::upstream::endpoint::idle::IdleBudget;
-use crate::upstream::endpoint::{Endpoint, Reuse};
+use crate::body::body_copy::{Tap, tap};
+use crate::endpoint::idle::IdleBudget;
+use crate::endpoint::{Endpoint, Reuse};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
