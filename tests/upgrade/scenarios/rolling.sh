@@ -1,14 +1,18 @@
-# The steps of `run`. Node N listens on 127.0.1.N, and `./old` and `./new` are the two programs.
+# Upgrades three voters and two learners under load, and checks that no request fails and that every admin credential keeps
+# its rights. Then an ephemeral node joins and leaves. Needs curl, haproxy, jq and python3.
+# Node N listens on 127.0.1.N, and `./old` and `./new` are the two programs.
 # Nodes 1 to 3 are voters, 4 and 5 are learners, and 6 is ephemeral.
 set -Eeuo pipefail
 trap 'echo "failed at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND"' ERR
 ip link set lo up
-export no_proxy='*'
+ln -s "${OLD:?set it to the earlier program}" old
+ln -s "$PROGRAM" new
 SERVERS=127.0.1.1:9081,127.0.1.2:9081,127.0.1.3:9081
 NODES=(1 2 3 4 5)
 FIRST_EPHEMERAL_ID=4294967296
 CLIENTS=(get-new get-reused post-new post-reused writes)
 declare -a client_pids
+# shellcheck source=tests/cluster.sh
 . "$HERE/../cluster.sh"
 
 # Usage: ctl old|new ARGUMENT...
