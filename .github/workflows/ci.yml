@@ -30,8 +30,6 @@ jobs:
           rustup component add clippy rustfmt
           apt-get update -qq
           apt-get install -y -qq python3-pip
-          micromamba create -y -q -p /opt/deny -c conda-forge cargo-deny
-          ln -s /opt/deny/bin/cargo-deny /usr/local/bin
       - run: .ci/run
 
   packages:
