@@ -3,7 +3,7 @@
 # SECONDS (600): how many elections the nodes counted meanwhile, and how many of them while the machine starved a node. Needs wrk and
 # nginx (Debian: wrk, nginx-light).
 #
-#     cargo build --release && benches/saturation.sh [SECONDS]
+#     cargo build -p raftgate --release && benches/saturation.sh [SECONDS]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seconds=${1:-600}

@@ -8,7 +8,7 @@ WORKDIR /source
 COPY . .
 # What --version shows: --build-arg BUILD_COMMIT=$(git rev-parse --short=8 HEAD)
 ARG BUILD_COMMIT
-RUN cargo build --locked --profile dist && install --strip target/dist/raftgate /raftgate
+RUN cargo build --locked -p raftgate --profile dist && install --strip target/dist/raftgate /raftgate
 
 FROM ${BASE_IMAGE}
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/

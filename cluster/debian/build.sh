@@ -7,7 +7,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 top=${here%/cluster/debian}
 target=${CARGO_TARGET_DIR:-$top/target}
 output=${1:-$target/debian}
-[ -n "${PROGRAM:-}" ] || cargo build --manifest-path "$top/Cargo.toml" --locked --profile dist
+[ -n "${PROGRAM:-}" ] || cargo build --manifest-path "$top/Cargo.toml" --locked -p raftgate --profile dist
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/debian/raftgate program=$work/debian/raftgate/usr/bin/raftgate

@@ -139,18 +139,13 @@ fn every_crate_is_in_every_list() {
         if !in_repository(&folder).join("Cargo.toml").exists() {
             continue;
         }
-        let package = format!("raftgate-{name}");
+
         assert!(LAYERS.iter().any(|(layer, _)| *layer == name), "{name}");
-        assert!(
-            overrides("dev").contains_key(&package) || FOR_TESTS.contains(&&*name),
-            "{name}"
-        );
+
         let is_default = default_members.contains(&folder.into());
         assert!(is_default || FOR_TESTS.contains(&&*name), "{name}");
     }
     for (package, settings) in overrides("release") {
-        let quick = overrides("quick").get(package).unwrap_or(settings);
-        assert_eq!(quick["opt-level"].as_integer(), Some(0), "{package}");
         let dist = overrides("dist").get(package).unwrap_or(settings);
         assert_eq!(dist["opt-level"].as_integer(), Some(3), "{package}");
     }

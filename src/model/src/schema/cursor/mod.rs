@@ -51,7 +51,7 @@ impl Pointer {
     /// Appends a step. The depth is bounded by the parsers' code and does not depend on the
     /// document.
     fn then(mut self, step: Step) -> Pointer {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, strict))]
         assert!(self.depth < STEPS_MAX, "a spec grew deeper than STEPS_MAX");
         if let Some(place) = self.steps.get_mut(self.depth) {
             *place = step;
@@ -118,7 +118,7 @@ impl<'a> Cursor<'a> {
     /// Reports that the parser and the declaration disagree.
     fn misdeclared<T>(&self, report: &mut Report) -> Option<T> {
         let message = format!("is declared as {}, but read as another type", self.ty);
-        if cfg!(any(test, feature = "testing")) {
+        if cfg!(any(test, strict)) {
             panic!("{}: {message}", self.path);
         }
         self.fail(report, message);

@@ -25,7 +25,7 @@ impl<'a> Object<'a> {
 
     fn declared(&self, name: &str) -> Option<&'static Field> {
         let field = self.shape.fields.iter().find(|field| field.name == name);
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, strict))]
         assert!(field.is_some(), "{}/{name} is not declared", self.path);
         field
     }
@@ -40,7 +40,7 @@ impl<'a> Object<'a> {
 
     /// Returns the field if it is present.
     pub(crate) fn get(&self, name: &'static str) -> Option<Cursor<'a>> {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, strict))]
         self.declared(name);
         let value = self.fields.get(name)?;
         Some(self.cursor(self.declared(name)?, value))
