@@ -52,9 +52,9 @@ impl Node {
     pub async fn start(options: NodeOptions) -> Result<Node, StartError> {
         let shared = Box::pin(start(options, Kind::Numbered)).await?;
         let node = Node::of(&shared, None);
-        shared.tasks.spawn(replica::run_leases(node.clone()));
-        shared.tasks.spawn(readmission::run(node.clone()));
-        shared.tasks.spawn(writes::run(node.clone()));
+        shared.spawn(replica::run_leases(node.clone()));
+        shared.spawn(readmission::run(node.clone()));
+        shared.spawn(writes::run(node.clone()));
         Ok(node)
     }
 

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use futures_util::FutureExt as _;
 use raftgate_base::membership::MembershipLease;
 
 use super::election::ElectionTimer;
@@ -155,6 +156,11 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// Starts a task that the node awaits when it stops. The box lets all tasks share tokio's code.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task.boxed());
+    }
+
     pub(super) fn node_id(&self) -> NodeId {
         self.identity.node_id()
     }

@@ -173,55 +173,41 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         // Set the identity before the server starts, or early requests would be refused.
         shared.identity.join(known.cluster_id, known.node_id);
     }
-    shared
-        .tasks
-        .spawn(server::run(options.transport, Arc::clone(&shared)));
+    shared.spawn(server::run(options.transport, Arc::clone(&shared)));
     match known {
         Some(known) => {
             let raft = start_raft(&shared, core).await?;
             spawn_form(&shared, raft, known.cluster_id);
-            shared.tasks.spawn(other_cluster::run(Arc::clone(&shared)));
+            shared.spawn(other_cluster::run(Arc::clone(&shared)));
         }
         None => {
-            shared
-                .tasks
-                .spawn(bootstrap(Arc::clone(&shared), core, opened.identity));
+            shared.spawn(bootstrap(Arc::clone(&shared), core, opened.identity));
         }
     }
-    shared.tasks.spawn(member_status::run(Arc::clone(&shared)));
-    shared
-        .tasks
-        .spawn(divergence::isolate_on_divergence(Arc::clone(&shared)));
+    shared.spawn(member_status::run(Arc::clone(&shared)));
+    shared.spawn(divergence::isolate_on_divergence(Arc::clone(&shared)));
     if let Kind::Numbered = kind {
-        shared.tasks.spawn(election::run(Arc::clone(&shared)));
-        shared.tasks.spawn(membership::run(Arc::clone(&shared)));
-        shared
-            .tasks
-            .spawn(roster::run(Arc::clone(&shared), roster_waiting));
-        shared.tasks.spawn(cluster_keys::run(Arc::clone(&shared)));
-        shared.tasks.spawn(reception::run(Arc::clone(&shared)));
-        shared.tasks.spawn(fitness::run(Arc::clone(&shared)));
-        shared.tasks.spawn(clocks::run(Arc::clone(&shared)));
-        shared.tasks.spawn(renewals::run(Arc::clone(&shared)));
+        shared.spawn(election::run(Arc::clone(&shared)));
+        shared.spawn(membership::run(Arc::clone(&shared)));
+        shared.spawn(roster::run(Arc::clone(&shared), roster_waiting));
+        shared.spawn(cluster_keys::run(Arc::clone(&shared)));
+        shared.spawn(reception::run(Arc::clone(&shared)));
+        shared.spawn(fitness::run(Arc::clone(&shared)));
+        shared.spawn(clocks::run(Arc::clone(&shared)));
+        shared.spawn(renewals::run(Arc::clone(&shared)));
     } else {
         let own = Arc::clone(&shared);
-        shared.tasks.spawn(async move {
+        shared.spawn(async move {
             own.stopping
                 .run_until_cancelled(joining::confirm_membership(&own))
                 .await;
         });
     }
     if let Some(sharing) = shared.count_sharing.get() {
-        shared
-            .tasks
-            .spawn(rate_limits::run(Arc::clone(&shared), Arc::clone(sharing)));
+        shared.spawn(rate_limits::run(Arc::clone(&shared), Arc::clone(sharing)));
     }
-    shared
-        .tasks
-        .spawn(stop_raft_on_storage_failure(Arc::clone(&shared)));
-    shared
-        .tasks
-        .spawn(stop_raft_on_removal(Arc::clone(&shared)));
+    shared.spawn(stop_raft_on_storage_failure(Arc::clone(&shared)));
+    shared.spawn(stop_raft_on_removal(Arc::clone(&shared)));
     spawn_rounds(&shared, leader_waiting, follower_waiting);
     Ok(shared)
 }
@@ -328,14 +314,12 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
     .await
     .map_err(|error| StartError::Raft(error.to_string()))?;
     shared.raft.send_replace(Some(raft.clone()));
-    shared.tasks.spawn(compaction::run(
+    shared.spawn(compaction::run(
         Arc::clone(shared),
         raft.clone(),
         core.snapshot_trigger,
     ));
-    shared
-        .tasks
-        .spawn(watch_core(Arc::clone(shared), raft.clone()));
+    shared.spawn(watch_core(Arc::clone(shared), raft.clone()));
     Ok(raft)
 }
 
@@ -390,11 +374,11 @@ fn spawn_rounds(
     follower_waiting: reads::Waiting,
 ) {
     let own = Arc::clone(shared);
-    shared.tasks.spawn(async move {
+    shared.spawn(async move {
         reads::run(leader_waiting, own.stopping.clone(), || own.leader_round()).await;
     });
     let own = Arc::clone(shared);
-    shared.tasks.spawn(async move {
+    shared.spawn(async move {
         reads::run(follower_waiting, own.stopping.clone(), || {
             own.follower_round()
         })

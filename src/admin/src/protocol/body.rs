@@ -164,6 +164,15 @@ pub(crate) async fn offload<T: Send + 'static>(
     if bytes < OFFLOAD_BYTES_MIN {
         return work();
     }
+    let (sender, result) = tokio::sync::oneshot::channel();
+    run_blocking(Box::new(move || drop(sender.send(work())))).await?;
+    result
+        .await
+        .map_err(|error| Problem::internal(error.to_string()))?
+}
+
+/// Runs `work` on a blocking thread. It is not generic, so all callers share tokio's code.
+async fn run_blocking(work: Box<dyn FnOnce() + Send>) -> Result<(), Problem> {
     let permit = OFFLOAD_PERMITS
         .acquire()
         .await
@@ -171,11 +180,11 @@ pub(crate) async fn offload<T: Send + 'static>(
     let worked = tokio::task::spawn_blocking(move || {
         // Keep the permit until the work ends, even if the call is cancelled.
         let _permit = permit;
-        work()
+        work();
     });
     worked.await.map_err(|error| {
         Problem::internal(format!("the task processing the request failed: {error}"))
-    })?
+    })
 }
 
 #[cfg(test)]
