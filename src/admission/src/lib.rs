@@ -12,6 +12,8 @@ mod issuer_keys;
 mod placeholders;
 mod scripts;
 mod sealing;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 // Other crates appear as modules, so that all paths start with `crate::`.
