@@ -14,7 +14,7 @@ use crate::model::redirect::HttpsRedirect;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use crate::raft::{
     ClusterStatus, Inspector, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError,
-    RegistryStatus, Stretch, Trouble,
+    RegistryStatus, Trouble,
 };
 
 /// The serving state of this node's proxy, set by `server`.
@@ -112,8 +112,8 @@ pub trait Cluster: Send + Sync + 'static {
     /// Passes the queries of other members to `inspector`.
     fn serve_inspections(&self, _inspector: Box<dyn Inspector>) {}
     /// Returns the time since another member last responded, if it is known.
-    fn silence_of(&self, _id: NodeId) -> Option<Duration> {
-        None
+    fn silence_of(&self, id: NodeId) -> Option<Duration> {
+        self.node()?.silence_of(id)
     }
     /// Waits until every responsive member serves `version` of the status documents.
     fn wait_status_served(
@@ -135,28 +135,10 @@ pub trait Cluster: Send + Sync + 'static {
         self.node().map(Node::obstacles).unwrap_or_default()
     }
 
-    /// Returns true once a leader has reached this process, and it has applied that leader's log.
-    #[doc(hidden)]
-    fn has_caught_up(&self) -> bool {
-        self.node().is_none_or(Node::has_caught_up)
-    }
-
-    /// Returns this node's longer timeouts, unless the configured ones apply.
-    #[doc(hidden)]
-    fn stretch(&self) -> Option<Stretch> {
-        self.node().and_then(Node::stretch)
-    }
-
     /// Returns true if the voters confirm this node's time.
     #[doc(hidden)]
     fn is_clock_confirmed(&self) -> bool {
         self.node().is_none_or(Node::is_clock_confirmed)
-    }
-
-    /// Returns true if nothing prevents the members from sharing a key.
-    #[doc(hidden)]
-    fn can_share_keys(&self) -> bool {
-        self.node().is_some_and(Node::can_share_keys)
     }
 
     /// Returns the Raft node, whose role starts and cancels controllers.
@@ -292,10 +274,6 @@ impl Cluster for Node {
 
     fn serve_inspections(&self, inspector: Box<dyn Inspector>) {
         Node::serve_inspections(self, inspector);
-    }
-
-    fn silence_of(&self, id: NodeId) -> Option<Duration> {
-        Node::silence_of(self, id)
     }
 
     fn refresh_status(&self) -> BoxFuture<'_, ()> {

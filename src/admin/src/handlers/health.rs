@@ -28,6 +28,7 @@ use crate::listeners::Listener;
 use crate::model::{Kind, Name, Revision};
 use crate::protocol::render::json_at;
 use crate::raft::ClusterStatus;
+use crate::raft::Node;
 use crate::table::Snapshot;
 use crate::upstream::{EndpointId, EndpointRegistry, ExclusionReport};
 
@@ -95,8 +96,10 @@ pub(crate) async fn readyz_voter(State(shared): State<Arc<Shared>>, parts: Parts
         is_complete,
     } = &shared.arrival;
     let cluster = &shared.admin.cluster;
-    let takes_part =
-        || cluster.has_caught_up() && all_control_reasons(&shared, &cluster.status()).is_empty();
+    let takes_part = || {
+        cluster.node().is_none_or(Node::has_caught_up)
+            && all_control_reasons(&shared, &cluster.status()).is_empty()
+    };
     if !is_complete.load(Relaxed) && (Instant::now() >= *deadline || takes_part()) {
         is_complete.store(true, Relaxed);
     }

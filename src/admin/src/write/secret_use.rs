@@ -17,6 +17,7 @@ use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::document::read_json;
 use crate::protocol::problem::Problem;
+use crate::raft::Node;
 
 /// The time that a call waits for the first sealing key, even if none is expected.
 const KEY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -88,7 +89,7 @@ pub(crate) fn first_key(shared: &Shared, call: &Call) -> BoxFuture<'static, ()> 
             let _ = timeout_at(end, added.wait_for(|()| keyring.can_seal())).await;
         };
         wait_until(deadline.min(Instant::now() + KEY_TIMEOUT)).await;
-        if cluster.can_share_keys() {
+        if cluster.node().is_some_and(Node::can_share_keys) {
             wait_until(deadline).await;
         }
     })

@@ -185,21 +185,17 @@ impl PeerService {
     }
 }
 
+type Reply<T> = Result<Response<T>, Status>;
+
 #[tonic::async_trait]
 impl Peer for PeerService {
-    async fn append(
-        &self,
-        request: Request<pb::AppendRequest>,
-    ) -> Result<Response<pb::AppendResponse>, Status> {
+    async fn append(&self, request: Request<pb::AppendRequest>) -> Reply<pb::AppendResponse> {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         self.receive_append(&raft, request).await.map(Response::new)
     }
 
-    async fn vote(
-        &self,
-        request: Request<pb::VoteRequest>,
-    ) -> Result<Response<pb::VoteResponse>, Status> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> Reply<pb::VoteResponse> {
         let (raft, request) = self.admit_candidate(request)?;
         let response = self
             .shared
@@ -209,10 +205,7 @@ impl Peer for PeerService {
         Ok(Response::new(wire::vote_response(&response)))
     }
 
-    async fn pre_vote(
-        &self,
-        request: Request<pb::VoteRequest>,
-    ) -> Result<Response<pb::VoteResponse>, Status> {
+    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Reply<pb::VoteResponse> {
         let (raft, request) = self.admit_candidate(request)?;
         let response = self
             .shared
@@ -225,7 +218,7 @@ impl Peer for PeerService {
     async fn snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotRequest>>,
-    ) -> Result<Response<pb::SnapshotResponse>, Status> {
+    ) -> Reply<pb::SnapshotResponse> {
         let (mut parts, sender) = split_request(request);
         let Some(Part::Head(head)) = next_part(&mut parts).await? else {
             return Err(Status::invalid_argument(
@@ -262,7 +255,7 @@ impl Peer for PeerService {
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
-    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
+    ) -> Reply<pb::TransferLeaderResponse> {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.from.as_ref(), sender)?;
         let request = wire::read_transfer_request(&request).map_err(malformed)?;
@@ -288,10 +281,7 @@ impl Peer for PeerService {
         Ok(Response::new(pb::TransferLeaderResponse { refused }))
     }
 
-    async fn propose(
-        &self,
-        request: Request<pb::ProposeRequest>,
-    ) -> Result<Response<pb::ProposeResponse>, Status> {
+    async fn propose(&self, request: Request<pb::ProposeRequest>) -> Reply<pb::ProposeResponse> {
         let (mut request, sender) = split_request(request);
         let (identity, header) = (&self.shared.identity, request.header.as_ref());
         let state = self.shared.applied.borrow().state.clone();
@@ -333,7 +323,7 @@ impl Peer for PeerService {
     async fn read_index(
         &self,
         request: Request<pb::ReadIndexRequest>,
-    ) -> Result<Response<pb::ReadIndexResponse>, Status> {
+    ) -> Reply<pb::ReadIndexResponse> {
         use pb::read_index_response::Result;
         let (request, sender) = split_request(request);
         self.admit_any(request.header.as_ref(), sender)?;
@@ -348,10 +338,7 @@ impl Peer for PeerService {
         }))
     }
 
-    async fn hello(
-        &self,
-        request: Request<pb::HelloRequest>,
-    ) -> Result<Response<pb::HelloResponse>, Status> {
+    async fn hello(&self, request: Request<pb::HelloRequest>) -> Reply<pb::HelloResponse> {
         let (request, sender) = split_request(request);
         // A node that has no ID yet sends 0.
         self.shared
@@ -360,10 +347,7 @@ impl Peer for PeerService {
         Ok(Response::new(self.shared.hello()))
     }
 
-    async fn join(
-        &self,
-        request: Request<pb::JoinRequest>,
-    ) -> Result<Response<pb::JoinResponse>, Status> {
+    async fn join(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
         let (request, sender) = split_request(request);
         self.shared.identity.check_numbered(None, sender)?;
         // A forwarded request names the joining node, not its sender.
@@ -376,20 +360,14 @@ impl Peer for PeerService {
         )))
     }
 
-    async fn join_ephemeral(
-        &self,
-        request: Request<pb::JoinRequest>,
-    ) -> Result<Response<pb::JoinResponse>, Status> {
+    async fn join_ephemeral(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
         let request = request.into_inner();
         let deadline = deadline_of(request.wait_ms);
         let admitted = self.shared.admit(request, true, deadline).await;
         Ok(Response::new(join::response(admitted)))
     }
 
-    async fn leave(
-        &self,
-        request: Request<pb::LeaveRequest>,
-    ) -> Result<Response<pb::LeaveResponse>, Status> {
+    async fn leave(&self, request: Request<pb::LeaveRequest>) -> Reply<pb::LeaveResponse> {
         let (request, sender) = split_request(request);
         self.admit_any(request.header.as_ref(), sender)?;
         let id = sender_of(request.header.as_ref());
@@ -408,7 +386,7 @@ impl Peer for PeerService {
     async fn exchange_status(
         &self,
         request: Request<pb::ExchangeStatusRequest>,
-    ) -> Result<Response<pb::ExchangeStatusResponse>, Status> {
+    ) -> Reply<pb::ExchangeStatusResponse> {
         let (request, sender) = split_request(request);
         let raft = self.admit_any(request.header.as_ref(), sender)?;
         if self.shared.tiers.is_learner(self.shared.node_id()) {
@@ -427,10 +405,7 @@ impl Peer for PeerService {
         response.map(Response::new).map_err(refused)
     }
 
-    async fn invite(
-        &self,
-        request: Request<pb::InviteRequest>,
-    ) -> Result<Response<pb::InviteResponse>, Status> {
+    async fn invite(&self, request: Request<pb::InviteRequest>) -> Reply<pb::InviteResponse> {
         let (request, sender) = split_request(request);
         self.shared.identity.check_numbered(None, sender)?;
         Ok(Response::new(self.shared.accept_invitation(&request)))
@@ -439,7 +414,7 @@ impl Peer for PeerService {
     async fn change_member(
         &self,
         request: Request<pb::ChangeMemberRequest>,
-    ) -> Result<Response<pb::ChangeMemberResponse>, Status> {
+    ) -> Reply<pb::ChangeMemberResponse> {
         let (request, sender) = split_request(request);
         self.shared
             .identity
@@ -451,10 +426,7 @@ impl Peer for PeerService {
         Ok(Response::new(wire_outcome::change_response(changed)))
     }
 
-    async fn status(
-        &self,
-        request: Request<pb::StatusRequest>,
-    ) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
         let (request, sender) = split_request(request);
         let raft = self.admit(request.header.as_ref(), sender)?;
         (self.shared).note_stray(sender_of(request.header.as_ref()), &request.stray_address);
@@ -467,7 +439,7 @@ impl Peer for PeerService {
     async fn await_published(
         &self,
         request: Request<pb::AwaitPublishedRequest>,
-    ) -> Result<Response<pb::AwaitPublishedResponse>, Status> {
+    ) -> Reply<pb::AwaitPublishedResponse> {
         let (request, sender) = split_request(request);
         self.shared
             .identity
@@ -492,7 +464,7 @@ impl Peer for PeerService {
     async fn renew_endpoints(
         &self,
         request: Request<pb::RenewEndpointsRequest>,
-    ) -> Result<Response<pb::RenewEndpointsResponse>, Status> {
+    ) -> Reply<pb::RenewEndpointsResponse> {
         let (request, sender) = split_request(request);
         self.admit(request.header.as_ref(), sender)?;
         if !self.shared.leads_with_quorum() {
@@ -512,7 +484,7 @@ impl Peer for PeerService {
     async fn share_counts(
         &self,
         request: Request<pb::ShareCountsRequest>,
-    ) -> Result<Response<pb::ShareCountsResponse>, Status> {
+    ) -> Reply<pb::ShareCountsResponse> {
         let (request, sender) = split_request(request);
         self.shared
             .identity
@@ -534,7 +506,7 @@ impl Peer for PeerService {
     async fn share_key(
         &self,
         request: Request<pb::ShareKeyRequest>,
-    ) -> Result<Response<pb::ShareKeyResponse>, Status> {
+    ) -> Reply<pb::ShareKeyResponse> {
         let (request, sender) = split_request(request);
         self.admit(request.header.as_ref(), sender)?;
         let sharing = self
@@ -551,10 +523,7 @@ impl Peer for PeerService {
         Ok(Response::new(pb::ShareKeyResponse {}))
     }
 
-    async fn inspect(
-        &self,
-        request: Request<pb::InspectRequest>,
-    ) -> Result<Response<pb::InspectResponse>, Status> {
+    async fn inspect(&self, request: Request<pb::InspectRequest>) -> Reply<pb::InspectResponse> {
         let (request, sender) = split_request(request);
         // A node whose storage has failed must still report that.
         self.shared

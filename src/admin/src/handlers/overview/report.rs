@@ -15,6 +15,7 @@ use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Kind, NodeId, ResourceKey, Revision, Timestamp};
 use crate::observe::{ErrorOrigins, Machine, RecentTraffic};
 use crate::protocol::render::{now, system_time};
+use crate::raft::Node;
 use crate::table::{Service, Snapshot};
 use crate::upstream::Exclusion;
 
@@ -91,7 +92,7 @@ impl NodeReport {
             opens_resources: Some(shared.admin.node_listeners().opens_resources),
             feature_level_max: Some(FEATURE_LEVEL_MAX),
             process: Some(process(&shared.machine)),
-            stretch: shared.admin.cluster.stretch().map(|stretch| Stretch {
+            stretch: (shared.admin.cluster.node().and_then(Node::stretch)).map(|stretch| Stretch {
                 factor: stretch.factor,
                 cause: stretch.cause.to_owned(),
             }),
