@@ -74,7 +74,13 @@ async fn no_port_uses_up_the_reserved_descriptors() {
 #[tokio::test]
 async fn slow_readers_of_a_list_are_refused_and_then_make_room() {
     let cluster = single("true").await;
-    cluster.commit(0, &large_transaction(60, 0)).await;
+    for operations in large_transaction(60, 0)["operations"]
+        .as_array()
+        .unwrap()
+        .chunks(6)
+    {
+        cluster.commit(0, &json!({"operations": operations})).await;
+    }
     let address = format!("{}:9081", cluster.nodes[0].host);
     let mut readers = Vec::new();
     let mut status_line = [0; 12];
