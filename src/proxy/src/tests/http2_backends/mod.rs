@@ -530,13 +530,15 @@ fn a_reset_response_is_complete_only_if_it_ended_before_the_reset() {
 /// of them.
 #[test]
 fn rapid_resets_of_one_client_do_not_close_a_shared_backend_connection() {
-    let slow = Backend::raw(|mut stream| {
+    let (arrival, arrivals) = std::sync::mpsc::channel();
+    let slow = Backend::raw(move |mut stream| {
         let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         if !head.contains("/slow") {
             // Never respond.
             let _ = stream.read(&mut [0; 1]);
             return;
         }
+        arrival.send(()).unwrap();
         let pieces = std::iter::repeat_n(&b"1\r\nx\r\n"[..], 30);
         let begin = &b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"[..];
         for piece in [begin].into_iter().chain(pieces).chain([&b"0\r\n\r\n"[..]]) {
@@ -554,6 +556,10 @@ fn rapid_resets_of_one_client_do_not_close_a_shared_backend_connection() {
     others
         .iter_mut()
         .for_each(|client| client.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n"));
+    // The flood overflows the backend's queue of connections.
+    for _ in &others {
+        arrivals.recv_timeout(Duration::from_secs(30)).unwrap();
+    }
     let streams: Vec<u32> = (0..100).map(|number| 2 * number + 1).collect();
     let requests: Vec<u8> = streams
         .iter()
