@@ -79,12 +79,18 @@ async fn a_node_serves_and_stops_while_its_output_is_not_read() {
     // The buffers fill after a number of requests, however long a busy machine takes for them.
     for round in 0.. {
         assert!(round < 1_000, "no output is dropped");
-        let responses = join_all((0..512).map(|_| cluster.client.get(&url).send())).await;
-        for response in responses {
-            assert_eq!(response.unwrap().status(), 404);
+        // Few connections suffice, and a new one costs more than a request.
+        let requests = async |_| {
+            for _ in 0..64 {
+                assert_eq!(cluster.client.get(&url).send().await.unwrap().status(), 404);
+            }
+        };
+        if counted(&cluster, "raftgate_access_log_dropped_total").await <= Some(0) {
+            join_all((0..8).map(requests)).await;
         }
         // An idle node logs little, even at the most verbose level.
-        for _ in 0..20 {
+        let is_log_full = counted(&cluster, "raftgate_log_dropped_total").await > Some(0);
+        for _ in (0..20).filter(|_| !is_log_full) {
             cluster
                 .put(0, "/v1/routes/r", &crate::harness::route("/r", "s"))
                 .await;

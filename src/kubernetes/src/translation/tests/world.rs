@@ -50,12 +50,21 @@ pub(super) fn settings(more: &Value) -> Settings {
 /// Returns the settings for Ingresses if any of `documents` is one, because their listeners would
 /// share the ports of Gateways.
 pub(super) fn settings_for(documents: &[Value]) -> Value {
-    match documents
-        .iter()
-        .any(|it| it.to_string().contains("\"Ingress"))
-    {
-        true => json!({"ingress": {"class": "x"}}),
-        false => json!({}),
+    if documents.iter().any(mentions_ingress) {
+        json!({"ingress": {"class": "x"}})
+    } else {
+        json!({})
+    }
+}
+
+fn mentions_ingress(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.starts_with("Ingress"),
+        Value::Array(items) => items.iter().any(mentions_ingress),
+        Value::Object(fields) => fields
+            .iter()
+            .any(|(name, field)| name.starts_with("Ingress") || mentions_ingress(field)),
+        _ => false,
     }
 }
 
