@@ -34,6 +34,7 @@ const CALM_POLL_INTERVAL: Duration = Duration::from_millis(330);
 /// The results of the previous observation.
 #[derive(Debug, Default)]
 struct Observed {
+    is_stretched: bool,
     term: Option<u64>,
     /// The most recent term with a leader, and that leader.
     leader: Option<(u64, NodeId)>,
@@ -255,6 +256,14 @@ impl Shared {
         self.metrics
             .raft_timing_stretch
             .set((self.timing.factor() * 100.0) as i64);
+        let stretch = self.timing.stretch();
+        observed.is_stretched &= stretch.is_some();
+        if let Some(stretch) =
+            stretch.filter(|stretch| stretch.factor >= 2.0 && !observed.is_stretched)
+        {
+            observed.is_stretched = true;
+            tracing::info!(slow = stretch.cause, "stretching the timeouts");
+        }
         self.forget_exclusions();
         self.observe_reception();
         self.publish_troubles(&mut observed.troubles);

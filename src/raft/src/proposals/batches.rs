@@ -36,6 +36,9 @@ pub(crate) const BATCH_COUNT_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// The interval at which a pending proposal checks whether the leader has changed.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The time after which a slow machine begins the next batch. Waiting for whole batches, at the
+/// follower and again at the leader, would make a write take up to ten round trips.
+const OVERLAP_AFTER: Duration = Duration::from_millis(100);
 
 type ProposalResult = Result<Outcome, ProposeError>;
 
@@ -198,7 +201,15 @@ impl Shared {
             let lane = Arc::clone(&lane);
             let batches = async move {
                 while lane.has_more() {
-                    shared.send_next(leader, &lane).await;
+                    if shared.timing.stretch().is_none() {
+                        shared.send_next(leader, &lane).await;
+                        continue;
+                    }
+                    let (sender, lane) = (Arc::clone(&shared), Arc::clone(&lane));
+                    let batch = shared
+                        .tasks
+                        .spawn(async move { sender.send_next(leader, &lane).await });
+                    let _ = tokio::time::timeout(OVERLAP_AFTER, batch).await;
                 }
             };
             self.tasks.spawn_on(batches, &self.runtime);
