@@ -3,7 +3,7 @@
 //! A Raft round has fixed costs (an append to each follower, a sync on each node, wake-ups), and so
 //! does a call to the leader. At most one batch is therefore in flight to a leader. Proposals that
 //! arrive in the meantime queue in its [`Lane`] and form the next batch. A proposal that finds the
-//! lane free is sent immediately.
+//! lane free is sent immediately. Batches overlap only while the timing is stretched.
 //!
 //! A proposal that is still in the lane has definitely not been proposed. If its deadline passes or
 //! the leader changes, it is removed and reported as *not applied*. For this reason, proposals stay
