@@ -264,7 +264,7 @@ impl Snapshot {
     #[doc(hidden)]
     #[inline]
     pub fn shields(&self, service: &Service) -> bool {
-        self.trial.is_some() && !service.id.trial().is_some()
+        self.trial.is_some() && service.id.trial().is_none()
     }
 }
 

@@ -319,7 +319,7 @@ impl ExchangeRecord {
         let check = PassiveCheck {
             upstreams: &self.connection.worker().upstreams,
             service,
-            is_shielded: self.served_by().is_some() && !service.id.trial().is_some(),
+            is_shielded: self.served_by().is_some() && service.id.trial().is_none(),
         };
         check.note_call(endpoint, is_unavailable);
         if let Some(admission) = self.admission.as_mut().filter(|_| !check.is_shielded) {
