@@ -122,7 +122,7 @@ for n in 4 5; do
     within 30 admin $n /readyz/control
 done
 old_level=$(admin 1 /v1/cluster | jq -e .featureLevel)
-((old_level < newest_level))
+((old_level <= newest_level))
 
 python3 "$HERE/traffic.py" backend 2> backend.log &
 within 20 curl -fs http://127.0.0.1:9001/
@@ -181,12 +181,14 @@ upgrade_node 2
 check_rights two-new 2 3
 ctl new cluster transfer 3
 upgrade_node 3
-# An old learner prevents the new level.
-if ctl new cluster raise-feature-level "$newest_level"; then exit 1; fi
-within 30 prints 'cannot be raised yet: node 5 must' ctl new status
+if ((old_level < newest_level)); then
+    # An old learner prevents the new level.
+    if ctl new cluster raise-feature-level "$newest_level"; then exit 1; fi
+    within 30 prints 'cannot be raised yet: node 5 must' ctl new status
+fi
 upgrade_node 5
 has_level 3 "$old_level"
-within 30 prints "raise-feature-level $newest_level" ctl new status
+((old_level == newest_level)) || within 30 prints "raise-feature-level $newest_level" ctl new status
 check_rights all-new 1 3
 ctl new cluster raise-feature-level "$newest_level"
 for n in "${NODES[@]}"; do within 30 has_level "$n" "$newest_level"; done
