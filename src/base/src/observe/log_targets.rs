@@ -35,9 +35,11 @@ pub(super) fn with_crate_names(directives: &str) -> String {
         }
         all.extend(GROUPS.map(|name| format!("raftgate_{name}::{rest}")));
         for (host, guest) in GUESTS {
-            // A guest must not inherit the level of its crate.
-            let level = level_of(&format!("raftgate::{guest}"), directives);
-            all.push(format!("raftgate_{host}::{guest}={level}"));
+            if host.starts_with(target) {
+                // A guest must not inherit the level of its crate.
+                let level = level_of(&format!("raftgate::{guest}"), directives);
+                all.push(format!("raftgate_{host}::{guest}={level}"));
+            }
             all.extend(
                 rest.starts_with(guest)
                     .then(|| format!("raftgate_{host}::{rest}")),
