@@ -62,6 +62,15 @@ async fn a_clone_is_reported_and_replaces_its_original_only_as_a_learner() {
     cluster.copy_disk(original, CLONE).await;
     let revision = put_at(&cluster.node(leader), "orders", "new").await;
     cluster.all_at(revision).await;
+    // A follower may apply an entry before it has synced and acknowledged it.
+    let tiers = cluster.node(leader).shared().tiers.clone();
+    until("the original has acknowledged the write", || {
+        tiers
+            .matched(original)
+            .is_some_and(|id| id.index >= tiers.last_log_index())
+    })
+    .await;
+    drop(tiers);
     let address = cluster.start_elsewhere(CLONE, original).await;
     let trouble = cluster
         .trouble(CLONE, TroubleKind::NotReceiving, original)
