@@ -102,8 +102,8 @@ async fn a_clone_is_reported_and_replaces_its_original_only_as_a_learner() {
     let before = cluster.node(leader).status().last_log_index;
     cluster.move_at(leader, original, &address).await.unwrap();
     // The metrics follow the response.
-    until("a demotion and a promotion have two entries each", || {
-        index(&cluster) >= before + 4
+    until("a promotion has followed the entry of the move", || {
+        index(&cluster) >= before + 2
     })
     .await;
     assert_eq!(cluster.voters_at(leader), [1, 2, 3]);
