@@ -102,7 +102,7 @@ impl Shared {
         if leader == self.node_id() {
             return self.change_as_requested(request, deadline).await;
         }
-        // Of two voters, only the one that has moved can be elected.
+        // With two voters, only the moved node can be elected.
         let has_moved = request.change() == Change::Move
             && request.node_id == leader
             && !self.is_reachable(leader);
