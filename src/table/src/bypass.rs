@@ -143,38 +143,28 @@ impl Matched {
     /// that this rule lacks.
     #[doc(hidden)]
     pub fn has_guarded_alias(&self, alias: &RequestView<'_>, service: &Name) -> bool {
-        self.snapshot
-            .winner(self.routes, alias)
-            .is_some_and(|other| {
-                other.pattern().0 == PathMatchType::Exact
-                    && other
-                        .rule
-                        .rule
-                        .backend_refs
-                        .iter()
-                        .any(|it| it.name == *service)
-                    && self.lacking_guard(&other.rule, alias.listener).is_some()
-            })
+        let other = self.guarded_rival(alias, service);
+        other.is_some_and(|other| other.pattern().0 == PathMatchType::Exact)
     }
 
     /// Works like [`Matched::has_guarded_alias`], for an alias with or without a file's extension. A
     /// prefix counts too if it names the alias itself, and so does an expression.
     #[doc(hidden)]
     pub fn has_guarded_twin(&self, alias: &RequestView<'_>, service: &Name) -> bool {
-        self.snapshot
-            .winner(self.routes, alias)
-            .is_some_and(|other| {
-                let (kind, pattern) = other.pattern();
-                (kind != PathMatchType::PathPrefix
-                    || pattern.trim_end_matches('/') == alias.path.trim_end_matches('/'))
-                    && other
-                        .rule
-                        .rule
-                        .backend_refs
-                        .iter()
-                        .any(|it| it.name == *service)
-                    && self.lacking_guard(&other.rule, alias.listener).is_some()
-            })
+        self.guarded_rival(alias, service).is_some_and(|other| {
+            let (kind, pattern) = other.pattern();
+            kind != PathMatchType::PathPrefix
+                || pattern.trim_end_matches('/') == alias.path.trim_end_matches('/')
+        })
+    }
+
+    /// Returns the match for `alias`, if it leads to `service` with a guard that this rule lacks.
+    fn guarded_rival(&self, alias: &RequestView<'_>, service: &Name) -> Option<&Candidate> {
+        let other = self.snapshot.winner(self.routes, alias)?;
+        let mut backends = other.rule.rule.backend_refs.iter();
+        backends.find(|backend| backend.name == *service)?;
+        self.lacking_guard(&other.rule, alias.listener)?;
+        Some(other)
     }
 
     /// Returns a guard that applies to at least one request for `other`, but not to every request

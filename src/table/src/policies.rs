@@ -443,20 +443,11 @@ impl Snapshot {
                 });
             }
         };
-        for (
-            filter,
-            PolicyRef {
-                name, is_of_route, ..
-            },
-        ) in references(rule).filter(|(_, reference)| reference.enabled)
-        {
+        for (filter, reference) in references(rule).filter(|(_, reference)| reference.enabled) {
+            let of_route = reference.is_of_route.then_some(Attachment::Route);
             add(
-                name,
-                if *is_of_route {
-                    Attachment::Route
-                } else {
-                    Attachment::Rule(filter)
-                },
+                &reference.name,
+                of_route.unwrap_or(Attachment::Rule(filter)),
             );
         }
         services

@@ -33,7 +33,7 @@ const BUSY_REQUESTS: f64 = 5.0;
 const LINES_MAX: usize = 100;
 
 /// The harm that one revision has done on one node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Finding {
     pub(super) revision: Revision,
     /// The effects that requests have had.

@@ -25,19 +25,8 @@ pub(crate) fn of<'a>(
 ) -> Vec<Alert> {
     let mut revisions: BTreeMap<Revision, (Vec<NodeId>, Finding)> = BTreeMap::new();
     for (id, finding) in findings {
-        let revision = finding.revision;
-        let new = || {
-            (
-                Vec::new(),
-                Finding {
-                    revision,
-                    lines: Vec::new(),
-                    requests: Default::default(),
-                    hosts: BTreeMap::new(),
-                },
-            )
-        };
-        let (nodes, sum) = revisions.entry(revision).or_insert_with(new);
+        let (nodes, sum) = revisions.entry(finding.revision).or_default();
+        sum.revision = finding.revision;
         nodes.push(id);
         sum.requests += finding.requests;
         for (host, requests) in &finding.hosts {

@@ -14,7 +14,7 @@ use crate::protocol::render::{change_word, json_at};
 use crate::raft::MemberLive;
 
 /// The result of a committed or previewed write.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct WriteResult {
     /// The new revision, or the current one if nothing changed.
     pub(crate) revision: Revision,
@@ -88,16 +88,7 @@ impl WriteResult {
     pub(crate) fn nothing(revision: Revision) -> WriteResult {
         WriteResult {
             revision,
-            changed: false,
-            results: Vec::new(),
-            difference: None,
-            omitted: 0,
-            impact: None,
-            trial: None,
-            uploaded: None,
-            unchanged: None,
-            served: Served::default(),
-            warnings: Vec::new(),
+            ..WriteResult::default()
         }
     }
 

@@ -45,6 +45,7 @@ pub(crate) struct RouteReport {
 type Variant = (Rules, Vec<String>);
 
 /// The served listeners that have the same policies, and from which the backends look the same.
+#[derive(Default)]
 struct Group<'a> {
     policies: Vec<&'a Attached>,
     client_certificate: Option<&'a Checked<Name>>,
@@ -175,12 +176,7 @@ fn groups<'a>(
         }
     }
     if groups.is_empty() {
-        groups.push(Group {
-            policies: Vec::new(),
-            client_certificate: None,
-            terminates: false,
-            listeners: BTreeSet::new(),
-        });
+        groups.push(Group::default());
     }
     groups
 }

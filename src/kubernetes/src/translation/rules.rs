@@ -11,7 +11,7 @@ use super::reader::{Checked, Fault, digest, validated};
 use crate::model::access::change_past_guards;
 use crate::model::limits::{CLOUD_LEVEL, NAMESPACE_LEVEL};
 use crate::model::managed::{
-    Budget, FilterType, InvalidField, ManagedBy, OBJECT_GROUP, RuleConverter,
+    Budget, FilterType, InvalidField, ManagedBy, OBJECT_GROUP, RuleConverter, invalid,
 };
 use crate::model::refusal::{Unserved, pattern_count};
 use crate::model::{Kind, Name};
@@ -109,14 +109,6 @@ pub(super) fn translate(
             .resolved
             .and(translator.backends.resolved.clone()),
         problems,
-    }
-}
-
-/// Returns the error of a field, whose `path` starts at its rule.
-fn invalid(path: &str, message: &str) -> InvalidField {
-    InvalidField {
-        path: path.to_owned(),
-        message: message.to_owned(),
     }
 }
 
@@ -253,7 +245,7 @@ impl Translator<'_, '_> {
     /// Plans the policy for an ExternalAuth filter. Returns `None` if its service cannot be resolved.
     fn external_auth(&mut self, mut settings: Value) -> Result<Option<Name>, InvalidField> {
         let (reader, route) = (self.backends.reader, self.backends.route);
-        let unsupported = |problem: &str| invalid("/filters", &format!("ExternalAuth {problem}"));
+        let unsupported = |problem: &str| invalid("/filters", format!("ExternalAuth {problem}"));
         if reader.feature_level() < NAMESPACE_LEVEL {
             return Err(unsupported(&format!(
                 "needs `raftgate cluster raise-feature-level {NAMESPACE_LEVEL}`"
@@ -335,7 +327,7 @@ impl RuleConverter for Translator<'_, '_> {
                     None => _ = self.missing.get_or_insert(settings["backendRef"].clone()),
                 }
             }
-            name => return Err(invalid("/filters", &format!("{name} is not supported"))),
+            name => return Err(invalid("/filters", format!("{name} is not supported"))),
         }
         Ok(true)
     }

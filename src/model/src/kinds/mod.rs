@@ -201,16 +201,7 @@ impl Kind {
     ];
 
     /// The kinds that have their own variant.
-    pub const SERVED: [Kind; 8] = [
-        Kind::Route,
-        Kind::Service,
-        Kind::GrpcRoute,
-        Kind::Certificate,
-        Kind::Discovery,
-        Kind::Policy,
-        Kind::Consumer,
-        Kind::AcmeIssuer,
-    ];
+    pub const SERVED: [Kind; 8] = *Kind::ALL.first_chunk().expect("they come first");
 
     /// Returns the declaration of the kind.
     pub fn info(self) -> &'static KindInfo {

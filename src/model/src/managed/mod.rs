@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::budget::Budget;
 pub use self::derived::{InvalidField, digest, resource_name, validated};
 pub use self::grants::{Grants, Rights};
-pub use self::objects::{OBJECT_GROUP, ObjectType, Resolver, SECRET_LABEL};
+pub use self::objects::{OBJECT_GROUP, ObjectType, Resolver, SECRET_LABEL, invalid};
 pub use self::rules::RuleConverter;
 pub use crate::kinds::route::parse::filters::FilterType;
 use crate::limits::KUBERNETES_LEVEL;

@@ -62,7 +62,8 @@ pub trait Resolver {
     fn reference(&mut self, kind: Kind, written: &str) -> Result<Name, String>;
 }
 
-fn invalid(path: &str, message: impl Into<String>) -> InvalidField {
+/// Returns the error of the field at `path`.
+pub fn invalid(path: &str, message: impl Into<String>) -> InvalidField {
     InvalidField {
         path: path.to_owned(),
         message: message.into(),

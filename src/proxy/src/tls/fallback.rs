@@ -36,10 +36,8 @@ impl ClientCertVerifier for AnyChain {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        unless_unreadable(
-            self.0.verify_tls12_signature(message, certificate, signed),
-            certificate,
-        )
+        let result = self.0.verify_tls12_signature(message, certificate, signed);
+        unless_unreadable(result, certificate)
     }
 
     fn verify_tls13_signature(
@@ -48,10 +46,8 @@ impl ClientCertVerifier for AnyChain {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        unless_unreadable(
-            self.0.verify_tls13_signature(message, certificate, signed),
-            certificate,
-        )
+        let result = self.0.verify_tls13_signature(message, certificate, signed);
+        unless_unreadable(result, certificate)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

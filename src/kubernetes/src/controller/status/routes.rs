@@ -71,12 +71,10 @@ pub(super) fn route(
     stored: &Value,
     pending: Option<&Fault>,
 ) -> Option<Value> {
-    let controller = &view.translation.settings.controller_name;
     let mut entries = Entries {
-        controller,
         field: "parentRef",
         stored: elements(&stored["parents"]),
-        own: Vec::new(),
+        ..Entries::of_ancestors(view, stored)
     };
     if let Some(report) = view.translation.routes.get(id) {
         let inactive = view
