@@ -24,6 +24,7 @@
 //! module neither writes responses nor reads the configuration.
 
 mod authentication;
+mod cache_needs;
 mod caching;
 mod client;
 mod confinement;
@@ -54,6 +55,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
 pub use self::authentication::NO_CREDENTIAL;
 use self::authentication::{authenticate, query_credentials};
+pub use self::cache_needs::{
+    NeededParameters, is_keyed_by_caller, keep_header, keeping_needed_headers,
+};
 pub use self::caching::{
     Audience, cache_bypass, has_unkeyed_cookie, identity_by_rule, is_impersonal, keyed_cookies,
     may_be_credential, remove_ignored, withheld_headers,

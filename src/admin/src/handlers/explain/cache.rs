@@ -5,8 +5,8 @@ use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use super::Question;
 use crate::model::spec::Filter;
 use crate::policy::{
-    Passed, Step, cache_bypass, has_unkeyed_cookie, identity_by_rule, may_be_credential,
-    remove_ignored,
+    Passed, Step, cache_bypass, has_unkeyed_cookie, identity_by_rule, keeping_needed_headers,
+    may_be_credential, remove_ignored,
 };
 use crate::table::{AttachedPolicy, Matched, Service};
 
@@ -20,6 +20,17 @@ pub(super) fn step(
 ) -> Option<Step> {
     let table = &matched.snapshot;
     let (policy, settings) = table.cache_of(chain)?;
+    let rule = &matched.rule.rule;
+    let of_policies = chain
+        .iter()
+        .filter_map(|it| table.modifiers_of(it))
+        .flat_map(|it| &it.filters);
+    let filters = rule
+        .filters
+        .iter()
+        .chain(rule.backend_refs.iter().flat_map(|it| &it.filters))
+        .chain(of_policies);
+    let settings = keeping_needed_headers(settings, matched, chain, filters.clone());
     let mut headers = question.headers.clone();
     let persistence = matched.rule.rule.session_persistence();
     let by_match = persistence.and_then(|it| {
@@ -38,16 +49,7 @@ pub(super) fn step(
     let of_files = options
         .and_then(|it| it.files.as_ref())
         .map(|_| "files are not cached");
-    let rule = &matched.rule.rule;
-    let of_policies = chain
-        .iter()
-        .filter_map(|it| table.modifiers_of(it))
-        .flat_map(|it| &it.filters);
-    let filters = rule
-        .filters
-        .iter()
-        .chain(rule.backend_refs.iter().flat_map(|it| &it.filters))
-        .chain(of_policies);
+
     let identity = identity_by_rule(
         passed.is_some_and(|it| !it.callers.is_empty()),
         chain,

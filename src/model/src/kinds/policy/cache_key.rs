@@ -68,6 +68,16 @@ pub struct KeySettings {
 impl KeySettings {
     /// Returns a path and query without the ignored parameters, and in the order of the key.
     pub fn target<'a>(&self, target: &'a str) -> Cow<'a, str> {
+        self.target_keeping(target, &|_, _| false)
+    }
+
+    /// Works like [`KeySettings::target`], but keeps a parameter if `is_needed` accepts its decoded
+    /// name and its text.
+    pub fn target_keeping<'a>(
+        &self,
+        target: &'a str,
+        is_needed: &dyn Fn(&[u8], &str) -> bool,
+    ) -> Cow<'a, str> {
         let split = self
             .query
             .as_ref()
@@ -80,11 +90,11 @@ impl KeySettings {
                 parameter.split('=').next().unwrap_or_default(),
             ))
         };
-        let mut kept = Vec::from_iter(
-            query
-                .split('&')
-                .filter(|it| !it.is_empty() && filter.keeps(&name_of(it))),
-        );
+        let is_kept = |parameter: &&'a str| {
+            let name = name_of(parameter);
+            !parameter.is_empty() && (filter.keeps(&name) || is_needed(&name, parameter))
+        };
+        let mut kept = Vec::from_iter(query.split('&').filter(is_kept));
         if self.sorts_query {
             // The order of one name's values can matter, so the sort is stable.
             kept.sort_by_cached_key(|it| name_of(it));

@@ -16,13 +16,14 @@ use crate::exchange::policies::identity::CallerHeaders;
 use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
 use crate::model::client_info::{is_claim, is_consumer_claim, is_spelled_like};
-use crate::model::overrides::{describes_target, overrides_method, overrides_path};
+use crate::model::overrides::{describes_target, overrides_method, overrides_path, remove_where};
 use crate::model::spec::{CacheSettings, Filter, KeySettings};
 use crate::policy::{
-    Audience, Caller, IdentityHeaders, identity_by_rule, is_impersonal, keyed_cookies,
+    Audience, Caller, IdentityHeaders, NeededParameters, identity_by_rule, is_impersonal,
+    is_keyed_by_caller, keep_header, keeping_needed_headers, keyed_cookies, may_be_credential,
     remove_ignored, withheld_headers,
 };
-use crate::table::AttachedPolicy;
+use crate::table::{AttachedPolicy, Snapshot};
 
 /// The headers that differ between one caller's requests, and do not say who the caller is.
 const NOT_OF_CALLER: [&str; 12] = [
@@ -89,6 +90,9 @@ pub(crate) struct Lookup {
     withheld: Vec<HeaderName>,
     /// An identity that the backend's request may not show.
     identity: Option<&'static str>,
+    /// The keyed values that the client has sent, although the backend may not get them.
+    sent_parts: Vec<u8>,
+    needed: NeededParameters,
 }
 
 /// The result of a search.
@@ -123,14 +127,36 @@ fn may_steer(name: &HeaderName) -> bool {
 }
 
 impl Lookup {
+    /// Returns the headers that the cache of `chain` has in its key. Call this before any is removed.
+    pub(crate) fn keyed_headers(
+        table: &Snapshot,
+        chain: &[AttachedPolicy],
+        headers: &HeaderMap,
+    ) -> HeaderMap {
+        let mut keyed = HeaderMap::new();
+        if let Some((_, settings)) = table.cache_of(chain) {
+            let cookie = settings.key.keyed_cookies.first().map(|_| COOKIE);
+            for name in settings.key.keyed_headers.iter().chain(&cookie) {
+                keyed.extend(
+                    headers
+                        .get_all(name)
+                        .iter()
+                        .map(|value| (name.clone(), value.clone())),
+                );
+            }
+        }
+        keyed
+    }
+
     /// Starts the lookup after the policies, while `head` still has the client's target. Returns `None`
-    /// if no policy has a cache.
+    /// if no policy has a cache. `sent` is the result of [`Lookup::keyed_headers`].
     pub(crate) fn begin(
         routed: Routed<'_>,
         chain: &[AttachedPolicy],
         head: &request::Parts,
         backend: &Backend<'_>,
         caller: &CallerHeaders,
+        mut sent: HeaderMap,
     ) -> Option<Box<Lookup>> {
         let Routed {
             admitted, matched, ..
@@ -172,8 +198,19 @@ impl Lookup {
             },
         );
         let callers = caller.callers();
+        let withheld = withheld_headers(chain, filters.clone());
+        // Other headers may be changed on purpose, so that several values share a copy.
+        remove_where(&mut sent, |name| {
+            !withheld.contains(name) && !may_be_credential(name)
+        });
+        let mut sent_parts = keyed_parts(&settings.key, &sent);
+        if is_keyed_by_caller(&settings.key, chain) {
+            append(&mut sent_parts, &described(callers));
+        }
         Some(Box::new(Lookup {
-            settings: Arc::clone(settings),
+            settings: keeping_needed_headers(settings, matched, chain, filters.clone()),
+            sent_parts,
+            needed: NeededParameters::of(&settings.key, matched, chain, head.uri.query()),
             key: Key {
                 route: rule.route.clone(),
                 host: admitted.authority.host().into(),
@@ -186,7 +223,7 @@ impl Lookup {
             callers: callers.to_vec(),
             caller: OnceCell::new(),
             identity_headers: caller.reserved.clone(),
-            withheld: withheld_headers(chain, filters.clone()),
+            withheld,
             identity: identity_by_rule(!callers.is_empty(), chain, &settings.key, filters),
         }))
     }
@@ -199,6 +236,9 @@ impl Lookup {
                 .get_or_insert("a script has read or changed a header");
         }
         self.withheld.extend_from_slice(changed);
+        if changed.contains(&COOKIE) {
+            keep_header(&mut self.settings, &COOKIE);
+        }
     }
 
     /// Removes the parts of a request that the policy ignores, so that no stored response depends on them.
@@ -215,7 +255,7 @@ impl Lookup {
             .filter(|_| settings.query.is_some())
         {
             let mut parts = request.uri().clone().into_parts();
-            parts.path_and_query = settings.target(target.as_str()).parse().ok();
+            parts.path_and_query = self.needed.target(settings, target.as_str()).parse().ok();
             let uri = Uri::from_parts(parts)
                 .ok()
                 .filter(|it| it.path_and_query().is_some());
@@ -229,7 +269,11 @@ impl Lookup {
     pub(super) fn complete<B>(&mut self, request: &Request<B>) {
         let headers = request.headers();
         self.audience = Audience::of(self.identity, &self.settings.key, headers);
-        self.key.parts = keyed_parts(&self.settings.key, headers);
+        let mut parts = keyed_parts(&self.settings.key, headers);
+        if !parts.is_empty() || !self.sent_parts.is_empty() {
+            append(&mut parts, &self.sent_parts);
+            self.key.parts = Some(Sha256::digest(parts).into());
+        }
         let target = request.uri().path_and_query().map_or("", |it| it.as_str());
         append(
             &mut self.context,
@@ -260,15 +304,8 @@ impl Lookup {
     /// Returns the digest of the caller's identity, unless the request is anonymous.
     pub(super) fn caller(&self, headers: &HeaderMap) -> Option<[u8; 32]> {
         let digest = || {
-            let described = self
-                .callers
-                .iter()
-                .map(|it| (&it.credential, it.for_scripts()));
             let mut identity = Vec::new();
-            append(
-                &mut identity,
-                &serde_json::to_vec(&Vec::from_iter(described)).unwrap_or_default(),
-            );
+            append(&mut identity, &described(&self.callers));
             // Any header may identify the caller to the backend or to an authorization service.
             for (name, value) in sorted(headers, may_be_of_caller) {
                 append(&mut identity, name.as_bytes());
@@ -340,10 +377,17 @@ impl Lookup {
     }
 }
 
-/// Returns the digest of the headers and cookies that a policy adds to the key, if it adds any.
-fn keyed_parts(settings: &KeySettings, headers: &HeaderMap) -> Option<[u8; 32]> {
+fn described(callers: &[Caller]) -> Vec<u8> {
+    let described = callers
+        .iter()
+        .map(|caller| (&caller.credential, caller.for_scripts()));
+    serde_json::to_vec(&Vec::from_iter(described)).unwrap_or_default()
+}
+
+/// Returns the headers and cookies that a policy adds to the key.
+fn keyed_parts(settings: &KeySettings, headers: &HeaderMap) -> Vec<u8> {
     if settings.keyed_headers.is_empty() && settings.keyed_cookies.is_empty() {
-        return None;
+        return Vec::new();
     }
     let mut parts = Vec::new();
     for (name, value) in sorted(headers, |name| settings.keyed_headers.contains(name)) {
@@ -354,7 +398,7 @@ fn keyed_parts(settings: &KeySettings, headers: &HeaderMap) -> Option<[u8; 32]> 
         append(&mut parts, COOKIE.as_ref());
         append(&mut parts, cookie);
     }
-    Some(Sha256::digest(parts).into())
+    parts
 }
 
 /// Returns the wanted headers by name, because clients send them in any order.

@@ -261,12 +261,13 @@ impl Exchange<'_> {
             record.note_caller(caller);
         }
         check_length(&head.headers, caller_headers.body_bytes_max)?;
+        let keyed = Lookup::keyed_headers(&matched.snapshot, &chain, &head.headers);
         hide(&hidden, &mut head.headers, &mut head.uri);
         caller_headers.confinement = confinement;
         caller_headers.accept(callers, claim_headers, &mut head.headers);
         if let Some(backend) = backend {
             backend.add_modifiers(&chain);
-            self.cache = Lookup::begin(routed, &chain, head, backend, &caller_headers);
+            self.cache = Lookup::begin(routed, &chain, head, backend, &caller_headers, keyed);
         }
         self.caller = Some(Box::new(caller_headers));
         Ok(())
