@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{ClientConnection, Phase, Registration};
+use super::{ClientConnection, Peer, Phase, Registration};
 use crate::exchange;
 use crate::exchange::respond::body::ResponseBody;
 use crate::upstream::{ClientBody, Remainder};
@@ -161,7 +161,11 @@ pub(super) struct OpenStream(Registration);
 
 impl OpenStream {
     pub(super) fn new(parent: &Rc<ClientConnection>) -> OpenStream {
-        let peer = Rc::clone(&parent.peer);
+        OpenStream::of_peer(parent, Rc::clone(&parent.peer))
+    }
+
+    /// Opens a stream for a client whose address may have changed since it connected.
+    pub(super) fn of_peer(parent: &Rc<ClientConnection>, peer: Rc<Peer>) -> OpenStream {
         let stream = ClientConnection::new(peer, parent.protocol(), Some(Rc::clone(parent)));
         parent.streams.set(parent.streams.get() + 1);
         parent.enter(Phase::Exchange);

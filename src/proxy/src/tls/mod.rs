@@ -36,7 +36,7 @@ pub(super) use handshake::serve;
 pub use settings::{Tls, TlsError};
 
 /// The result of a TLS handshake.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Secured {
     /// The protocol negotiated via ALPN, or HTTP/1.1 if ALPN was not used.
     pub(super) protocol: Protocol,
@@ -48,7 +48,7 @@ pub(super) struct Secured {
 }
 
 /// The details of a verified client certificate.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct SecuredClient {
     /// The certificate as an `X-Forwarded-Client-Cert` element.
     pub(super) element: HeaderValue,

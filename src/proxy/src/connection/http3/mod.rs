@@ -15,6 +15,7 @@ mod body;
 mod control;
 pub(crate) mod frames;
 mod messages;
+mod migration;
 pub(crate) mod qpack;
 mod reader;
 mod static_table;
@@ -27,6 +28,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use self::frames::Code;
+use self::migration::{claimed_address, validated_address};
 use self::reader::Reader;
 use self::stream::Reply;
 use super::flood_limit::FloodLimit;
@@ -140,21 +142,30 @@ pub(crate) async fn serve(
 
 /// Starts a task for each request, until the connection ends.
 async fn accept_requests(session: &Rc<Session>) -> Result<Infallible, Gone> {
+    let mut peer = Rc::clone(&session.connection.peer);
     loop {
-        let (sending, receiving) = session.quic.accept_bi().await.map_err(|_| Gone)?;
+        let (mut sending, receiving) = session.quic.accept_bi().await.map_err(|_| Gone)?;
+        let mut has_address = claimed_address(&session.quic) == peer.address;
+        if !has_address
+            && let Some(address) = Box::pin(validated_address(&session.quic, &mut sending)).await
+        {
+            peer = Peer::new(&peer.worker, &peer.listener, address, peer.secured.clone())
+                .ok_or(Gone)?;
+            has_address = true;
+        }
         let id = u64::from(sending.id());
         let (reader, mut reply) = (
             Reader::new(session, receiving),
             Reply::new(session, sending),
         );
-        if session.is_refusing.get() {
+        if session.is_refusing.get() || !has_address {
             reply.reset(Code::RequestRejected);
             session.note_rapid_reset();
             continue;
         }
         // The IDs of a client's requests are the multiples of 4.
         session.next_stream.set(id + 4);
-        let open = OpenStream::new(&session.connection);
+        let open = OpenStream::of_peer(&session.connection, Rc::clone(&peer));
         // Boxed here because the future is large and is moved twice before its task owns it.
         let mut serving = Box::pin(stream::serve(Rc::clone(open.stream()), reader, reply));
         tokio::task::spawn_local(async move {

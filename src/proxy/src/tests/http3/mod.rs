@@ -5,6 +5,7 @@ pub(super) mod client;
 mod connections;
 mod handshakes;
 mod inputs;
+mod migration;
 mod relay;
 mod repeated;
 
