@@ -23,6 +23,17 @@ pub(crate) fn path_warning(match_type: PathMatchType, path: &str) -> Option<Stri
             "{path:?} matches only {prefix:?}, because an expression must match the whole path; write {instead}"
         ));
     }
+    if match_type == PathMatchType::RegularExpression && is_anchored_only_at_start(path) {
+        let whole = if has_outer_alternatives(path) {
+            format!("({path}).*")
+        } else {
+            format!("{path}.*")
+        };
+        let instead = written("RegularExpression", &whole);
+        return Some(format!(
+            "{path:?} does not match longer paths, because an expression must match the whole path; write {instead}, or end it with `$`"
+        ));
+    }
     let has_parameter = |prefix: &str| {
         path.split('/')
             .any(|part| part.starts_with(prefix) && parameter(part).is_some())
@@ -63,6 +74,27 @@ pub(crate) fn value_warning(name: &str, value: &str) -> Option<String> {
         "looks like a pattern, but type Exact compares it literally; write {}",
         written("RegularExpression", &expression)
     ))
+}
+
+/// Returns true if an expression starts with `^`, and nothing shows where its author expects it to end.
+fn is_anchored_only_at_start(expression: &str) -> bool {
+    let start = expression
+        .trim_start_matches("(?i)")
+        .trim_start_matches('(');
+    let end = expression.trim_end_matches([')', '?']);
+    // `(/|$)` accepts a longer path in nginx.
+    let has_end = [".*", ".+", "$", r"\z"]
+        .iter()
+        .any(|ending| end.ends_with(ending))
+        && !end.ends_with("/|$");
+    start.starts_with('^') && !has_end
+}
+
+fn has_outer_alternatives(expression: &str) -> bool {
+    let is_outer = |before: &str| before.matches('(').count() == before.matches(')').count();
+    expression
+        .match_indices('|')
+        .any(|(index, _)| is_outer(&expression[..index]))
 }
 
 fn is_regex(text: &str) -> bool {
@@ -196,6 +228,24 @@ mod tests {
             (RegularExpression, "/admin/*", "PathPrefix", "/admin"),
             (RegularExpression, "/admin/**", "PathPrefix", "/admin"),
             (RegularExpression, "^/admin", "PathPrefix", "/admin"),
+            (
+                RegularExpression,
+                "^/api/(pay|users)/",
+                "RegularExpression",
+                "^/api/(pay|users)/.*",
+            ),
+            (
+                RegularExpression,
+                "(?i)^/a(/|$)",
+                "RegularExpression",
+                "(?i)^/a(/|$).*",
+            ),
+            (
+                RegularExpression,
+                "^/a|^/b",
+                "RegularExpression",
+                "(^/a|^/b).*",
+            ),
         ] {
             let warning = path_warning(match_type, path).unwrap_or_default();
             assert!(
