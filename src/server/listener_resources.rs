@@ -251,9 +251,14 @@ impl Server {
     fn apply_local_settings(&self) {
         let sites = self.sites.iter().chain(self.resources.sites.values());
         let listeners = sites.flat_map(|site| &site.listeners);
-        let defaults = listeners.filter(|listener| listener.escaped_slashes.is_none());
+        let defaults = listeners
+            .clone()
+            .filter(|listener| listener.escaped_slashes.is_none());
         let mut local = self.config.local.clone();
         local.checks_slashes = defaults.map(|listener| listener.name.clone()).collect();
+        let limits = listeners
+            .filter_map(|listener| Some((listener.name.clone(), listener.body_bytes_max?)));
+        local.body_limits = limits.collect();
         super::reload::apply_local(local, &self.settings, &self.endpoints);
     }
 

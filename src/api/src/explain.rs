@@ -210,6 +210,13 @@ pub struct Backend {
     pub weight: u32,
     /// Whether a redirect filter responds instead of the service.
     pub redirects: bool,
+    /// The `Host` that the service gets, unless a script or a template changes it. Absent if the
+    /// service gets no request, or each endpoint gets its own address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The path that the service gets, unless a script changes it. Absent if it gets no request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }
 
 /// A service that receives copies of requests.

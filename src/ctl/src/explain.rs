@@ -99,6 +99,10 @@ pub(super) async fn explain(
     }
     for backend in &explanation.backends {
         out(format!("  to {}", backend_line(backend)));
+        if let Some(path) = &backend.path {
+            let host = backend.host.as_deref().unwrap_or("the endpoint's address");
+            out(format!("    gets the host {host} and the path {path}"));
+        }
     }
     for mirror in &explanation.mirrors {
         out(format!("  copies {}", mirror_line(mirror)));

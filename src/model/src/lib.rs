@@ -10,6 +10,7 @@
 //! [`spec`]). `apply` refuses commands based only on rules that all versions share: preconditions,
 //! existence, and the limits in [`limits`].
 
+pub mod accept;
 pub mod access;
 pub mod acme;
 mod bulk;

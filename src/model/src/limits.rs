@@ -45,11 +45,15 @@ use std::time::Duration;
 /// | 34 | the uploads of trials, which have their own slots and never expire |
 /// | 35 | a `Discovery`'s `policies`, and identities that are confined to a namespace; a policy's `limits`, `authentication.allowedHosts`, `script.serviceNames` and the `externalAuth` style `GatewayAPI` |
 /// | 36 | `http3` in a `Listener`, and in a `Discovery`'s `gateway` and `ingress` |
+/// | 37 | a policy's `appliesTo`; the guards of detached Kubernetes routes |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    37
+    38
 } else {
-    36
+    37
 };
+
+/// The feature level required for `appliesTo`, and for the guards of detached routes.
+pub const PLACE_LEVEL: u32 = 37;
 
 /// The feature level required for `http3` in resources.
 pub const HTTP3_LEVEL: u32 = 36;

@@ -32,17 +32,19 @@ pub use super::kinds::policy::cache::{CacheSettings, is_never_cached};
 pub use super::kinds::policy::cache_key::{KeySettings, NameFilter};
 pub use super::kinds::policy::compression::{Compression, ContentCoding};
 pub use super::kinds::policy::error_pages::ErrorPage;
+pub use super::kinds::policy::guard::{Guard, Sections, may_be_guard};
 pub use super::kinds::policy::jwk::{Jwk, JwkError, KeyMaterial};
 pub use super::kinds::policy::jwt::*;
 pub use super::kinds::policy::login::{ClientAuthentication, Login, Renewal, issuer_of_tenant};
 pub use super::kinds::policy::modifiers::PolicyOptions;
 pub use super::kinds::policy::networks::{Networks, canonical_network, client_network};
+pub use super::kinds::policy::place::{Place, is_below};
 pub use super::kinds::policy::script::{
     Example, ExampleMessage, PeerCertificate, SCRIPT_BODY_BYTES_MAX, Script,
 };
 pub use super::kinds::policy::shared_secret::SharedSecret;
 pub use super::kinds::policy::spec::*;
-pub use super::kinds::policy::{may_be_guard, parse_policy, parse_policy_settings};
+pub use super::kinds::policy::{parse_policy, parse_policy_settings};
 pub use super::kinds::route::cors::*;
 pub use super::kinds::route::mirror::{Reference, RequestMirror, Share};
 pub use super::kinds::route::options::*;

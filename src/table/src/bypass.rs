@@ -21,7 +21,8 @@ use crate::model::Name;
 use crate::model::folding::{
     Folding, READINGS_MAX, Reading, lower_case, readings, toggle_last_slash,
 };
-use crate::model::spec::{BackendRef, Filter, PathMatch, PathMatchType};
+use crate::model::spec::{BackendRef, Files, Filter, PathMatch, PathMatchType};
+use crate::{Service, aliases};
 
 /// The reason why a request's path is ambiguous.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,32 +140,39 @@ impl Matched {
         direct.or_else(|| self.bypass(request))
     }
 
-    /// Returns true if `alias`, which names the same file of `service`, has an exact match with a guard
-    /// that this rule lacks.
-    #[doc(hidden)]
-    pub fn has_guarded_alias(&self, alias: &RequestView<'_>, service: &Name) -> bool {
-        let other = self.guarded_rival(alias, service);
-        other.is_some_and(|other| other.pattern().0 == PathMatchType::Exact)
-    }
-
-    /// Works like [`Matched::has_guarded_alias`], for an alias with or without a file's extension. A
-    /// prefix counts too if it names the alias itself, and so does an expression.
-    #[doc(hidden)]
-    pub fn has_guarded_twin(&self, alias: &RequestView<'_>, service: &Name) -> bool {
-        self.guarded_rival(alias, service).is_some_and(|other| {
-            let (kind, pattern) = other.pattern();
-            kind != PathMatchType::PathPrefix
-                || pattern.trim_end_matches('/') == alias.path.trim_end_matches('/')
+    /// Returns a guard that only another path of the same file has. A rule counts if it names that
+    /// path, and leads to one of `services`.
+    pub(super) fn guarded_alias(
+        &self,
+        request: &RequestView<'_>,
+        files: &Files,
+        services: &[&Service],
+    ) -> Option<Bypass> {
+        aliases::of(request.path, files).iter().find_map(|path| {
+            let other = self
+                .snapshot
+                .winner(self.routes, &RequestView { path, ..*request })?;
+            let names_alias = match other.pattern() {
+                (PathMatchType::Exact, _) => true,
+                _ if files.extensions.is_empty() => false,
+                (PathMatchType::PathPrefix, prefix) => prefix == without_last_slash(path),
+                _ => true,
+            };
+            let is_own = |backend: &BackendRef| {
+                services
+                    .iter()
+                    .any(|service| service.id.name == backend.name)
+            };
+            if !names_alias || !other.rule.rule.backend_refs.iter().any(is_own) {
+                return None;
+            }
+            Some(Bypass::Guarded {
+                policy: Some(self.lacking_guard(&other.rule, request.listener)?),
+                path: path.clone(),
+                route: other.rule.route.clone(),
+                rule: other.rule.rule_index,
+            })
         })
-    }
-
-    /// Returns the match for `alias`, if it leads to `service` with a guard that this rule lacks.
-    fn guarded_rival(&self, alias: &RequestView<'_>, service: &Name) -> Option<&Candidate> {
-        let other = self.snapshot.winner(self.routes, alias)?;
-        let mut backends = other.rule.rule.backend_refs.iter();
-        backends.find(|backend| backend.name == *service)?;
-        self.lacking_guard(&other.rule, alias.listener)?;
-        Some(other)
     }
 
     /// Returns a guard that applies to at least one request for `other`, but not to every request
@@ -344,7 +352,7 @@ impl Search<'_> {
 
 /// Returns the rank of the rule's most specific host pattern that matches `host`. A higher rank
 /// takes precedence.
-fn host_specificity(rule: &CompiledRule, host: &str) -> usize {
+pub(super) fn host_specificity(rule: &CompiledRule, host: &str) -> usize {
     let ranks = rule
         .scope
         .hostnames
@@ -360,7 +368,7 @@ fn host_specificity(rule: &CompiledRule, host: &str) -> usize {
 }
 
 /// Orders two paths that match the same request. The path that sorts first takes precedence.
-fn compare_paths(other: &PathMatch, own: &PathMatch) -> Ordering {
+pub(super) fn compare_paths(other: &PathMatch, own: &PathMatch) -> Ordering {
     other
         .match_type
         .cmp(&own.match_type)

@@ -55,6 +55,12 @@ impl Snapshot {
         }
         match compiled {
             Compiled::Nothing | Compiled::Discovery => Ok(()),
+            Compiled::Detached(route) if self.detached.routes.get(&route.key) == Some(&route) => {
+                Ok(())
+            }
+            Compiled::Detached(_) => {
+                Err("the detached route is missing or differs from its resource")
+            }
             Compiled::Policy(policy, modifiers)
                 if self.policies.modifiers.get(&policy.name) != modifiers.as_ref() =>
             {

@@ -52,6 +52,8 @@ pub(super) enum Compiled {
     /// A listener, and the name by which routes can use it.
     Listener(Name, Arc<ListenerResource>),
     Stream(Arc<CompiledRoute>),
+    /// A route that serves no request, and is stored only for its guards.
+    Detached(Arc<CompiledRoute>),
     Nothing,
 }
 
@@ -119,7 +121,12 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
     }
     if let Some(read) = resource.key.kind.settings_reader() {
         KnownBug::crash_on_poison("compiling", resource.key.name.as_str());
-        return compile_any_route(resource, read);
+        return match compile_any_route(resource, read) {
+            (Compiled::Route(route), reason) if managed::is_detached(&resource.spec) => {
+                (Compiled::Detached(route), reason)
+            }
+            compilation => compilation,
+        };
     }
     let document: Value = match serde_json::from_slice(&resource.spec) {
         Ok(document) => document,

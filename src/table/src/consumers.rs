@@ -76,6 +76,13 @@ impl Consumers {
         self.get(name).filter(|_| !self.confined.contains_key(name))
     }
 
+    /// Returns the enabled consumers, except for those of namespaces.
+    pub(crate) fn enabled(&self) -> impl Iterator<Item = &Arc<Consumer>> {
+        self.by_name
+            .values()
+            .filter(|consumer| consumer.spec.enabled && !self.confined.contains_key(&consumer.name))
+    }
+
     /// Returns the consumers of the namespace with this prefix.
     pub(crate) fn of_namespace(&self, prefix: &str) -> &Consumers {
         static NONE: LazyLock<Consumers> = LazyLock::new(Consumers::default);

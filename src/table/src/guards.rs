@@ -33,6 +33,8 @@ pub(super) struct Guards {
     is_stale: bool,
     /// The host patterns whose rules may have different guards.
     hosts: Hosts,
+    /// The host patterns whose gRPC rules may have guards.
+    call_hosts: Hosts,
     /// Copies of guarded rules, indexed by their folded paths. A rule is copied only if folding
     /// changes its path.
     pub(super) folded_rules: Index,
@@ -52,6 +54,7 @@ impl Guards {
             covers_all_rules,
             is_stale: false,
             hosts: Hosts::default(),
+            call_hosts: Hosts::default(),
             folded_rules: Index::default(),
             policies_of_services: text_map(),
             identity_templates: IdentityTemplates::default(),
@@ -79,6 +82,28 @@ impl Guards {
             .is_break()
     }
 
+    /// Returns true if a gRPC rule for `host` may have a guard.
+    pub(super) fn cover_calls(&self, host: &str) -> bool {
+        self.call_hosts
+            .levels(host, &mut |_| ControlFlow::Break(()))
+            .is_break()
+    }
+
+    /// Counts the hosts of a route's guarded rules, or reverses that.
+    pub(super) fn count_hosts(&mut self, route: &CompiledRoute, is_added: bool) {
+        for candidate in self.guarded(route) {
+            let position = IndexPosition::of(&candidate);
+            let of_calls = candidate.rule.is_grpc.then_some(&mut self.call_hosts);
+            for hosts in of_calls.into_iter().chain([&mut self.hosts]) {
+                if is_added {
+                    hosts.count(position.host, position.host_hash, &position);
+                } else {
+                    hosts.discount(position.host, position.host_hash, &position);
+                }
+            }
+        }
+    }
+
     /// Returns true if any rule names `policy` and sends requests to `service`.
     pub(super) fn protect(&self, service: &Name, policy: &Name) -> bool {
         self.policies_of_services
@@ -88,11 +113,7 @@ impl Guards {
     /// Adds a route.
     pub(super) fn insert(&mut self, route: &CompiledRoute) {
         self.identity_templates.insert(route);
-        for candidate in self.guarded(route) {
-            let position = IndexPosition::of(&candidate);
-            self.hosts
-                .count(position.host, position.host_hash, &position);
-        }
+        self.count_hosts(route, true);
         for candidate in self.folded(route) {
             self.folded_rules.insert(candidate);
         }
@@ -104,11 +125,7 @@ impl Guards {
     /// Removes a previously inserted route.
     pub(super) fn remove(&mut self, route: &CompiledRoute) {
         self.identity_templates.remove(route);
-        for candidate in self.guarded(route) {
-            let position = IndexPosition::of(&candidate);
-            self.hosts
-                .discount(position.host, position.host_hash, &position);
-        }
+        self.count_hosts(route, false);
         for candidate in self.folded(route) {
             self.folded_rules.remove(&candidate);
         }
@@ -118,7 +135,7 @@ impl Guards {
     }
 
     /// Returns true if the rule has policies of its own, or is unreadable and so might have some.
-    fn may_have_guards(&self, rule: &CompiledRule) -> bool {
+    pub(super) fn may_have_guards(&self, rule: &CompiledRule) -> bool {
         let has_guarded_service = || {
             rule.rule
                 .backend_refs
@@ -167,7 +184,7 @@ fn decrement<K: Hash + Eq + Clone>(counts: &mut TextMap<K, usize>, key: &K) {
 }
 
 /// For each match whose path is changed by folding, returns a candidate that uses the folded path.
-fn folded_candidates(rule: &CompiledRule) -> Vec<Candidate> {
+pub(super) fn folded_candidates(rule: &CompiledRule) -> Vec<Candidate> {
     let paths: Vec<Option<PathMatch>> = rule
         .rule
         .matches

@@ -37,6 +37,7 @@
 //! | `index` | finds candidates; `index::conditions` tests them |
 //! | `conflicts` | decides which of two conflicting routes is active |
 //! | `policies`, `consumers` | finds the policies and the consumer of a request |
+//! | `decision` | decides how a matched request ends, for the proxy and for all that predict it |
 //! | `acme` | joins issued certificates with the resources that request them |
 //! | `guards`, `bypass` | refuses other spellings of a guarded path |
 //! | `unreadable` | refuses the requests of a resource that this node cannot parse |
@@ -56,6 +57,7 @@
 //! [`policy`] has the policies that guard a request.
 
 pub mod acme;
+mod aliases;
 mod bypass;
 mod certificate;
 mod certificates;
@@ -63,6 +65,7 @@ mod check;
 mod compile;
 mod conflicts;
 mod consumers;
+pub mod decision;
 mod endpoints;
 mod explain;
 mod generated;
@@ -106,6 +109,7 @@ pub use self::index::rule::{CompiledRule, Service, ServiceId, UsualCounter};
 pub use self::namespaces::IssuerProblem;
 pub use self::unreadable::closed_listener;
 pub use crate::model::spec::{CertificateError, Chain};
+pub use aliases::CODINGS;
 pub use bypass::Bypass;
 pub use certificate::Certificate;
 pub use consumers::{Consumer, Consumers, Credential, credentials};

@@ -14,7 +14,9 @@ use super::index::rule::{CompiledRule, Service};
 use super::namespaces::Namespaces;
 use super::request::Matched;
 use super::snapshot::Snapshot;
-use crate::model::spec::{Filter, KeySource, PolicyOptions, PolicyRef, PolicySpec, Script};
+use crate::model::spec::{
+    Filter, KeySource, Place, PolicyOptions, PolicyRef, PolicySpec, Script, Sections,
+};
 use crate::model::{Name, Revision};
 
 /// A policy, as of one revision.
@@ -48,15 +50,8 @@ impl Policy {
     }
 }
 
-/// Returns true if a section of the policy can refuse a request.
-fn has_guard(spec: &PolicySpec) -> bool {
-    spec.addresses.is_some()
-        || spec.respond.is_some()
-        || spec.rate_limit.is_some()
-        || spec.authentication.is_some()
-        || spec.external_auth.is_some()
-        || spec.access.is_some()
-}
+/// The value of [`AttachedPolicy::switched_off_by`] for a request outside the policy's `appliesTo`.
+pub(crate) const OUTSIDE_PLACE: Option<usize> = Some(usize::MAX);
 
 /// The place where a policy is attached. Variants closer to the rule come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +91,11 @@ impl AttachedPolicy {
         Some(&policy.spec).filter(|spec| spec.enabled)
     }
 
+    /// Returns true if the request is outside the policy's `appliesTo`.
+    pub(crate) fn is_outside(&self) -> bool {
+        self.switched_off_by == OUTSIDE_PLACE
+    }
+
     /// Returns true if the policy should apply but does not exist or cannot be parsed.
     pub fn is_missing(&self) -> bool {
         self.policy.is_none() && self.switched_off_by.is_none()
@@ -112,6 +112,8 @@ pub(super) struct Policies {
     identifying: OrdMap<Name, Arc<Policy>>,
     /// The header modifiers of the policies that have any.
     pub(super) modifiers: OrdMap<Name, Arc<PolicyOptions>>,
+    /// The policies that have `appliesTo`.
+    pub(super) placed: OrdSet<Name>,
     /// The policies that have a login.
     pub(super) logins: OrdSet<Name>,
     /// The headers in which each policy's templates or login name the caller.
@@ -141,6 +143,8 @@ impl Policies {
             }
             self.templates
                 .extend((!headers.is_empty()).then(|| (policy.name.clone(), headers)));
+            self.placed
+                .extend(modifiers.place.as_ref().map(|_| policy.name.clone()));
             self.limiting += usize::from(modifiers.body_bytes_max.is_some());
             if let Some(prefix) = &modifiers.namespace {
                 self.namespaces.add_policy(prefix, &policy.name);
@@ -174,6 +178,7 @@ impl Policies {
         }
         self.templates.remove(name);
         self.logins.remove(name);
+        self.placed.remove(name);
     }
 
     pub(super) fn guard_listeners(&self) -> bool {
@@ -184,12 +189,14 @@ impl Policies {
 
     /// Returns true if the policy has a guard and attaches itself to listeners.
     pub(super) fn guards_listeners(&self, policy: &Policy) -> bool {
-        let has_script = || {
-            self.modifiers
-                .get(&policy.name)
-                .is_some_and(|it| it.script.is_some())
-        };
-        !policy.spec.listeners.is_empty() && (has_guard(&policy.spec) || has_script())
+        !policy.spec.listeners.is_empty() && self.sections(policy).has_guard()
+    }
+
+    pub(super) fn sections<'p>(&'p self, policy: &'p Policy) -> Sections<'p> {
+        Sections {
+            spec: &policy.spec,
+            options: self.modifiers.get(&policy.name).map(Arc::as_ref),
+        }
     }
 
     pub(super) fn get(&self, name: &Name) -> Option<&Arc<Policy>> {
@@ -326,9 +333,26 @@ impl Snapshot {
 
     /// Returns true if the policy applies and has a guard, or is missing and so fails closed.
     pub(super) fn can_refuse(&self, attached: &AttachedPolicy) -> bool {
-        attached.is_missing()
-            || attached.spec().is_some_and(has_guard)
-            || self.script_of(attached).is_some()
+        attached.is_missing() || self.sections_of(attached).is_some_and(Sections::has_guard)
+    }
+
+    /// Returns the sections of a policy, if it applies.
+    pub(super) fn sections_of<'p>(&'p self, attached: &'p AttachedPolicy) -> Option<Sections<'p>> {
+        attached.spec()?;
+        Some(self.policies.sections(attached.policy.as_ref()?))
+    }
+
+    /// Returns the field `appliesTo` of a policy.
+    #[doc(hidden)]
+    pub fn place_of(&self, policy: &Name) -> Option<&Place> {
+        self.policies.modifiers.get(policy)?.place.as_ref()
+    }
+
+    /// Returns true if any policy has `appliesTo`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_places(&self) -> bool {
+        !self.policies.placed.is_empty()
     }
 
     /// Returns true if the rule, its route or one of its services can refuse a request.
@@ -419,12 +443,21 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::policy_chain`] for a request that passes several services.
-    #[doc(hidden)]
-    pub fn policy_chain_through(
+    fn policy_chain_through(
         &self,
         rule: &CompiledRule,
         listener: &str,
         services: &[&Service],
+    ) -> Vec<AttachedPolicy> {
+        self.attach(rule, services, &mut self.listener_policies(listener))
+    }
+
+    /// Returns the distinct policies of a rule, its services and its listener, regardless of `appliesTo`.
+    pub(super) fn attach(
+        &self,
+        rule: &CompiledRule,
+        services: &[&Service],
+        of_listener: &mut dyn Iterator<Item = &Arc<Policy>>,
     ) -> Vec<AttachedPolicy> {
         let mut attached: Vec<AttachedPolicy> = Vec::new();
         let switches = switched_off(rule);
@@ -454,8 +487,7 @@ impl Snapshot {
             .iter()
             .flat_map(|service| &service.spec.policies)
             .for_each(|name| add(name, Attachment::Service));
-        self.listener_policies(listener)
-            .for_each(|policy| add(&policy.name, Attachment::Listener));
+        of_listener.for_each(|policy| add(&policy.name, Attachment::Listener));
         attached
     }
 }
@@ -468,7 +500,7 @@ impl Matched {
     }
 
     /// Returns the distinct policies for a request that arrived on `listener` and goes to
-    /// `service`. Policies attached closer to the rule come first.
+    /// `service`. Policies attached closer to the rule come first. `appliesTo` is not considered.
     pub fn policies(&self, listener: &str, service: Option<&Service>) -> Vec<AttachedPolicy> {
         self.snapshot.policy_chain(&self.rule, listener, service)
     }

@@ -14,7 +14,7 @@ use super::index::conditions::{Failure, RequestView, header_matches, queries_mat
 use super::index::rule::{Candidate, CompiledRule};
 use super::request::Matched;
 use super::snapshot::Snapshot;
-use crate::model::spec::{Filter, PolicySpec};
+use crate::model::spec::{Filter, Place, PolicySpec};
 
 /// Headers that a browser may add to the real request without announcing them.
 const UNANNOUNCED: [&str; 6] = [
@@ -59,7 +59,7 @@ impl Snapshot {
             .index
             .walk(request.host, request.path, &mut |candidate| {
                 let expects_preflights =
-                    || self.has_cors_or(&candidate.rule, request.listener, exempts_preflights);
+                    || self.has_cors_or(&candidate.rule, request, exempts_preflights);
                 match self.failure(candidate, routes, &announced) {
                     None => ControlFlow::Break(expects_preflights().then_some(candidate)),
                     Some(Failure::Header(_))
@@ -77,7 +77,7 @@ impl Snapshot {
     fn has_cors_or(
         &self,
         rule: &CompiledRule,
-        listener: &str,
+        request: &RequestView<'_>,
         alternative: fn(&PolicySpec) -> bool,
     ) -> bool {
         if rule
@@ -88,10 +88,12 @@ impl Snapshot {
         {
             return true;
         }
-        let chains = self.policy_chains(rule, listener);
+        let chains = self.policy_chains(rule, request.listener);
+        let covers = |place: &Place| place.has_host(request.host) && place.has_path(request.path);
         chains.iter().all(|chain| {
             chain
                 .iter()
+                .filter(|attached| self.place_of(&attached.name).is_none_or(covers))
                 .filter_map(|attached| attached.spec())
                 .any(|spec| spec.cors.is_some() || alternative(spec))
         })
@@ -101,14 +103,16 @@ impl Snapshot {
 impl Matched {
     /// Returns true if `request` is a preflight that the gateway handles itself.
     pub fn responds_to_preflight(&self, request: &RequestView<'_>) -> bool {
-        let is_preflight = request.method == Method::OPTIONS
-            && request.headers.contains_key(ORIGIN)
-            && request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-        is_preflight
-            && self
-                .snapshot
-                .has_cors_or(&self.rule, request.listener, |_| false)
+        is_preflight(request) && self.snapshot.has_cors_or(&self.rule, request, |_| false)
     }
+}
+
+/// Returns true if a request has the form of a preflight.
+#[inline]
+pub(crate) fn is_preflight(request: &RequestView<'_>) -> bool {
+    request.method == Method::OPTIONS
+        && request.headers.get_all(ORIGIN).iter().count() == 1
+        && request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 fn exempts_preflights(spec: &PolicySpec) -> bool {

@@ -6,10 +6,26 @@ use http::Method;
 
 use crate::model::redirect::{ClientOrigin, location};
 use crate::model::request_text::RequestParts;
-use crate::model::spec::{PathModifier, RequestRedirect};
+use crate::model::spec::{Filter, PathModifier, RequestRedirect, UrlRewrite};
 use crate::{Captures, Matched};
 
+/// Returns the URL rewrite filter, if there is one.
+pub fn url_rewrite(filters: &[Filter]) -> Option<&UrlRewrite> {
+    filters.iter().find_map(|filter| match filter {
+        Filter::UrlRewrite(rewrite) => Some(rewrite),
+        _ => None,
+    })
+}
+
 impl Matched {
+    /// Returns the new path if `filters` rewrite it.
+    #[doc(hidden)]
+    pub fn rewritten_path<'f>(&self, filters: &'f [Filter], path: &str) -> Option<Cow<'f, str>> {
+        let modifier = url_rewrite(filters)?.path.as_ref()?;
+        let prefix = &self.route_match().path.value;
+        Some(modified_path(modifier, path, prefix, self.captures()))
+    }
+
     /// Returns the `Location` with which a `redirect` of the rule responds to the request.
     #[doc(hidden)]
     pub fn location(

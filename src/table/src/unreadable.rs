@@ -148,7 +148,11 @@ fn policy(document: &Value) -> Option<Value> {
         .unwrap_or_else(|| vec![ALL_LISTENERS.to_owned()]);
     let mut fields = document.as_object()?.keys();
     let may_guard = document["enabled"] != false && fields.any(|it| may_be_guard(it));
-    may_guard.then(|| json!({"listeners": listeners, "respond": {"statusCode": 500}}))
+    let mut refusal = json!({"listeners": listeners, "respond": {"statusCode": 500}});
+    if let Some(place) = document.get("appliesTo") {
+        refusal["appliesTo"] = place.clone();
+    }
+    may_guard.then_some(refusal)
 }
 
 /// Keeps the other settings, because the listeners of a port must agree in them.

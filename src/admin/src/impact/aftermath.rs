@@ -215,7 +215,7 @@ impl Suspects {
     fn add(
         &mut self,
         before: Arc<Snapshot>,
-        table: &Snapshot,
+        table: &Arc<Snapshot>,
         state: &State,
         samples: &[Sample],
         now: Instant,

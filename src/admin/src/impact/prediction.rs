@@ -118,7 +118,7 @@ pub(crate) async fn predict(
         let mut assessment = Assessment::default();
         if !changed.is_empty() && samples.peek().is_some() {
             let old = table_of(live, &latest, &before);
-            let new = old.updated(&before, &after);
+            let new = Arc::new(old.updated(&before, &after));
             assessment =
                 Comparison::new(&old, &new, &changed).assess(samples, |route| sees(route, &client));
         }
@@ -178,10 +178,11 @@ fn gaps(reports: &Reports<Samples>, period: Period, changed: &[ResourceKey]) -> 
     });
     let has_consumers = changed.iter().any(|key| key.kind == Kind::Consumer);
     let consumers = has_consumers.then(|| {
-        "changes of consumers are not predicted, because credentials are not kept".to_owned()
+        "changes of consumers are not predicted unless none can pass, because credentials are not kept".to_owned()
     });
     let has_services = changed.iter().any(|key| key.kind == Kind::Service);
-    let services = has_services.then(|| "changes of endpoints are not predicted".to_owned());
+    let services = has_services
+        .then(|| "changes of endpoints are not predicted unless none is left".to_owned());
     restart
         .into_iter()
         .chain(consumers)

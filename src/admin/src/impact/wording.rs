@@ -102,13 +102,23 @@ pub(super) fn predicted(line: &Line, client: &Principal) -> String {
         Effect::NoListener(_) => format!("would fail to connect: {cause} is deleted or changed"),
         Effect::NoCertificate => "would fail to connect: no certificate covers the host".to_owned(),
         Effect::Fails(kind, _) if matches!(*kind, Kind::Service | Kind::Policy) => {
-            format!("would {}: {cause} is missing", refusal(500))
+            format!(
+                "would {}: {cause} is missing or cannot be used",
+                refusal(500)
+            )
         }
         Effect::Fails(..) => format!(
             "would {}: {cause} has no backend or cannot be served",
             refusal(500)
         ),
-        Effect::Refused(_, status) => format!("would {} from {cause}", refusal(*status)),
+        Effect::NoEndpoints(_) => format!("would {}: {cause} has no endpoints", refusal(503)),
+        Effect::Retargeted(new, origin) if client.sees(&new.name) => {
+            format!("would be redirected to another URL, at {origin}, by {cause}")
+        }
+        Effect::Retargeted(..) => format!("would be redirected to another URL by {cause}"),
+        Effect::Refused(_, status) | Effect::Rejected(_, status) | Effect::Responded(_, status) => {
+            format!("would {} from {cause}", refusal(*status))
+        }
         Effect::Restricted(_) => format!(
             "may be refused by {cause}, which admits fewer addresses; addresses are not kept"
         ),

@@ -99,7 +99,10 @@ pub(crate) fn document(
             let has_script = spec["script"].is_object();
             let may_respond = has_script || policy.respond.is_some();
             document.missing_backends.add_policy(name, may_respond);
-            document.streams.add_policy(name, &policy, has_script);
+            let hosts = serde_json::from_value(spec["appliesTo"]["hostnames"].clone());
+            document
+                .streams
+                .add_policy(name, &policy, has_script, hosts.unwrap_or_default());
             document.limit_captures.add_policy(name, &policy);
             let named = policy.listeners.iter().filter(|it| *it != ALL_LISTENERS);
             document.listeners = named.cloned().collect();

@@ -41,6 +41,8 @@ pub struct LocalConfig {
     /// The listeners without `escaped_slashes`, which forward `%2F` if that is safe. The server
     /// updates it when it opens listeners.
     pub checks_slashes: BTreeSet<String>,
+    /// The limits that the file's listeners have for a body.
+    pub body_limits: BTreeMap<String, u64>,
     /// The API servers of Kubernetes, by name.
     pub kubernetes: BTreeMap<String, KubernetesConnection>,
     /// The section `admin.oidc.console`.

@@ -21,7 +21,7 @@ pub use self::grants::{Grants, Rights};
 pub use self::objects::{OBJECT_GROUP, ObjectType, Resolver, SECRET_LABEL, invalid};
 pub use self::rules::RuleConverter;
 pub use crate::kinds::route::parse::filters::FilterType;
-use crate::limits::KUBERNETES_LEVEL;
+use crate::limits::{KUBERNETES_LEVEL, PLACE_LEVEL};
 use crate::schema::cursor::Object;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
@@ -153,6 +153,18 @@ pub fn backend_policy(spec: &[u8]) -> Option<ManagedBy> {
     ManagedBy::deserialize(&spec["managedBy"]["policy"]).ok()
 }
 
+/// Returns true if a stored route has lost its listeners. It then serves no request, but keeps its
+/// requests from reaching its backends without its guards.
+pub fn is_detached(spec: &[u8]) -> bool {
+    static MARKER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r#""detached":true"#));
+    MARKER.find(spec).is_some() && has_flag(spec, "detached")
+}
+
+fn has_flag(spec: &[u8], name: &str) -> bool {
+    serde_json::from_slice(spec)
+        .is_ok_and(|spec: serde_json::Value| spec["managedBy"][name] == true)
+}
+
 /// Returns true if a spec belongs to a controller that exists, so that `--prune` and rollbacks skip it.
 pub fn is_controlled(spec: &[u8], state: &State) -> bool {
     ManagedBy::of(spec).is_some_and(|it| it.control(state).is_some())
@@ -189,6 +201,10 @@ pub(crate) fn field() -> Field {
         "The Kubernetes object from which the resource is derived. The controller sets it.",
     )
     .reach(Reach::Cluster("the resource would belong to a controller"))
+    .since_if(
+        (|owner| owner.to_json()["detached"] == true, "detached"),
+        PLACE_LEVEL,
+    )
     .since(KUBERNETES_LEVEL)
 }
 

@@ -3,7 +3,7 @@
 //! | phase | action | modules |
 //! |---|---|---|
 //! | admit | reject ambiguous requests, find the listener, normalise the path; respond to ACME challenges and logins, redirect to HTTPS | `admit` |
-//! | match | load the table once, for revision, trial, rule and service; respond to preflights and redirect; choose the backend | `find_rule`, `draw`, `prepare::backend` |
+//! | match | load the table once, for revision, trial and rule; choose the backend; get the [decision](crate::table::decision) that the other phases execute | `find_rule`, `draw`, `decide` |
 //! | guard | authenticate and authorize the client | `policies` |
 //! | script | run the policies' scripts; again after the next phase | `scripts` |
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `prepare`; `serve_file`, `cached` or `forward`; `respond` |
@@ -14,6 +14,7 @@
 
 pub(super) mod admit;
 mod cached;
+mod decide;
 mod draw;
 pub(super) mod exchange_record;
 mod find_rule;
@@ -34,9 +35,11 @@ use http::{Request, Response, request};
 use self::admit::{Admitted, before_routes};
 use self::cached::lookup::Lookup;
 use self::exchange_record::ExchangeRecord;
-use self::find_rule::find_rule;
+
+use self::cached::forward_cached;
 use self::finish::Asked;
-use self::forward::{Destination, forward};
+use self::forward::Destination;
+use self::forward::overload::send;
 use self::policies::ResponseHeaders;
 use self::policies::identity::CallerHeaders;
 use self::prepare::backend::{Backend, choose_backend};
@@ -45,12 +48,14 @@ use self::prepare::variables::Variables;
 use self::respond::body::ResponseBody;
 use self::respond::{Reply, respond};
 use self::scripts::Scripts;
+use self::serve_file::{follow_fallbacks, serve_file};
 use super::connection::ClientConnection;
 use super::listener::ListenerOptions;
 use super::message::error::ProxyError;
 use super::message::header_set::HeaderSet;
 use super::message::upgrade::Upgrade;
 use crate::table::Matched;
+use crate::table::decision::Ending;
 use crate::upstream::ClientBody;
 
 /// Handles one request. This never fails: an error becomes a response, or closes the connection
@@ -160,63 +165,77 @@ impl Exchange<'_> {
             }
 
             // Match.
-            let matched = find_rule(connection, &mut request.head, &admitted, &mut self.record)?;
+            let matched = self.find_rule(&request.head, &admitted)?;
             let routed = Routed {
                 connection,
                 admitted: &admitted,
                 matched: &matched,
             };
-            self.respond_directly(routed, &request)?;
-            let mut backend = choose_backend(
-                connection,
-                &request.head.headers,
-                &matched,
-                &mut self.record,
-            );
-            if backend
-                .as_ref()
-                .is_ok_and(|chosen| chosen.fallback().is_some())
-            {
-                Box::pin(self.follow_fallbacks(routed, &request, &mut backend)).await;
+            let (choice, session) = choose_backend(connection, &request.head.headers, &matched);
+            let mut decision = routed.resolve(&request.head, choice, 0);
+            let mut disk_error = None;
+            if decision.files_with_fallback().is_some() {
+                disk_error = Box::pin(follow_fallbacks(
+                    routed,
+                    &request.head,
+                    choice,
+                    &mut decision,
+                ))
+                .await
+                .err()
+                .map(Box::new);
             }
+            self.begin(routed, &mut request.head, &decision)?;
+            let mut backend = Backend::of(&matched, &decision, session);
 
-            // Guard and script. A missing backend is reported only to clients that pass.
-            if policies::apply(&matched, backend.as_ref().ok(), &request) {
-                Box::pin(self.guard(routed, &mut request, backend.as_mut().ok())).await?;
+            // Guard and script. Only clients that pass learn about a problem of the backend.
+            if policies::apply(&matched, &decision, &request) {
+                Box::pin(self.guard(routed, &mut request, &decision, backend.as_mut())).await?;
             }
             if self.scripts.is_some() {
-                Box::pin(self.script_request(routed, &mut request, backend.as_ref().ok())).await?;
+                Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
             }
-
-            // Respond from a file, the cache or a backend.
-            let backend = match backend {
-                Ok(ref mut backend) => backend,
-                Err(error) => return Err(error.into()),
+            if let Some(error) = disk_error {
+                return Err((*error).into());
+            }
+            let Some(backend) = backend.as_mut().filter(|_| decision.reached().is_some()) else {
+                return Err(self.own_response(routed, &request.head, &decision, backend.as_ref()));
             };
+
+            // Respond from a file, the cache or an endpoint.
             if !backend.is_plain() || backend.service.awaits_registry {
-                Box::pin(self.complete_backend(routed, &request, backend)).await?;
+                Box::pin(self.complete_backend(routed, &request, backend)).await;
             }
-            let prepared = prepare(routed, request, backend, self.caller.take(), &self.record)?;
-            if !self.only_forwards(backend) {
-                return Ok(Box::pin(self.respond(routed, backend, prepared)).await?);
+            let mut prepared = prepare(routed, request, backend, self.caller.take(), &self.record)?;
+            if let Some(sub_path) = &mut backend.sub_path {
+                sub_path.send(prepared.request.headers_mut())?;
             }
-            let (destination, options) = (routed.destination(backend), &prepared.options);
-            let forwarded = forward(
-                destination,
-                prepared.request,
-                options,
-                None,
-                &mut self.record,
-            )
-            .await?;
-            let upgrade = options.upgrade.as_ref();
-            Ok(respond(
-                connection,
-                backend,
-                forwarded,
-                prepared.takes_trailers,
-                upgrade,
-            )?)
+            let record = &mut self.record;
+            let reply = if let Ending::Files(files) = decision.ending {
+                Box::pin(serve_file(routed, backend, files, prepared)).await?
+            } else if let Some(lookup) = self.cache.take() {
+                Box::pin(forward_cached(routed, lookup, backend, prepared, record)).await?
+            } else {
+                let options = &prepared.options;
+                let forwarded = send(
+                    routed.destination(backend),
+                    prepared.request,
+                    options,
+                    record,
+                )
+                .await?;
+                respond(
+                    connection,
+                    backend,
+                    forwarded,
+                    prepared.takes_trailers,
+                    options.upgrade.as_ref(),
+                )?
+            };
+            match self.scripts.take() {
+                None => Ok(reply),
+                Some(scripts) => Ok(Box::pin(scripts.on_response(routed, reply, record)).await?),
+            }
         }
     }
 }

@@ -6,35 +6,34 @@ use http::header::{
     ACCEPT, ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG,
     LAST_MODIFIED, RANGE, VARY,
 };
-use http::{HeaderValue, Method, Request, StatusCode, Uri, request};
+use http::{HeaderValue, Method, Request, StatusCode, request};
 
 use super::Routed;
-use super::exchange_record::ExchangeRecord;
+
+use super::prepare::Prepared;
 use super::prepare::backend::Backend;
-use super::prepare::rewritten_path;
 use super::respond::{Content, Reply, edit_response};
 use crate::files::body::FileBody;
 use crate::files::conditions::{Selection, Version};
-use crate::files::lookup::{CODINGS, Found, Lookup, LookupError, Opened};
-use crate::files::{aliases, tags};
+use crate::files::lookup::{Found, Lookup, LookupError, Opened};
+use crate::files::tags;
 use crate::message::compression::accepted;
 use crate::message::error::ProxyError;
 use crate::message::filter;
+use crate::model::Name;
+use crate::model::path::has_dot_segment;
 use crate::model::spec::{Fallback, Files};
-use crate::table::RequestView;
-
-fn reads(method: &Method) -> bool {
-    [Method::GET, Method::HEAD].contains(method)
-}
+use crate::table::CODINGS;
+use crate::table::decision::Decision;
 
 fn lookup(
     routed: Routed<'_>,
-    backend: &Backend<'_>,
+    name: &Name,
     files: &Files,
     path: &str,
 ) -> Result<Lookup, ProxyError> {
     let config = routed.connection.worker().settings.get();
-    let name = &backend.service.id.name;
+
     let confinement = routed.matched.snapshot.confinement(name, files);
     let lacks_root = || {
         ProxyError::no_files(
@@ -48,10 +47,9 @@ fn lookup(
 /// Waits for the disk, until the exchange's idle timeout.
 async fn from_disk<T>(
     routed: Routed<'_>,
-    backend: &Backend<'_>,
+    name: &Name,
     work: impl Future<Output = Result<T, LookupError>>,
 ) -> Result<T, ProxyError> {
-    let name = &backend.service.id.name;
     match routed.connection.unless_stalled(std::pin::pin!(work)).await {
         Some(Ok(result)) => Ok(result),
         Some(Err(LookupError::File(rustix::io::Errno::ACCESS))) => Err(ProxyError::of_file(
@@ -63,60 +61,59 @@ async fn from_disk<T>(
     }
 }
 
-/// Replaces the backend's service with its fallback for as long as it lacks the file. This comes
-/// before the policies, because the fallback has its own.
-pub(super) async fn follow_fallbacks(
-    routed: Routed<'_>,
+/// Replaces a decision with that for the service's fallback, for as long as the file is missing. This
+/// comes before the policies, because the fallback has its own.
+pub(super) async fn follow_fallbacks<'a>(
+    routed: Routed<'a>,
     head: &request::Parts,
-    backend: &mut Backend<'_>,
-    record: &mut ExchangeRecord,
+    backend: Option<usize>,
+    decision: &mut Decision<'a>,
 ) -> Result<(), ProxyError> {
-    let path = routed.admitted.path.of(&head.uri);
-    let mut rewritten = None;
-    for filters in backend.all_filters() {
-        rewritten = rewritten_path(filters, path, routed.matched)?
-            .map(String::from)
-            .or(rewritten);
-    }
-    while let Some((files, name)) = backend.files().zip(backend.fallback()) {
-        if reads(&head.method) {
-            let lookup = lookup(routed, backend, files, rewritten.as_deref().unwrap_or(path))?;
-            if !matches!(
-                from_disk(routed, backend, lookup.run()).await?,
-                Found::Nothing
-            ) {
-                break;
-            }
+    while let Some((files, target)) = decision.files_with_fallback().zip(decision.target) {
+        let name = &target.service.id.name;
+        let path = routed
+            .matched
+            .path_for(&target, routed.admitted.path.of(&head.uri));
+        // The decision refuses a rewrite that leaves its directory.
+        if has_dot_segment(&path) {
+            break;
         }
-        backend.fall_back(name, record)?;
+        let found = from_disk(routed, name, lookup(routed, name, files, &path)?.run()).await?;
+        if !matches!(found, Found::Nothing) {
+            break;
+        }
+        *decision = routed.resolve(head, backend, target.passed + 1);
     }
     Ok(())
 }
 
-/// Responds with the file that `request` names. `target` is the client's, before any rewrite.
+/// Responds with the file that the request names.
 pub(super) async fn serve_file(
     routed: Routed<'_>,
     backend: &Backend<'_>,
     files: &Files,
-    request: Request<()>,
-    target: &Uri,
+    prepared: Prepared,
 ) -> Result<Reply, ProxyError> {
-    if !reads(request.method()) {
+    let name = &backend.service.id.name;
+    let request = prepared.request.map(drop);
+    let target = prepared.file_uri.as_deref().unwrap_or(request.uri());
+    // A script may have changed the method.
+    if ![Method::GET, Method::HEAD].contains(request.method()) {
         return Err(ProxyError::file_method());
     }
-    let mut lookup = lookup(routed, backend, files, request.uri().path())?;
+    let mut lookup = lookup(routed, name, files, request.uri().path())?;
     // Clients expect a range to be one of the original file.
     if !request.headers().contains_key(RANGE) {
         lookup.codings = accepted(&CODINGS, |(name, _)| name, request.headers());
     }
     let path = routed.admitted.path.of(target);
-    check_aliases(routed, backend, &request, path, files)?;
+
     let accept = request
         .headers()
         .get(ACCEPT)
         .and_then(|it| it.to_str().ok());
     lookup.accepts_html = accept.is_some_and(|it| it.contains("text/html"));
-    let mut reply = match from_disk(routed, backend, lookup.run()).await? {
+    let mut reply = match from_disk(routed, name, lookup.run()).await? {
         Found::Directory(_) if !path.ends_with('/') => {
             // Browsers would read a second slash as the start of another host.
             let mut location = format!("/{}/", path.trim_start_matches('/'));
@@ -125,7 +122,7 @@ pub(super) async fn serve_file(
         }
         Found::File(file) | Found::Directory(Some(file)) => {
             let tag = async { Ok(tags::of(&file, &lookup.root).await?) };
-            let tag = from_disk(routed, backend, tag).await?;
+            let tag = from_disk(routed, name, tag).await?;
             reply(&request, file, &tag)?
         }
         // Filters skip errors, so that a long `Cache-Control` does not apply to a missing file.
@@ -163,46 +160,6 @@ fn error_page(request: &Request<()>, file: Opened) -> Result<Reply, ProxyError> 
         reply.head.headers_mut().remove(name);
     }
     Ok(reply)
-}
-
-/// Refuses a path if only another path of the same file is guarded.
-fn check_aliases(
-    routed: Routed<'_>,
-    backend: &Backend<'_>,
-    request: &Request<()>,
-    path: &str,
-    files: &Files,
-) -> Result<(), ProxyError> {
-    let (matched, host) = (routed.matched, routed.admitted.authority.host());
-    if !matched.is_on_guarded_host(host) {
-        return Ok(());
-    }
-    // A rule names the first service of a chain of fallbacks.
-    let services = || {
-        backend
-            .passed()
-            .iter()
-            .chain([&backend.service])
-            .map(|it| &it.id.name)
-    };
-    let is_guarded = |path: &String| {
-        let alias = RequestView {
-            listener: &routed.admitted.options.name,
-            host,
-            path,
-            query: request.uri().query(),
-            method: request.method(),
-            headers: request.headers(),
-        };
-        services().any(|service| match files.extensions.is_empty() {
-            true => matched.has_guarded_alias(&alias, service),
-            false => matched.has_guarded_twin(&alias, service),
-        })
-    };
-    match aliases::of(path, files).iter().any(is_guarded) {
-        true => Err(ProxyError::ambiguous_path()),
-        false => Ok(()),
-    }
 }
 
 fn reply(request: &Request<()>, file: Opened, tag: &str) -> Result<Reply, ProxyError> {

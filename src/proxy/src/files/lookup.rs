@@ -14,9 +14,8 @@ use super::disk::{Disk, Handle, Root, blocking};
 use crate::config::LocalConfig;
 use crate::descriptors;
 use crate::model::spec::{Fallback, Files};
+use crate::table::CODINGS;
 
-/// The content codings of precompressed files, each with its suffix.
-pub(crate) const CODINGS: [(&str, &str); 3] = [("br", ".br"), ("zstd", ".zst"), ("gzip", ".gz")];
 /// The kernel gives up on a link with `..` if anything is renamed meanwhile.
 const RACES_MAX: usize = 8;
 

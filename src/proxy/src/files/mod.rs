@@ -7,7 +7,6 @@
 //! | module | purpose |
 //! |---|---|
 //! | `lookup` | turns a request's path into an open file |
-//! | `aliases` | lists the other paths of a file, whose guards a request must not avoid |
 //! | `disk` | decides which calls may block, and runs those elsewhere |
 //! | `tags` | computes entity tags |
 //! | `conditions` | evaluates conditional and range requests |
@@ -15,7 +14,6 @@
 //!
 //! No directory or file stays open between requests, so a deploy takes effect immediately.
 
-pub(crate) mod aliases;
 pub(crate) mod body;
 pub(crate) mod conditions;
 mod disk;

@@ -8,6 +8,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version, request};
 
+use crate::model::accept::weighted;
 use crate::model::spec::{Compression, ContentCoding};
 
 /// The headers that carry digests of the uncompressed body. Compression invalidates these digests.
@@ -231,17 +232,6 @@ pub(crate) fn accepted<T: Copy>(
     found.retain(|it| weight(name_of(it)) >= plain.max(1));
     found.sort_by_key(|it| std::cmp::Reverse(weight(name_of(it))));
     found
-}
-
-/// Parses a member of `Accept` or `Accept-Encoding` into its name and its weight in thousandths.
-pub(super) fn weighted(member: &str) -> (&str, u16) {
-    let mut parts = member.split(';').map(str::trim);
-    let name = parts.next().unwrap_or_default();
-    let weight = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
-    let weight = weight
-        .map_or(Some(1.0), |weight| weight.trim().parse::<f32>().ok())
-        .unwrap_or(0.0);
-    (name, (weight.clamp(0.0, 1.0) * 1000.0) as u16)
 }
 
 #[cfg(test)]

@@ -77,11 +77,6 @@ impl Sharing {
         }
     }
 
-    /// Returns true if the request is a preflight, which the gateway handles itself.
-    pub(crate) fn is_preflight(&self) -> bool {
-        self.preflight.is_some()
-    }
-
     /// Writes the CORS headers into a response, replacing those of the backend.
     pub(crate) fn write(self, headers: &mut HeaderMap) {
         let existing: Vec<HeaderName> = headers

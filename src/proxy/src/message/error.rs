@@ -292,16 +292,9 @@ impl ProxyError {
         )
     }
 
-    /// Returns 500 for a rule that refers to a missing service.
-    pub(crate) fn missing_service(name: &Name) -> ProxyError {
-        ProxyError::configuration(format!("service {name} does not exist"))
-    }
-
-    /// Returns 500 for a service whose client certificate is not available on this node.
-    pub(crate) fn missing_certificate(service: &Name, certificate: &Name) -> ProxyError {
-        ProxyError::configuration(format!(
-            "service {service}: its client certificate {certificate} does not exist or cannot be used"
-        ))
+    /// Returns 403 for a request that would get around a guard.
+    pub(crate) fn forbidden(detail: &'static str) -> ProxyError {
+        ProxyError::new(StatusCode::FORBIDDEN, "http_request_denied", detail)
     }
 
     /// Returns 503 for a gRPC call to a service whose protocol does not support gRPC.

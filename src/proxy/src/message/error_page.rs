@@ -10,7 +10,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
-use super::compression::weighted;
+use crate::model::accept::{prefers_html, weight, weighted};
 use crate::model::spec::ErrorPage;
 
 const HTML: &str = "text/html";
@@ -95,12 +95,6 @@ pub(crate) fn replace(
     })
 }
 
-/// Returns true if a client wants HTML more than JSON, as a browser does when it loads a page.
-pub(crate) fn prefers_html(accept: Option<&HeaderValue>) -> bool {
-    let json = ["application/json", "application/problem+json"].map(|it| weight(accept, it));
-    weight(accept, HTML) > json[0].max(json[1])
-}
-
 /// Returns the client's preference for a page. `*/*` alone does not request HTML, because most API
 /// clients send it.
 fn weight_of(page: &ErrorPage, accept: Option<&HeaderValue>) -> u16 {
@@ -109,17 +103,6 @@ fn weight_of(page: &ErrorPage, accept: Option<&HeaderValue>) -> u16 {
         true => 0,
         false => weight(accept, media_type),
     }
-}
-
-/// Returns the weight of the most specific range that covers `media_type` (RFC 9110 §12.5.1).
-fn weight(accept: Option<&HeaderValue>, media_type: &str) -> u16 {
-    let accept = accept.and_then(|it| it.to_str().ok()).unwrap_or("*/*");
-    let family = format!("{}/*", media_type.split('/').next().unwrap_or_default());
-    let found = [media_type, &family, "*/*"].into_iter().find_map(|wanted| {
-        let mut ranges = accept.split(',').map(weighted);
-        ranges.find(|(range, _)| range.eq_ignore_ascii_case(wanted))
-    });
-    found.map_or(0, |(_, weight)| weight)
 }
 
 fn describe(page: &ErrorPage, headers: &mut HeaderMap) {

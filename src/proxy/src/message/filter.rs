@@ -5,7 +5,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::model::client_info::{is_spelled_like, is_told_of_senders};
 use crate::model::overrides::remove_where;
-use crate::model::spec::{Cors, Filter, HeaderModifier, RequestRedirect, UrlRewrite};
+use crate::model::spec::{Cors, Filter, HeaderModifier, UrlRewrite};
+pub(crate) use crate::table::rewrite::url_rewrite;
 
 /// Applies every `RequestHeaderModifier`, and the hostname of a `URLRewrite`, in list order. Fails
 /// if that hostname is not a valid header value.
@@ -74,26 +75,10 @@ pub(crate) fn modify_response(filters: &[Filter], headers: &mut HeaderMap) {
     }
 }
 
-/// Returns the redirect filter, if there is one.
-pub(crate) fn redirect(filters: &[Filter]) -> Option<&RequestRedirect> {
-    filters.iter().find_map(|filter| match filter {
-        Filter::RequestRedirect(redirect) => Some(redirect),
-        _ => None,
-    })
-}
-
 /// Returns the CORS filter, if there is one.
 pub(crate) fn cors(filters: &[Filter]) -> Option<&Cors> {
     filters.iter().find_map(|filter| match filter {
         Filter::Cors(cors) => Some(&**cors),
-        _ => None,
-    })
-}
-
-/// Returns the URL rewrite filter, if there is one.
-pub(crate) fn url_rewrite(filters: &[Filter]) -> Option<&UrlRewrite> {
-    filters.iter().find_map(|filter| match filter {
-        Filter::UrlRewrite(rewrite) => Some(rewrite),
         _ => None,
     })
 }

@@ -127,7 +127,10 @@ mod tests {
         let name = Name::new("s").unwrap();
         let table = [
             (ProxyError::no_route(), Some(12)),
-            (ProxyError::missing_service(&name), Some(14)),
+            (
+                ProxyError::configuration("service s does not exist"),
+                Some(14),
+            ),
             (ProxyError::no_endpoint(&name, NoEndpoint::None), Some(14)),
             (ProxyError::no_grpc(&name), Some(14)),
             (ProxyError::unexpected_upgrade(&name), Some(14)),

@@ -1,11 +1,11 @@
 //! Lets an application run under a path prefix that a rewrite replaces.
 
-use http::header::{ACCEPT, CONTENT_LOCATION, HOST, LINK, LOCATION, REFRESH, SET_COOKIE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, request};
+use http::header::{CONTENT_LOCATION, HOST, LINK, LOCATION, REFRESH, SET_COOKIE};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use itertools::Itertools as _;
 
 use super::error::ProxyError;
-use super::error_page::prefers_html;
+
 use crate::model::client_info::X_FORWARDED_HOST;
 use crate::model::path::{EscapedSlashes, has_dot_segment, normalize};
 use crate::model::spec::{Filter, PathModifier, UrlRewrite};
@@ -64,17 +64,6 @@ impl SubPath {
             public_host: None,
             internal_host: None,
         }))
-    }
-
-    /// Returns the redirect for a browser that requests the prefix without its slash, because the
-    /// relative links of the application's first page would lead out of the prefix.
-    pub(crate) fn missing_slash(&self, head: &request::Parts, path: &str) -> Option<String> {
-        let is_root = self.restores && self.internal.is_empty() && path == self.public;
-        let is_page = || head.method == Method::GET && prefers_html(head.headers.get(ACCEPT));
-        (is_root && is_page()).then(|| match head.uri.query() {
-            Some(query) => format!("{path}/?{query}"),
-            None => format!("{path}/"),
-        })
     }
 
     /// Completes the backend's request, after all filters have run.

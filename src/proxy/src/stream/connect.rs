@@ -49,7 +49,7 @@ pub(super) async fn connect(
         host: &client.host,
         client: client.address(),
     };
-    let chain = matched.policies(client.listener.name(), Some(&service));
+    let chain = matched.connection_policies(client.listener.name(), &client.host, Some(&service));
     connection
         .decide(&chain, &worker.checks)
         .await

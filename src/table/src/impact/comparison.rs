@@ -2,14 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
+
+use itertools::Itertools as _;
 
 use super::effect::Effect;
-use super::lookup::{Found, depends_on_hidden, find, tests_identifiers};
+use super::lookup::{Found, depends_on_hidden, find, is_identifier, tests_identifiers};
 use super::shape::{RouteId, Shape, Source, Transport};
 use crate::model::hostname::intersect;
-use crate::model::spec::{AddressRules, Authentication, Filter, PathMatch, PolicySpec, Rule};
+use crate::model::spec::{AddressRules, PathMatch, Place, PolicySpec};
 use crate::model::{Kind, Name, ResourceKey};
-use crate::policy::section_for_requests;
+
+use super::forecast::{Branch, Forecaster, id};
+use crate::decision::lost_guards;
 use crate::{AttachedPolicy, CompiledRule, Snapshot};
 
 /// The number of new paths with identifiers that each masked shape is compared with.
@@ -18,8 +23,11 @@ const PATHS_MAX: usize = 1_000;
 /// The table before a change, and the table after it.
 #[derive(Debug)]
 pub struct Comparison<'t> {
-    pub(super) old: &'t Snapshot,
-    new: &'t Snapshot,
+    pub(super) old: &'t Arc<Snapshot>,
+    new: &'t Arc<Snapshot>,
+    forecasters: [Forecaster<'t>; 2],
+    /// The changed places with a path that a placeholder may hide.
+    doubtful_places: Vec<&'t Place>,
     /// The new paths that may test what a placeholder hides.
     doubtful_paths: Vec<(&'t CompiledRule, &'t PathMatch)>,
 }
@@ -32,20 +40,14 @@ pub(super) struct Difference {
     pub(super) effects: Vec<(Effect, f64)>,
 }
 
-/// The way of a part of a shape's requests through one table.
-struct Branch<'t> {
-    share: f64,
-    service: Option<&'t Name>,
-    /// The policies that apply.
-    chain: Vec<AttachedPolicy>,
-    /// The gateway's own response, if it is certain.
-    refusal: Option<Effect>,
-}
-
 impl<'t> Comparison<'t> {
     /// Prepares a comparison. `changed` lists the resources that differ. If it is empty, a new path
     /// that names a masked identifier is taken not to match, instead of being unknown.
-    pub fn new(old: &'t Snapshot, new: &'t Snapshot, changed: &[ResourceKey]) -> Comparison<'t> {
+    pub fn new(
+        old: &'t Arc<Snapshot>,
+        new: &'t Arc<Snapshot>,
+        changed: &[ResourceKey],
+    ) -> Comparison<'t> {
         let paths = |table: &'t Snapshot, key: &ResourceKey| {
             let rules = table.rules_of(key).unwrap_or_default().iter();
             rules.flat_map(|rule| {
@@ -67,9 +69,22 @@ impl<'t> Comparison<'t> {
                     .filter(|(rule, path)| tests_identifiers(path) && is_new(rule, path)),
             );
         }
+        let policies = changed.iter().filter(|key| key.kind == Kind::Policy);
+        let places = policies
+            .flat_map(|key| [old.place_of(&key.name), new.place_of(&key.name)])
+            .flatten();
+        let has_identifier = |place: &&Place| {
+            place
+                .paths
+                .iter()
+                .chain(&place.except_paths)
+                .any(|path| path.split('/').any(is_identifier))
+        };
         Comparison {
             old,
             new,
+            forecasters: [Forecaster::new(old), Forecaster::new(new)],
+            doubtful_places: places.filter(has_identifier).collect(),
             doubtful_paths,
         }
     }
@@ -82,20 +97,22 @@ impl<'t> Comparison<'t> {
     pub(super) fn difference(&self, shape: &Shape) -> Difference {
         let (before, after) = (find(self.old, shape), find(self.new, shape));
         let mut difference = Difference {
-            old_route: before.rule.map(|rule| id(shape, rule)),
-            new_route: after.rule.map(|rule| id(shape, rule)),
+            old_route: before.rule().map(|rule| id(shape, rule)),
+            new_route: after.rule().map(|rule| id(shape, rule)),
             effects: Vec::new(),
         };
-        difference.effects =
-            if let Some(effect) = self.lost_entrance(shape).filter(|_| before.rule.is_some()) {
-                difference.new_route = None;
-                vec![(effect, 1.0)]
-            } else if let Some(doubt) = self.doubt(shape, &before, &after) {
-                difference.new_route.clone_from(&difference.old_route);
-                vec![(doubt, 1.0)]
-            } else {
-                self.effects(shape, before.rule, after.rule)
-            };
+        difference.effects = if let Some(effect) = self
+            .lost_entrance(shape)
+            .filter(|_| before.rule().is_some())
+        {
+            difference.new_route = None;
+            vec![(effect, 1.0)]
+        } else if let Some(doubt) = self.doubt(shape, &before, &after) {
+            difference.new_route.clone_from(&difference.old_route);
+            vec![(doubt, 1.0)]
+        } else {
+            self.effects_at_any_size(shape, &before, &after)
+        };
         if shape.is_opaque {
             self.blur(shape, &mut difference);
         }
@@ -176,6 +193,17 @@ impl<'t> Comparison<'t> {
         if let Some((candidate, value)) = doubts.next() {
             return Some(Effect::Unknown(id(shape, &candidate.rule), value.clone()));
         }
+        if let Some(rule) = after.rule().filter(|_| shape.is_masked)
+            && self
+                .doubtful_places
+                .iter()
+                .any(|place| place.has_host(&shape.host))
+        {
+            return Some(Effect::Unknown(
+                id(shape, rule),
+                "an identifier in the path, through `appliesTo`".to_owned(),
+            ));
+        }
         let mut paths = self.doubtful_paths.iter().enumerate();
         let (_, (rule, _)) = shape.is_masked.then(|| {
             paths.find(|(index, (rule, path))| {
@@ -188,57 +216,77 @@ impl<'t> Comparison<'t> {
         ))
     }
 
+    /// Returns the effects, unless they differ within the range of sizes that the shape stands for.
+    fn effects_at_any_size(
+        &self,
+        shape: &Shape,
+        old: &Found<'_>,
+        new: &Found<'_>,
+    ) -> Vec<(Effect, f64)> {
+        let effects = self.effects(shape, old, new, shape.body_bytes);
+        if let Some(rule) = new.rule().filter(|_| shape.body_bytes > 2)
+            && effects != self.effects(shape, old, new, shape.body_bytes / 2 + 1)
+        {
+            return vec![(
+                Effect::Unknown(id(shape, rule), "the exact size of the body".to_owned()),
+                1.0,
+            )];
+        }
+        effects
+    }
+
     fn effects(
         &self,
         shape: &Shape,
-        old: Option<&'t CompiledRule>,
-        new: Option<&'t CompiledRule>,
+        old: &Found<'_>,
+        new: &Found<'_>,
+        body_bytes: u64,
     ) -> Vec<(Effect, f64)> {
-        let (before, after) = (
-            branches(self.old, shape, old),
-            branches(self.new, shape, new),
-        );
-        let refused = |all: &[Branch<'_>]| -> f64 {
-            all.iter()
-                .filter(|branch| branch.refusal.is_some())
-                .map(|branch| branch.share)
-                .sum()
-        };
-        let harmed = refused(&after) - refused(&before);
-        let old_chain = Vec::from_iter(before.iter().flat_map(|branch| &branch.chain));
-        let mut effects = Vec::new();
-        if let Some(refusal) = after
-            .iter()
-            .find_map(|branch| branch.refusal.clone())
-            .filter(|_| harmed > 1e-9)
-        {
-            let is_deleted = old.is_some_and(|rule| !self.exists(&id(shape, rule), &rule.route));
-            effects.push(match refusal {
-                Effect::NoRoute { .. } => (Effect::NoRoute { is_deleted }, harmed),
-                refusal => (refusal, harmed),
-            });
+        let before = self.forecasters[0].branches(shape, old.matched.as_ref(), body_bytes);
+        let after = self.forecasters[1].branches(shape, new.matched.as_ref(), body_bytes);
+        let old = old.rule();
+        let route = new.rule().map(|rule| id(shape, rule));
+        let old_chain = Vec::from_iter(before.iter().flat_map(|branch| branch.chain.clone()));
+        let mut effects = changes_of_responses(&before, &after, route.as_ref());
+        if let Some((Effect::NoRoute { is_deleted }, _)) = effects.first_mut() {
+            *is_deleted = old.is_some_and(|rule| !self.exists(&id(shape, rule), &rule.route));
         }
-        if let Some(new) = new {
-            let route = id(shape, new);
-            if harmed < -1e-9 {
-                effects.push((Effect::Served(route.clone()), -harmed));
-            }
-            let was_served = refused(&before) < 1.0 - 1e-9;
-            for branch in after.iter().filter(|branch| branch.refusal.is_none()) {
-                let changes = self
-                    .changes_of_policies(&old_chain, &branch.chain)
-                    .into_iter();
-                let changes =
-                    changes.filter(|effect| was_served || matches!(effect, Effect::Unguarded(_)));
-                effects.extend(changes.map(|effect| (effect, branch.share)));
+        if let Some(route) = route {
+            let has_succeeded = responding(&before, is_error).count() < before.len();
+            for branch in &after {
+                let same = before
+                    .iter()
+                    .find(|former| former.service == branch.service);
+                let former = same.map_or(&old_chain, |former| &former.chain);
+                let mut changes = Vec::new();
+                if has_succeeded && !branch.response.as_ref().is_some_and(is_error) {
+                    changes = self.new_guards(former, &branch.chain);
+                }
+                if let Some(Effect::Responded(name, _)) = &branch.response {
+                    changes.retain(|effect| *effect != Effect::Guarded(name.clone()));
+                }
+                if branch.response.is_none() {
+                    let lost = lost_guards(self.old, former, self.new, &branch.chain)
+                        .into_iter()
+                        .unique();
+                    changes.extend(lost.map(|name| Effect::Unguarded(name.to_string())));
+                    if served(&before).next().is_some()
+                        && served(&before).all(|former| former.url != branch.url)
+                    {
+                        changes.push(Effect::Rewritten(route.clone()));
+                    }
+                    if same.and_then(|former| former.if_missing.as_ref())
+                        != branch.if_missing.as_ref()
+                    {
+                        changes.push(Effect::Unknown(
+                            route.clone(),
+                            "whether the file exists".to_owned(),
+                        ));
+                    }
+                }
+                effects.extend(changes.into_iter().map(|effect| (effect, branch.share)));
             }
             effects.extend(moved(&before, &after, &route));
-            if was_served
-                && harmed < 1.0
-                && old.is_some_and(|old| rewrite(&old.rule) != rewrite(&new.rule))
-            {
-                effects.push((Effect::Rewritten(route), 1.0));
-            }
         }
         if self.was_refused_anyway(shape, old, &old_chain) {
             effects.retain(|(effect, _)| !effect.is_harm());
@@ -256,7 +304,7 @@ impl<'t> Comparison<'t> {
         &self,
         shape: &Shape,
         rule: Option<&CompiledRule>,
-        chain: &[&AttachedPolicy],
+        chain: &[AttachedPolicy],
     ) -> bool {
         let is_unrelated = || match &shape.source {
             Source::Backend => true,
@@ -274,9 +322,9 @@ impl<'t> Comparison<'t> {
             && is_unrelated()
     }
 
-    /// Returns the guards that the request gains and loses, and a new cache.
-    fn changes_of_policies(&self, old: &[&AttachedPolicy], new: &[AttachedPolicy]) -> Vec<Effect> {
-        let former = |name: &Name| old.iter().copied().find(|attached| attached.name == *name);
+    /// Returns the guards that the request gains, and a new cache.
+    fn new_guards(&self, old: &[AttachedPolicy], new: &[AttachedPolicy]) -> Vec<Effect> {
+        let former = |name: &Name| old.iter().find(|attached| attached.name == *name);
         let mut effects = Vec::new();
         for attached in new {
             let (name, before) = (attached.name.to_string(), former(&attached.name));
@@ -293,183 +341,81 @@ impl<'t> Comparison<'t> {
                 effects.push(Effect::Guarded(name));
             }
         }
-        for attached in old {
-            let kinds = guard_kinds(self.old, attached).into_iter().enumerate();
-            // A policy that is new here replaces the same kind of guard, as after a renaming.
-            let is_kept = |kind: usize| {
-                let mut heirs = new
-                    .iter()
-                    .filter(|heir| heir.name == attached.name || former(&heir.name).is_none());
-                heirs.any(|heir| guard_kinds(self.new, heir)[kind])
-            };
-            let lost = Effect::Unguarded(attached.name.to_string());
-            if kinds.into_iter().any(|(kind, had)| had && !is_kept(kind))
-                && !effects.contains(&lost)
-            {
-                effects.push(lost);
-            }
-        }
-        let was_cached = old
-            .iter()
-            .any(|attached| self.old.cache_of(std::slice::from_ref(attached)).is_some());
+        let was_cached = self.old.cache_of(old).is_some();
         let cache = self.new.cache_of(new).filter(|_| !was_cached);
         effects.extend(cache.map(|(index, _)| Effect::Cached(new[index].name.to_string())));
         effects
     }
 
     fn guards_alike(&self, before: &AttachedPolicy, after: &AttachedPolicy) -> bool {
-        let (Some(old), Some(new)) = (before.spec(), after.spec()) else {
-            return false;
-        };
+        let both = self
+            .old
+            .sections_of(before)
+            .zip(self.new.sections_of(after));
+        both.is_some_and(|(old, new)| old.guards_like(new))
+    }
+}
+
+fn is_error(response: &Effect) -> bool {
+    response.is_harm() && !is_redirect(response)
+}
+
+fn is_redirect(response: &Effect) -> bool {
+    matches!(response, Effect::Redirected(..))
+}
+
+/// Returns the branches in which the gateway's own response passes `test`.
+fn responding(branches: &[Branch], test: fn(&Effect) -> bool) -> impl Iterator<Item = &Branch> {
+    branches
+        .iter()
+        .filter(move |branch| branch.response.as_ref().is_some_and(test))
+}
+
+fn served(branches: &[Branch]) -> impl Iterator<Item = &Branch> {
+    branches.iter().filter(|branch| branch.response.is_none())
+}
+
+/// Returns the changes of the gateway's own responses, each with its share.
+fn changes_of_responses(
+    before: &[Branch],
+    after: &[Branch],
+    route: Option<&RouteId>,
+) -> Vec<(Effect, f64)> {
+    let share = |branches, test| {
+        responding(branches, test)
+            .map(|branch| branch.share)
+            .sum::<f64>()
+    };
+    let gain = |test| share(after, test) - share(before, test);
+    let first = |test| responding(after, test).find_map(|branch| branch.response.clone());
+    let is_success: fn(&Effect) -> bool = |response| !response.is_harm();
+    let errors = gain(is_error);
+    let mut effects = vec![
+        (first(is_error), errors),
+        (first(is_redirect), gain(Effect::is_harm) - errors.max(0.0)),
+        (first(is_success), gain(is_success)),
         (
-            &old.addresses,
-            &old.respond,
-            &old.rate_limit,
-            &old.authentication,
-            &old.external_auth,
-            &old.access,
-        ) == (
-            &new.addresses,
-            &new.respond,
-            &new.rate_limit,
-            &new.authentication,
-            &new.external_auth,
-            &new.access,
-        ) && self.old.script_of(before) == self.new.script_of(after)
-            && self.old.login(&before.name) == self.new.login(&after.name)
-    }
-}
-
-fn id(shape: &Shape, rule: &CompiledRule) -> RouteId {
-    let kind = shape.transport.stream_kind().unwrap_or(rule.kind());
-    RouteId {
-        kind,
-        name: rule.route.to_string(),
-    }
-}
-
-fn rewrite(rule: &Rule) -> Option<&Filter> {
-    rule.filters
-        .iter()
-        .find(|filter| matches!(filter, Filter::UrlRewrite(_)))
-}
-
-/// Returns the ways through `rule`, one for each backend with a weight.
-fn branches<'t>(
-    table: &'t Snapshot,
-    shape: &Shape,
-    rule: Option<&'t CompiledRule>,
-) -> Vec<Branch<'t>> {
-    let only = |refusal| {
-        vec![Branch {
-            share: 1.0,
-            service: None,
-            chain: Vec::new(),
-            refusal: Some(refusal),
-        }]
-    };
-    let Some(rule) = rule.filter(|rule| !rule.is_not_found()) else {
-        return only(Effect::NoRoute { is_deleted: false });
-    };
-    let route = id(shape, rule);
-    let redirect = |filters: &[Filter]| {
-        filters.iter().find_map(|filter| match filter {
-            Filter::RequestRedirect(redirect) => Some(Effect::Redirected(
-                route.clone(),
-                redirect.status_code.as_u16(),
-            )),
-            _ => None,
-        })
-    };
-    let total: f64 = rule
-        .rule
-        .backend_refs
-        .iter()
-        .map(|backend| f64::from(backend.weight))
-        .sum();
-    let is_served = table.unservable_on(rule, &shape.listener).is_none();
-    match redirect(&rule.rule.filters) {
-        Some(redirect) if is_served => return only(redirect),
-        _ if total == 0.0 || !is_served => {
-            return only(Effect::Fails(route.kind, route.name));
-        }
-        _ => {}
-    }
-    let weighted = rule
-        .rule
-        .backend_refs
-        .iter()
-        .filter(|backend| backend.weight > 0);
-    let branches = weighted.map(|backend| {
-        let service = table.service(&backend.name).map(|service| &**service);
-        let chain = table.policy_chain(rule, &shape.listener, service);
-        let missing = || {
-            service
-                .is_none()
-                .then(|| Effect::Fails(Kind::Service, backend.name.to_string()))
-        };
-        let refusal = chain
-            .iter()
-            .find_map(|attached| refusal(table, shape, attached));
-        Branch {
-            share: f64::from(backend.weight) / total,
-            service: Some(&backend.name),
-            refusal: refusal
-                .or_else(missing)
-                .or_else(|| redirect(&backend.filters)),
-            chain,
-        }
-    });
-    branches.collect()
-}
-
-/// Returns the effect if a policy refuses every request with this shape.
-fn refusal(table: &Snapshot, shape: &Shape, attached: &AttachedPolicy) -> Option<Effect> {
-    let name = || attached.name.to_string();
-    if attached.is_missing() {
-        return Some(Effect::Fails(Kind::Policy, name()));
-    }
-    let spec = attached.spec()?;
-    if shape.transport.stream_kind().is_some()
-        && (section_for_requests(spec).is_some() || table.script_of(attached).is_some())
+            route.cloned().map(Effect::Served),
+            (-gain(|_| true)).max(-errors - gain(is_success)),
+        ),
+    ];
+    let former = Vec::from_iter(responding(before, is_redirect).map(|branch| &branch.url));
+    for branch in responding(after, is_redirect)
+        .filter(|branch| !former.is_empty() && !former.contains(&&branch.url))
     {
-        return Some(Effect::Refused(name(), 403));
+        let origin = branch
+            .url
+            .splitn(4, '/')
+            .take(if branch.url.starts_with('/') { 2 } else { 3 })
+            .join("/");
+        effects.push((
+            route.map(|route| Effect::Retargeted(route.clone(), origin)),
+            branch.share.min(share(before, is_redirect)),
+        ));
     }
-    if let Some(response) = spec
-        .respond
-        .as_ref()
-        .filter(|response| response.exempt_addresses.is_empty())
-    {
-        return Some(Effect::Refused(name(), response.status_code.as_u16()));
-    }
-    let methods = spec
-        .authentication
-        .as_ref()
-        .filter(|methods| !methods.anonymous)?;
-    let may_have_session = table.login(&attached.name).is_some() && shape.may_have(true, "cookie");
-    let may_pass = may_have_session
-        || may_have_credential(shape, methods)
-        || !methods.exempt_addresses.is_empty();
-    (!may_pass).then(|| Effect::Refused(name(), 401))
-}
-
-fn may_have_credential(shape: &Shape, methods: &Authentication) -> bool {
-    let has = |header: &str, parameter: &Option<Box<str>>| {
-        shape.may_have(true, header)
-            || parameter
-                .as_ref()
-                .is_some_and(|name| shape.may_have(false, name))
-    };
-    methods
-        .api_key
-        .iter()
-        .any(|key| has(key.header.as_str(), &key.query_param))
-        || (methods.basic.is_some() && has("authorization", &None))
-        || methods.jwt.iter().any(|jwt| {
-            has(jwt.header.as_str(), &jwt.query_param)
-                || (jwt.cookie.is_some() && has("cookie", &None))
-        })
-        || (methods.certificate && shape.transport == Transport::MutualHttps)
+    let real = effects.into_iter().filter(|(_, share)| *share > 1e-9);
+    real.filter_map(|(effect, share)| Some((effect?, share)))
+        .collect()
 }
 
 /// Returns true if `new` refuses all but some addresses, and `old` has admitted others.
@@ -492,7 +438,9 @@ fn restricts(old: Option<&PolicySpec>, new: &PolicySpec) -> bool {
         });
     let exempts_some = |spec: &PolicySpec| {
         let methods = spec.authentication.as_ref();
-        spec.respond.is_some()
+        spec.respond
+            .iter()
+            .any(|response| !response.status_code.is_success())
             || methods
                 .is_some_and(|methods| !methods.anonymous && !methods.exempt_addresses.is_empty())
     };
@@ -501,29 +449,12 @@ fn restricts(old: Option<&PolicySpec>, new: &PolicySpec) -> bool {
         || (exempts_some(new) && !old.is_some_and(exempts_some))
 }
 
-/// Returns which kinds of guards a policy applies. A fixed response is none, because it protects
-/// nothing.
-fn guard_kinds(table: &Snapshot, attached: &AttachedPolicy) -> [bool; 6] {
-    attached.spec().map_or([false; 6], |spec| {
-        [
-            spec.addresses.is_some(),
-            spec.rate_limit.is_some(),
-            spec.authentication
-                .as_ref()
-                .is_some_and(|methods| !methods.anonymous),
-            spec.external_auth.is_some(),
-            spec.access.is_some(),
-            table.script_of(attached).is_some(),
-        ]
-    })
-}
-
 /// Returns the move from the service that loses the most requests to the one that gains the most.
-fn moved(before: &[Branch<'_>], after: &[Branch<'_>], route: &RouteId) -> Option<(Effect, f64)> {
+fn moved(before: &[Branch], after: &[Branch], route: &RouteId) -> Option<(Effect, f64)> {
     let mut gains: BTreeMap<&Name, f64> = BTreeMap::new();
     for (branches, sign) in [(before, -1.0), (after, 1.0)] {
-        for branch in branches.iter().filter(|branch| branch.refusal.is_none()) {
-            *gains.entry(branch.service?).or_default() += sign * branch.share;
+        for branch in served(branches) {
+            *gains.entry(branch.service.as_ref()?).or_default() += sign * branch.share;
         }
     }
     let part = |sign: f64| -> f64 { gains.values().map(|gain| (sign * gain).max(0.0)).sum() };

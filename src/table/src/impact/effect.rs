@@ -46,6 +46,15 @@ pub enum Effect {
     Cached(String),
     /// The result depends on data that was not kept. The text names what this route tests.
     Unknown(RouteId, String),
+    // Older members cannot read the following. No report has them, because no shape shows them.
+    /// This route redirects to another URL, which has this start.
+    Retargeted(RouteId, String),
+    /// This route refuses the request with this status, because of its path, method or size.
+    Rejected(RouteId, u16),
+    /// This service has no endpoints.
+    NoEndpoints(String),
+    /// This policy responds itself, with this successful status.
+    Responded(String, u16),
 }
 
 impl Effect {
@@ -60,6 +69,9 @@ impl Effect {
                 | Effect::Refused(..)
                 | Effect::Restricted(_)
                 | Effect::Redirected(..)
+                | Effect::Retargeted(..)
+                | Effect::Rejected(..)
+                | Effect::NoEndpoints(_)
         )
     }
 
@@ -68,16 +80,20 @@ impl Effect {
         match self {
             Effect::NoRoute { .. } | Effect::NoCertificate => None,
             Effect::NoListener(name) => Some((Kind::LISTENER, name)),
+            Effect::NoEndpoints(name) => Some((Kind::Service, name)),
             Effect::Fails(kind, name) => Some((*kind, name)),
             Effect::Refused(name, _)
             | Effect::Restricted(name)
             | Effect::Unguarded(name)
             | Effect::Guarded(name)
-            | Effect::Cached(name) => Some((Kind::Policy, name)),
+            | Effect::Cached(name)
+            | Effect::Responded(name, _) => Some((Kind::Policy, name)),
             Effect::Redirected(route, _)
             | Effect::Moved { route, .. }
             | Effect::Served(route)
             | Effect::Rewritten(route)
+            | Effect::Retargeted(route, _)
+            | Effect::Rejected(route, _)
             | Effect::Unknown(route, _) => Some((route.kind, &route.name)),
         }
     }

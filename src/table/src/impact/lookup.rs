@@ -1,34 +1,65 @@
 //! Finds the rule for a shape, whose values and parts of whose path are missing.
 
 use std::ops::ControlFlow;
-use std::sync::LazyLock;
+use std::sync::Arc;
 
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, Method};
 
 use super::shape::{Met, Shape, conditions, masked};
+use crate::decision::CALL_TYPE;
 use crate::index::conditions::Failure;
 use crate::index::key::ANY_HOST;
 use crate::index::rule::Candidate;
 use crate::model::Name;
 use crate::model::hostname::intersect;
 use crate::model::spec::{ListenerRole, PathMatch, PathMatchType, StreamMode, ValueMatch};
-use crate::{AcceptedRoutes, CompiledRule, OpenListener, RequestView, Snapshot};
+use crate::{AcceptedRoutes, CompiledRule, Matched, OpenListener, RequestView, Snapshot};
 
 /// The rule that a shape finds, if it matches none of the doubtful candidates before it.
 #[derive(Debug, Default)]
 pub(super) struct Found<'t> {
-    pub(super) rule: Option<&'t CompiledRule>,
+    pub(super) matched: Option<Matched>,
     /// The candidates that test a value that was not kept, each with a description of that value.
     pub(super) doubts: Vec<(&'t Candidate, String)>,
 }
 
+impl Found<'_> {
+    pub(super) fn rule(&self) -> Option<&CompiledRule> {
+        self.matched.as_ref().map(|matched| &*matched.rule)
+    }
+}
+
+/// The parts of a request that its shape has kept.
+pub(super) struct Known<'s> {
+    shape: &'s Shape,
+    method: Method,
+    pub(super) headers: HeaderMap,
+}
+
+impl Known<'_> {
+    pub(super) fn of(shape: &Shape) -> Known<'_> {
+        Known {
+            shape,
+            method: shape.method.parse().unwrap_or(Method::GET),
+            headers: HeaderMap::from_iter(shape.is_grpc.then_some((CONTENT_TYPE, CALL_TYPE))),
+        }
+    }
+
+    pub(super) fn view(&self) -> RequestView<'_> {
+        RequestView {
+            listener: &self.shape.listener,
+            host: &self.shape.host,
+            path: &self.shape.path,
+            query: None,
+            method: &self.method,
+            headers: &self.headers,
+        }
+    }
+}
+
 /// Returns the rule of `table` for a shape.
-pub(super) fn find<'t>(table: &'t Snapshot, shape: &Shape) -> Found<'t> {
-    static CALL: LazyLock<HeaderMap> = LazyLock::new(|| {
-        HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))])
-    });
-    static NONE: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
+pub(super) fn find<'t>(table: &'t Arc<Snapshot>, shape: &Shape) -> Found<'t> {
     let resource = Name::new(&shape.listener)
         .ok()
         .and_then(|name| table.listeners.get(&name));
@@ -47,9 +78,9 @@ pub(super) fn find<'t>(table: &'t Snapshot, shape: &Shape) -> Found<'t> {
             ..ListenerRole::default()
         };
         let listener = OpenListener::new(&shape.listener, ([0; 4], 0).into(), None, role);
-        found.rule = table
-            .stream_rule(&listener, &shape.host)
-            .map(|(rule, _)| &**rule);
+        found.matched = table
+            .find_stream(&listener, &shape.host)
+            .map(|(matched, _)| matched);
         return found;
     }
     let routes = if is_named {
@@ -57,14 +88,8 @@ pub(super) fn find<'t>(table: &'t Snapshot, shape: &Shape) -> Found<'t> {
     } else {
         AcceptedRoutes::All
     };
-    let request = RequestView {
-        listener: &shape.listener,
-        host: &shape.host,
-        path: &shape.path,
-        query: None,
-        method: &shape.method.parse().unwrap_or(Method::GET),
-        headers: if shape.is_grpc { &CALL } else { &NONE },
-    };
+    let known = Known::of(shape);
+    let request = known.view();
     let winner = table
         .index
         .walk(request.host, request.path, &mut |candidate| {
@@ -79,7 +104,16 @@ pub(super) fn find<'t>(table: &'t Snapshot, shape: &Shape) -> Found<'t> {
             }
             ControlFlow::Continue(())
         });
-    found.rule = winner.break_value().map(|candidate| &*candidate.rule);
+    found.matched = winner.break_value().map(|winner| {
+        let rule = table.served_rule(winner, request.listener);
+        Matched::new(
+            Arc::clone(table),
+            rule,
+            winner.match_index.into(),
+            routes,
+            request.path,
+        )
+    });
     found
 }
 
@@ -114,7 +148,7 @@ pub(super) fn tests_identifiers(path: &PathMatch) -> bool {
     }
 }
 
-fn is_identifier(segment: &str) -> bool {
+pub(super) fn is_identifier(segment: &str) -> bool {
     !segment.starts_with('{') && (masked(segment) != segment || is_placeholder(segment))
 }
 

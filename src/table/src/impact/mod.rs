@@ -9,6 +9,7 @@
 //! | `shape` | describes a request without its address, body, credentials and long identifiers |
 //! | `store` | keeps a weighted sample of the shapes, and a list of the rare ones |
 //! | `lookup` | finds a shape's rule, or the reason why that depends on data that was not kept |
+//! | `forecast` | gets a shape's decisions, and the verdicts of guards that need no personal data |
 //! | `effect`, `comparison` | say how two tables treat one shape differently |
 //! | `assessment` | sums the effects on all shapes |
 //!
@@ -17,6 +18,7 @@
 mod assessment;
 mod comparison;
 mod effect;
+mod forecast;
 mod lookup;
 mod shape;
 mod store;

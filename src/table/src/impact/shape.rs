@@ -8,6 +8,8 @@ use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
+use crate::decision::{Facts, declared_length};
+use crate::model::path::has_dot_segment;
 use crate::model::spec::{RouteMatch, StreamMode, ValueMatch};
 use crate::model::{Kind, Revision};
 use crate::{AcceptedRoutes, Matched, OpenListener, RequestView, Snapshot};
@@ -130,6 +132,12 @@ pub struct Shape {
     /// The masked names of the query parameters, in the same form.
     pub(super) parameters: String,
     pub(super) met: Vec<Met>,
+    /// The declared size of the body, rounded up to a power of two, or 0.
+    pub(super) body_bytes: u64,
+    /// The listener's limit for a body.
+    pub(super) body_bytes_max: Option<u64>,
+    pub(super) has_checked_slash: bool,
+    pub(super) has_dot_segment: bool,
     /// The route that matched.
     pub route: Option<RouteId>,
     pub(super) rule: u32,
@@ -179,6 +187,11 @@ impl Shape {
                 || (is_masked && finds_other_rule()),
             is_masked,
             is_grpc: request.is_grpc(),
+            body_bytes: declared_length(request)
+                .filter(|bytes| *bytes > 0)
+                .map_or(0, |bytes| {
+                    bytes.checked_next_power_of_two().unwrap_or(u64::MAX)
+                }),
             headers: names(request.headers.keys().map(|name| name.as_str().into())),
             parameters: names(parameters.map(|name| percent_decode_str(name).decode_utf8_lossy())),
             met: met
@@ -193,6 +206,13 @@ impl Shape {
             path,
             ..Shape::default()
         }
+    }
+
+    /// Adds the facts that the request's listener knows.
+    pub fn note_facts(&mut self, facts: &Facts<'_>) {
+        self.body_bytes_max = facts.body_bytes_max;
+        self.has_checked_slash = facts.has_checked_slash;
+        self.has_dot_segment = facts.sent_path.is_some_and(has_dot_segment);
     }
 
     /// Describes a connection to a TCP or TLS listener.

@@ -73,6 +73,11 @@ fn with(mut spec: Value, field: &str, value: Value) -> Value {
     spec
 }
 
+fn redirect(host: &str) -> Value {
+    let filter = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": host}});
+    json!({"rules": [{"matches": [path("PathPrefix", "/moved")], "filters": [filter]}]})
+}
+
 fn shop() -> State {
     let service = json!({"endpoints": [{"address": "127.0.0.1:1"}]});
     let beta = with(
@@ -84,6 +89,10 @@ fn shop() -> State {
         "Service/site": service, "Service/api": service, "Service/next": service,
         "Policy/keys": {"authentication": {"apiKey": {}}},
         "Policy/office": {"addresses": {"allow": ["10.0.0.0/16"]}},
+        "Consumer/ada": {"apiKeys": [{"name": "k", "key": {"secretDigest": "a", "hash": "0".repeat(64)}}]},
+        "Policy/closed": {"respond": {"statusCode": 403}},
+        "Route/closed": with(prefix("/closed", "site"), "policies", json!(["closed"])),
+        "Route/moved": redirect("new.test"),
         "Route/site": prefix("/site", "site"),
         "Route/api": prefix("/api", "api"),
         "Route/beta": route(beta, "next"),
@@ -110,7 +119,8 @@ fn request(table: &Arc<Snapshot>, text: &str) -> (Shape, Option<String>) {
     };
     let matched = table.find(&view);
     let shape = Shape::of_request(table, AcceptedRoutes::All, &view, matched.as_ref());
-    let service = matched.map(|matched| matched.rule.rule.backend_refs[0].name.to_string());
+    let service =
+        matched.and_then(|matched| Some(matched.rule.rule.backend_refs.first()?.name.to_string()));
     (
         Shape {
             status: 200,
@@ -141,7 +151,27 @@ fn each_change_has_its_effect() {
         )
     };
     let key = "/admin x-api-key: k";
+    let limit = api("limits", json!({"maxRequestBody": 100}));
+    let mut fixed = api("backendRefs", json!([]));
+    fixed["Policy/new"] = json!({"listeners": ["*"], "respond": {"statusCode": 200}});
+    let misspelt =
+        json!({"Route/moved": with(redirect("new.test"), "hostnames", json!(["shpo.test"]))});
+    let retargeted = json!({"Route/moved": redirect("nwe.test")});
+    let opened = json!({"Route/closed": prefix("/closed", "site")});
+    let emptied = json!({"Service/api": {"endpoints": []}});
+    let place = everywhere(json!({"respond": {}, "appliesTo": {"paths": ["/api/a"]}}));
     let cases = [
+        (misspelt, "/moved", "NoRoute"),
+        (retargeted, "/moved", "Retargeted"),
+        (opened, "/closed", "Unguarded"),
+        (emptied, "/api", "NoEndpoints"),
+        (json!({"Consumer/ada": {"enabled": false}}), key, "Refused"),
+        (fixed, "/api", "Responded"),
+        (limit.clone(), "/api content-length: 200", "Rejected"),
+        (limit.clone(), "/api content-length: 90", "Unknown"),
+        (limit, "/api content-length: 60", ""),
+        (place.clone(), "/api/a", "Refused"),
+        (place, "/api/b", ""),
         (
             json!({"Route/api": null}),
             "/api/x",
@@ -543,7 +573,10 @@ fn a_route_behind_a_wide_expression_is_shadowed() {
         Vec::from_iter(found.iter().map(|(key, _)| key.name.to_string())).join(" ")
     };
     let expression = |text| route(path("RegularExpression", text), "site");
-    assert_eq!(shadowed(&shop(), expression("/.*")), "admin api beta site");
+    assert_eq!(
+        shadowed(&shop(), expression("/.*")),
+        "admin api beta closed site"
+    );
     assert_eq!(shadowed(&shop(), expression("/api(/.*)?")), "api beta");
     assert_eq!(shadowed(&shop(), expression("/api/.*")), "");
     assert_eq!(

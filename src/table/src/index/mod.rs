@@ -18,9 +18,9 @@ use self::depths::{DepthCounts, narrow};
 use self::hosts::{HostId, Hosts};
 use self::key::{HostPattern, depth, key, prefix_hash, text_hash};
 use self::rule::Candidate;
-use self::shard::{Shard, literal_prefix, template_tail};
+use self::shard::{Shard, fits, literal_prefix, template_tail};
 use self::trie::{Counted, HashTrie};
-use crate::model::spec::{PathMatchType, Pattern};
+use crate::model::spec::{PathMatch, PathMatchType, Pattern, is_below};
 
 /// The position of a candidate in the index.
 pub(super) struct IndexPosition<'c> {
@@ -62,6 +62,16 @@ impl IndexPosition<'_> {
             key: key(host_hash, hash),
             precedes_all: candidate.precedes_all(),
         }
+    }
+}
+
+/// Returns true if a normalised path meets a condition. Lookups use the index instead.
+pub(super) fn accepts(condition: &PathMatch, path: &str) -> bool {
+    match (&condition.pattern, condition.match_type) {
+        (Some(pattern), _) => pattern.matches(path.as_bytes()),
+        (None, PathMatchType::PathTemplate) => fits(&condition.value, path),
+        (None, PathMatchType::PathPrefix) => is_below(path, condition.value.trim_end_matches('/')),
+        (None, _) => condition.value == path,
     }
 }
 

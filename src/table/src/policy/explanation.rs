@@ -81,6 +81,9 @@ pub async fn explain_passed(
                 "not checked: only an editor without a scope can test credentials".to_owned()
             }
             false => match evaluation.ask(attached, section).await {
+                Verdict::SwitchedOff if attached.is_outside() => {
+                    "passes: the request is outside `appliesTo`".to_owned()
+                }
                 Verdict::SwitchedOff => match attached.switched_off_by {
                     Some(filter) => format!("switched off by filter {filter} of the rule"),
                     None => "switched off by `enabled: false` in the policy".to_owned(),

@@ -35,6 +35,7 @@ use super::streams::Streams;
 use super::teams::Teams;
 use super::trial::TrialTable;
 use super::unreadable::{INACTIVE, closed_listener, refusal_of_inactive};
+use crate::decision::Detached;
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::trial::TrialId;
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
@@ -63,6 +64,7 @@ pub struct Snapshot {
     pub(super) source: State,
     pub(super) index: Index,
     pub(super) guards: Guards,
+    pub(super) detached: Detached,
     /// The routes by key, used to find a route's candidates when it is removed.
     pub(super) routes: Routes,
     /// The conflict state, which determines the active routes.
@@ -134,6 +136,7 @@ impl Snapshot {
             source: State::default(),
             index: Index::default(),
             guards: Guards::new(std::iter::empty(), false),
+            detached: Detached::default(),
             routes: Routes::default(),
             conflicts: RouteConflicts::default(),
             services: text_map(),
@@ -296,12 +299,19 @@ impl Snapshot {
         let Some(candidate) = announced.or_else(|| self.winner(routes, request)) else {
             return Err(self);
         };
-        let rule = match self.conflicts.waits_on(&candidate.rule, request.listener) {
-            true => refusal_of_inactive(&candidate.rule),
-            false => Arc::clone(&candidate.rule),
-        };
+        let rule = self.served_rule(candidate, request.listener);
         let match_index = usize::from(candidate.match_index);
         Ok(Matched::new(self, rule, match_index, routes, request.path))
+    }
+
+    /// Returns the rule of a winner, or its refusal if its route is inactive on the listener.
+    #[inline]
+    pub(super) fn served_rule(&self, winner: &Candidate, listener: &str) -> Arc<CompiledRule> {
+        if self.conflicts.waits_on(&winner.rule, listener) {
+            refusal_of_inactive(&winner.rule)
+        } else {
+            Arc::clone(&winner.rule)
+        }
     }
 
     /// Works like [`Snapshot::find`], but returns only the rule.
@@ -440,6 +450,7 @@ impl Snapshot {
         let is_present = |key: &ResourceKey| {
             self.routes.get(key).is_some()
                 || self.streams.all.contains_key(key)
+                || self.detached.routes.contains_key(key)
                 || (key.kind == Kind::Service && self.service(&key.name).is_some())
                 || (key.kind == Kind::LISTENER
                     && self.listeners.contains_key(&closed_listener(&key.name)))
@@ -453,6 +464,7 @@ impl Snapshot {
             + self.acme.issuers.len()
             + self.listeners.len()
             + self.streams.all.len()
+            + self.detached.routes.len()
             + self.discoveries.len();
         let count = routing + self.policies.len() + self.consumers.len() + unparsed.count();
         // Generated resources were counted above, but are not part of the state.

@@ -27,6 +27,9 @@ impl Snapshot {
         for route in self.routes.values() {
             guards.insert(route);
         }
+        for route in self.detached.routes.values() {
+            guards.count_hosts(route, true);
+        }
         self.guards = guards;
     }
 
@@ -124,6 +127,10 @@ impl Snapshot {
             }
             Compiled::Listener(name, listener) => {
                 self.listeners.insert(name, listener);
+            }
+            Compiled::Detached(route) => {
+                self.guards.count_hosts(&route, true);
+                self.detached.insert(route);
             }
             Compiled::Stream(route) => self.streams.insert(&route),
             Compiled::Nothing => {}
@@ -235,6 +242,8 @@ impl Snapshot {
                     self.pattern_count -= route.pattern_count();
                     self.conflicts.leave(&route);
                     self.unindex_route(&route);
+                } else if let Some(route) = self.detached.remove(key) {
+                    self.guards.count_hosts(&route, false);
                 }
             }
             Kind::Service => {

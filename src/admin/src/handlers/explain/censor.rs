@@ -44,6 +44,13 @@ pub(super) fn censor(report: &mut api::Explanation, principal: &Principal, scope
     }
     if !has_own_outcome {
         report.redirect.take_if(|_| report.outcome.is_some());
+        if let Some(refusal) = report
+            .refused
+            .as_mut()
+            .filter(|refusal| refusal.status >= 500 && report.outcome.is_some())
+        {
+            "a route outside the scope cannot serve the request".clone_into(&mut refusal.detail);
+        }
         report.backends.clear();
         report.mirrors.clear();
         report.policies.clear();

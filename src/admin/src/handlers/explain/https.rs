@@ -8,8 +8,8 @@ use crate::handlers::certificates::{expiry, validity};
 use crate::model::hostname::wildcard_of;
 use crate::model::redirect::{ClientOrigin, HttpsRedirect};
 use crate::model::secret_text::HIDDEN;
-use crate::model::spec::Filter;
 use crate::policy::parameter_value;
+use crate::table::decision::Ending;
 use crate::table::{Matched, OpenListener, Snapshot};
 
 /// Describes the certificate that an HTTPS listener presents.
@@ -42,24 +42,22 @@ pub(super) fn listener_redirect(snapshot: &Snapshot, question: &Question) -> Opt
     })
 }
 
-/// Returns the redirect of the matching rule, or of its only backend.
-pub(super) fn rule_redirect(matched: &Matched, question: &Question) -> Option<api::Redirect> {
-    let rule = &matched.rule.rule;
-    let of_backend: &[Filter] = match &rule.backend_refs[..] {
-        [only] => &only.filters,
-        _ => &[],
-    };
-    let redirect = rule
-        .filters
-        .iter()
-        .chain(of_backend)
-        .find_map(|filter| match filter {
-            Filter::RequestRedirect(redirect) => Some(redirect),
-            _ => None,
-        })?;
+/// Returns the redirect with which a request ends.
+pub(super) fn rule_redirect(
+    matched: &Matched,
+    ending: &Ending<'_>,
+    question: &Question,
+) -> Option<api::Redirect> {
     let client = ClientOrigin::of(&question.headers, question.is_secured);
     let query = shown_query(&matched.snapshot, question);
     let (path, query) = (&question.path, query.as_deref());
+    let Ending::Redirect(redirect) = ending else {
+        let location = query.map_or(format!("{path}/"), |query| format!("{path}/?{query}"));
+        return matches!(ending, Ending::AddsSlash).then_some(api::Redirect {
+            status: 302,
+            location,
+        });
+    };
     let url = matched.redirect_url(&client, &question.method, path, query);
     Some(api::Redirect {
         status: redirect.status_code.as_u16(),

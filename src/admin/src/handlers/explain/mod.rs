@@ -19,6 +19,7 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use http::StatusCode;
+use http::header::HOST;
 
 use self::question::Question;
 use super::endpoints::{endpoint, files};
@@ -32,6 +33,7 @@ use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, sorted, system_time};
+use crate::table::decision::{Decision, Ending, Facts, Obstacle};
 use crate::table::{
     AttachedPolicy, Attachment, CandidateReport, Matched, Service, Snapshot, is_grpc,
 };
@@ -95,13 +97,9 @@ pub(crate) async fn post(
         .outcome
         .as_ref()
         .and_then(|_| Arc::clone(&snapshot).answer_among(routes, &view).ok());
-    let bypass = matched.as_ref().and_then(|it| question.path_refusal(it));
-    let is_preflight = matched
-        .as_ref()
-        .is_some_and(|matched| matched.responds_to_preflight(&view));
     let grpc = refusal.is_none() && is_grpc(view.method, view.headers);
     let refusal = refusal.map(|(status, detail)| (status, detail.to_owned()));
-    let refusal = refusal.or(bypass.map(|bypass| (StatusCode::BAD_REQUEST, bypass)));
+
     let mut report = api::Explanation {
         revision: explanation.revision,
         request: api::ExplainedRequest {
@@ -116,7 +114,7 @@ pub(crate) async fn post(
         unmatched: explanation.unmatched,
         host_levels: explanation.host_levels,
         grpc,
-        preflight: is_preflight,
+
         tls: question
             .is_secured
             .then(|| https::handshake(&snapshot, &question.listener, &question.host))
@@ -128,29 +126,102 @@ pub(crate) async fn post(
         }),
         ..api::Explanation::default()
     };
-    if let Some(matched) = matched.filter(|_| report.refused.is_none() && !is_preflight) {
-        report.redirect = https::rule_redirect(&matched, &question);
-        report.backends = backends(&shared, &snapshot, &matched);
-        report.mirrors = mirrors(&shared, &snapshot, &matched);
-        report.policies = policies(&shared, &snapshot, &matched, &question, &call.principal).await;
-        if matched.rule.is_not_found()
-            && report
-                .policies
-                .iter()
-                .all(|it| it.verdict.starts_with("passes"))
-        {
-            let detail = "the rule has `notFound`".to_owned();
-            report.refused = Some(api::Refusal {
-                status: 404,
-                detail,
-            });
-        }
+    if let Some(matched) = matched {
+        describe_decision(&shared, &matched, &question, &call.principal, &mut report).await;
     }
     owners::name(&shared.admin.cluster.state(), &mut report);
     if let Some(scope) = &call.principal.scope {
         censor::censor(&mut report, &call.principal, scope);
     }
     Ok(json_at(StatusCode::OK, snapshot.revision, &report))
+}
+
+/// Adds the decision for the first backend, and the request that each backend gets.
+async fn describe_decision(
+    shared: &Shared,
+    matched: &Matched,
+    question: &Question,
+    client: &Principal,
+    report: &mut api::Explanation,
+) {
+    let table = &matched.snapshot;
+    let request = question.view();
+    let facts = question.facts(table);
+    let choices = matched.resolve_all(&request, &facts);
+    let chosen = choices.iter().find(|choice| choice.share > 0.0);
+    let Some(decisions @ [first, ..]) = chosen.map(|choice| &choice.decisions[..]) else {
+        return;
+    };
+    let is_certain = choices.len() == 1 || !first.meets_guards;
+    report.preflight = matches!(first.ending, Ending::Preflight);
+    report.redirect = https::rule_redirect(matched, &first.ending, question).filter(|_| is_certain);
+    if first.meets_guards {
+        report.backends = backends(shared, table, matched);
+        report.mirrors = mirrors(shared, table, matched);
+        report.policies = policies(
+            shared,
+            matched,
+            decisions.last().unwrap_or(first),
+            question,
+            client,
+        )
+        .await;
+    }
+    for (index, backend) in report.backends.iter_mut().enumerate() {
+        let facts = Facts {
+            backend: Some(index),
+            ..facts
+        };
+        if let Some(target) = matched.resolve(&request, &facts).reached() {
+            let keeps_host = !target
+                .options
+                .is_some_and(|options| options.sends_endpoint_host);
+            let own_host = question
+                .headers
+                .get(HOST)
+                .filter(|_| keeps_host)
+                .and_then(|host| host.to_str().ok());
+            backend.host = matched
+                .host_for(Some(&target))
+                .or(own_host)
+                .map(str::to_owned);
+            let is_preserved = matched
+                .rule
+                .options()
+                .is_some_and(|options| options.preserves_path);
+            backend.path = Some(
+                matched
+                    .path_for(
+                        &target,
+                        if is_preserved {
+                            &question.sent_path
+                        } else {
+                            request.path
+                        },
+                    )
+                    .into_owned(),
+            );
+        }
+    }
+    let has_passed = report
+        .policies
+        .iter()
+        .all(|step| !step.verdict.starts_with("refuses"));
+    // `outcome` and `backends` describe these problems.
+    let is_described = |obstacle: &Obstacle<'_>| {
+        matched.rule.unservable().is_some()
+            || matches!(
+                obstacle,
+                Obstacle::MissingService(_) | Obstacle::MissingCertificate(..)
+            )
+    };
+    let obstacle = first
+        .obstacle()
+        .filter(|obstacle| is_certain && has_passed && !is_described(obstacle));
+    report.refused = obstacle.map(|obstacle| api::Refusal {
+        status: obstacle.status().as_u16(),
+        detail: client.censor(&obstacle.to_string()),
+    });
 }
 
 fn candidate(report: CandidateReport) -> api::Candidate {
@@ -219,6 +290,7 @@ fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Vec<api:
             target: service(shared, snapshot, &reference.name),
             weight: reference.weight,
             redirects: reference.filters.iter().any(is_redirect),
+            ..api::Backend::default()
         });
     references.collect()
 }
@@ -244,28 +316,20 @@ fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Vec<api::
     mirrors.collect()
 }
 
-/// Evaluates the applicable policies step by step. If the rule has several backends, only the first
-/// backend's policies are included.
+/// Evaluates the policies of a decision step by step.
 async fn policies(
     shared: &Shared,
-    snapshot: &Snapshot,
     matched: &Matched,
+    decision: &Decision<'_>,
     question: &Question,
     client: &Principal,
 ) -> Vec<api::PolicyStep> {
-    let service = matched
-        .rule
-        .rule
-        .backend_refs
-        .iter()
-        .find(|backend| backend.weight > 0);
-    let service = service.and_then(|backend| snapshot.service(&backend.name));
-    let passed = Vec::from_iter(
-        service
-            .into_iter()
-            .flat_map(|it| snapshot.with_fallbacks(it)),
-    );
-    let chain = snapshot.policy_chain_through(&matched.rule, question.listener.name(), &passed);
+    let snapshot = &matched.snapshot;
+    let passed = decision
+        .target
+        .map_or_else(Vec::new, |target| matched.services_to(&target));
+    let service = passed.first().copied();
+    let chain = &decision.policies;
     let policy_request = policy::Question {
         method: &question.method,
         headers: &question.headers,
@@ -278,7 +342,7 @@ async fn policies(
     };
     let may_test = client.scope.is_none() && Right::Write.roles().contains(&client.role);
     let (mut steps, result) =
-        policy::explain_passed(&chain, &policy_request, &shared.checks, may_test).await;
+        policy::explain_passed(chain, &policy_request, &shared.checks, may_test).await;
     for step in &mut steps {
         let login = chain
             .get(step.policy)
@@ -287,25 +351,9 @@ async fn policies(
             step.verdict += "; a browser is sent to the provider instead";
         }
     }
-    let of_cache = cache::step(
-        matched,
-        &chain,
-        question,
-        result.as_ref(),
-        service.map(|it| &**it),
-    );
-    steps.extend(
-        scripts::steps(
-            matched,
-            &chain,
-            service.map(|service| &**service),
-            question,
-            result,
-            client,
-        )
-        .await,
-    );
-    let describe = |steps| policy_steps(steps, &chain, &passed, question.listener.name());
+    let of_cache = cache::step(matched, chain, question, result.as_ref(), service);
+    steps.extend(scripts::steps(matched, chain, service, question, result, client).await);
+    let describe = |steps| policy_steps(steps, chain, &passed, question.listener.name());
     let of_cache = describe(Vec::from_iter(of_cache))
         .into_iter()
         .map(|step| api::PolicyStep {

@@ -86,7 +86,7 @@ pub(super) async fn explain(
         let service = first
             .and_then(|it| snapshot.service(&it.name))
             .map(Arc::as_ref);
-        let chain = matched.policies(listener.name(), service);
+        let chain = matched.connection_policies(listener.name(), &host, service);
         let connection = Connection {
             matched: &matched,
             host: &host,

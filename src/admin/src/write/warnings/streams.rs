@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::ports;
+use crate::model::hostname::intersect;
 use crate::model::spec::{ListenerRole, ListenerSpec, PolicySpec, RouteSpec, StreamMode};
 use crate::model::{Kind, Name, ResourceKey};
 use crate::policy::{Section, section_for_requests};
@@ -23,6 +24,8 @@ pub(crate) struct Streams {
     requested: BTreeMap<Name, ResourceKey>,
     /// The policies that need requests, each with such a section.
     guards: BTreeMap<Name, (&'static str, PolicySpec)>,
+    /// The field `appliesTo.hostnames` of each policy.
+    places: BTreeMap<Name, Vec<String>>,
     /// The policies of the services that have any.
     services: BTreeMap<Name, Vec<Name>>,
 }
@@ -48,7 +51,14 @@ impl Streams {
             .extend(backends.map(|it| (it.name.clone(), key.clone())));
     }
 
-    pub(crate) fn add_policy(&mut self, name: &Name, spec: &PolicySpec, has_script: bool) {
+    pub(crate) fn add_policy(
+        &mut self,
+        name: &Name,
+        spec: &PolicySpec,
+        has_script: bool,
+        hosts: Vec<String>,
+    ) {
+        self.places.insert(name.clone(), hosts);
         self.guards
             .extend(closing_section(spec, has_script).map(|it| (name.clone(), (it, spec.clone()))));
     }
@@ -63,6 +73,7 @@ impl Streams {
         self.routes.extend(other.routes);
         self.listeners.extend(other.listeners);
         self.guards.extend(other.guards);
+        self.places.extend(other.places);
         if self.is_tcp.len() + self.requested.len() < SERVICES_MAX {
             self.is_tcp.extend(other.is_tcp);
             self.requested.extend(other.requested);
@@ -123,7 +134,11 @@ impl Streams {
                 .flat_map(|it| it.backend_refs.iter())
                 .map(|it| &it.name);
             let policies = self.policies(table, route.policies.iter(), backends, &listeners);
-            warnings.extend(policies.iter().find_map(|it| self.closing(table, key, it)));
+            warnings.extend(
+                policies
+                    .iter()
+                    .find_map(|policy| self.closing(table, key, &route.hostnames, policy)),
+            );
         }
         for (key, rule) in table
             .stream_routes()
@@ -138,7 +153,8 @@ impl Streams {
             let mut new = policies
                 .iter()
                 .filter(|it| has_new_service || self.guards.contains_key(*it));
-            warnings.extend(new.find_map(|it| self.closing(table, key, it)));
+            let hosts = Vec::from_iter(rule.hostnames().map(str::to_owned));
+            warnings.extend(new.find_map(|policy| self.closing(table, key, &hosts, policy)));
         }
         warnings
     }
@@ -178,7 +194,22 @@ impl Streams {
         all
     }
 
-    fn closing(&self, table: &Snapshot, route: &ResourceKey, policy: &Name) -> Option<String> {
+    fn closing(
+        &self,
+        table: &Snapshot,
+        route: &ResourceKey,
+        hosts: &[String],
+        policy: &Name,
+    ) -> Option<String> {
+        let stored = table.place_of(policy).map(|place| &place.hostnames);
+        let covered = self.places.get(policy).or(stored);
+        let is_served = |covered: &String| {
+            route.kind == Kind::TLS_ROUTE
+                && (hosts.is_empty() || hosts.iter().any(|host| intersect(host, covered)))
+        };
+        if covered.is_some_and(|all| !all.is_empty() && !all.iter().any(is_served)) {
+            return None;
+        }
         let written = self.guards.get(policy).map(|(section, _)| *section);
         let section = written
             .or_else(|| closing_section(&table.policy(policy)?.spec, table.has_script(policy)))?;

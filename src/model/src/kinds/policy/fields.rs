@@ -39,6 +39,7 @@ pub(super) fn spec() -> Type {
         .reach(Reach::Cluster(
             "the policy would apply to the requests of all teams",
         )),
+        super::place::field(),
         Field::new(
             "addresses",
             addresses(),

@@ -7,6 +7,7 @@ pub(crate) mod cache_key;
 pub(crate) mod compression;
 pub(crate) mod error_pages;
 pub(super) mod fields;
+pub(crate) mod guard;
 pub(crate) mod jwk;
 pub(crate) mod jwt;
 pub(crate) mod login;
@@ -14,6 +15,7 @@ pub(crate) mod modifiers;
 pub(crate) mod networks;
 mod offers;
 pub(super) mod parse;
+pub(crate) mod place;
 pub(crate) mod script;
 pub(crate) mod shared_secret;
 pub(crate) mod spec;
@@ -69,21 +71,12 @@ pub fn parse_policy_settings(
     })
 }
 
-/// Returns false if a top-level field with this name cannot refuse a request.
-pub fn may_be_guard(name: &str) -> bool {
-    let of_responses = [
-        "cors",
-        "securityHeaders",
-        "compression",
-        "errorPages",
-        "cache",
-    ];
-    is_section(name) && !of_responses.contains(&name)
-}
-
 /// Returns true if a top-level field with this name is a section, which has an effect of its own.
 fn is_section(name: &str) -> bool {
-    !matches!(name, "enabled" | "listeners" | "offeredTo" | "managedBy")
+    !matches!(
+        name,
+        "enabled" | "listeners" | "appliesTo" | "offeredTo" | "managedBy"
+    )
 }
 
 fn sections(spec: &Value) -> String {

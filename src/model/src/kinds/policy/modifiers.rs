@@ -6,6 +6,7 @@ use super::allowed_hosts::{self, AllowedHosts};
 use super::auth_options::{self, ExternalAuthOptions};
 use super::cache::{self, CacheSettings};
 use super::login::{self, Login};
+use super::place::{self, Place};
 use super::script::{self, Script};
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
@@ -32,6 +33,8 @@ pub struct PolicyOptions {
     pub script: Option<Arc<Script>>,
     /// The section `cache`.
     pub cache: Option<Arc<CacheSettings>>,
+    /// The field `appliesTo`.
+    pub place: Option<Place>,
     /// The field `limits.maxRequestBody`.
     pub body_bytes_max: Option<u64>,
     /// The field `authentication.allowedHosts`.
@@ -99,6 +102,9 @@ pub(super) fn parse(
         modifiers.auth = auth_options::parse(&field, report);
     }
     modifiers.body_bytes_max = policy.peek("limits").and_then(|it| body_limit(&it, report));
+    modifiers.place = policy
+        .peek("appliesTo")
+        .and_then(|field| place::parse(&field, report));
     let hosts = policy
         .peek("authentication")
         .and_then(|it| it.peek("allowedHosts"));

@@ -73,7 +73,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"plugins": {}}),
             "/plugins",
-            "valid fields are enabled, listeners, addresses",
+            "valid fields are enabled, listeners, appliesTo",
         ),
         (
             json!({"addresses": {"allow": ["10.0.0.1/8"]}}),

@@ -22,8 +22,8 @@ use self::fetch::{Fetch, Fetched, is_outage, remove_conditions, whole_range};
 use self::lookup::{Found, Lookup};
 use super::Routed;
 use super::exchange_record::ExchangeRecord;
-use super::forward::overload::forward_limited;
-use super::forward::{Destination, Forwarded, SendOptions, forward, within};
+
+use super::forward::{Destination, Forwarded, SendOptions, overload, within};
 use super::prepare::Prepared;
 use super::prepare::backend::Backend;
 use super::respond::{Content, Reply, respond, respond_with};
@@ -72,10 +72,7 @@ async fn send(
         rule,
         backend,
     };
-    match &backend.service.spec.overload {
-        None => forward(destination, request, options, None, record).await,
-        Some(policy) => forward_limited(destination, policy, request, options, record).await,
-    }
+    overload::send(destination, request, options, record).await
 }
 
 /// Responds from the cache, or forwards the request.

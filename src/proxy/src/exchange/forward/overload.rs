@@ -1,5 +1,4 @@
-//! The forwarding phase for a service with limits or a circuit breaker: admits the request and
-//! records its outcome.
+//! The way to a service's endpoints, through its limits and its circuit breaker.
 
 use std::sync::Arc;
 
@@ -16,9 +15,9 @@ use crate::upstream::{Admission, Refused, RequestBody};
 use crate::worker::Worker;
 
 /// Calls [`forward`] if the service's limits and breaker admit the request.
-pub(crate) async fn forward_limited(
+#[inline]
+pub(crate) async fn send(
     destination: Destination<'_>,
-    policy: &Arc<OverloadPolicy>,
     request: Box<Request<RequestBody>>,
     options: &SendOptions,
     record: &mut ExchangeRecord,
@@ -26,9 +25,12 @@ pub(crate) async fn forward_limited(
     let backend = destination.backend;
     let service = &backend.service;
     let worker = destination.connection.worker();
-    let admission = admit(worker, service, policy, backend.guest())
-        .await
-        .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;
+    let admission = match &service.spec.overload {
+        None => None,
+        Some(policy) => Box::pin(admit(worker, service, policy, backend.guest()))
+            .await
+            .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?,
+    };
     let forwarded = forward(destination, request, options, admission.as_ref(), record).await;
     let Some(mut admission) = admission else {
         return forwarded;

@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, SET_COOKIE};
-use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
+use http::{HeaderMap, HeaderValue, Response, request};
 
 use self::external_auth::AuthServices;
 use self::identity::CallerHeaders;
 use self::login::renewal::{self, Renewed};
 use super::cached::lookup::Lookup;
-use super::find_rule::check_length;
+
 use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
 use super::respond::{Content, Reply};
@@ -31,18 +31,19 @@ use crate::message::rate_limit;
 use crate::message::security_headers::SecurityAdvice;
 use crate::model::client_info::X_FORWARDED_PROTO;
 use crate::model::overrides::{overrides_method, remove_where};
-use crate::model::spec::{ContentCoding, ErrorPage, FixedResponse, PolicySpec};
+use crate::model::spec::{ContentCoding, Cors, ErrorPage, FixedResponse, Place, PolicySpec};
 use crate::policy::{
     Confinement, LimitState, Passed, Question, Reason, client_address, decide_confined, hide,
     login_cookies,
 };
-use crate::table::{AttachedPolicy, Matched, is_grpc};
+use crate::table::decision::{Decision, Obstacle, Target};
+use crate::table::{AttachedPolicy, Matched, RequestView, Snapshot, is_grpc};
 
 /// The headers that a rule and its policies add to every response, including the gateway's own.
 #[derive(Debug, Default)]
 pub(super) struct ResponseHeaders {
     sharing: Option<Box<Sharing>>,
-    is_shared_by_rule: bool,
+
     security: Option<Box<SecurityAdvice>>,
     compression: Option<Box<CompressionOffer>>,
     /// The cookies set by authorization services, and by the renewal of a session.
@@ -79,29 +80,34 @@ impl ResponseHeaders {
         self.compression.as_ref()?.apply(head, length)
     }
 
-    /// Returns the response if the request is a CORS preflight that the gateway handles.
-    pub(super) fn preflight(&self) -> Option<Reply> {
-        let is_preflight = self
-            .sharing
-            .as_ref()
-            .is_some_and(|sharing| sharing.is_preflight());
-        is_preflight.then(|| Reply::without_body(StatusCode::NO_CONTENT))
-    }
-
     /// Applies the rule's `CORS` filter, which takes precedence over all policies.
-    pub(super) fn share_by_rule(&mut self, sharing: Sharing) {
-        self.sharing = Some(Box::new(sharing));
-        self.is_shared_by_rule = true;
+    pub(super) fn share_by_rule(&mut self, cors: &Cors, head: &request::Parts) {
+        self.sharing = Some(Box::new(Sharing::of(cors, head)));
     }
 
-    /// Applies the policies in `chain`, replacing the settings that were chosen before the service
-    /// was known.
-    fn take(&mut self, chain: &[AttachedPolicy], head: &request::Parts) {
-        let mut specs = chain.iter().filter_map(AttachedPolicy::spec);
-        if !self.is_shared_by_rule {
-            let cors = specs.clone().find_map(|spec| spec.cors.as_ref());
-            self.sharing = cors.map(|cors| Box::new(Sharing::of(cors, head)));
+    /// Chooses the listener's error pages by their places, for a request that has no policies.
+    #[cold]
+    pub(super) fn note_places(&mut self, table: &Snapshot, request: &RequestView<'_>) {
+        if self.error_pages.is_none() && table.has_places() {
+            let covers =
+                |place: &Place| place.has_host(request.host) && place.has_path(request.path);
+            let policies = table.listener_policies(request.listener).filter(|policy| {
+                policy.spec.enabled && table.place_of(&policy.name).is_none_or(covers)
+            });
+            self.error_pages = Some(
+                policies
+                    .flat_map(|policy| &policy.spec.error_pages)
+                    .cloned()
+                    .collect(),
+            );
         }
+    }
+
+    /// Applies the policies in `chain`.
+    pub(super) fn take(&mut self, chain: &[AttachedPolicy], head: &request::Parts) {
+        let mut specs = chain.iter().filter_map(AttachedPolicy::spec);
+        let cors = specs.clone().find_map(|spec| spec.cors.as_ref());
+        self.sharing = cors.map(|cors| Box::new(Sharing::of(cors, head)));
         let settings = specs.clone().find_map(|spec| spec.compression.as_ref());
         self.compression = settings.map(|settings| Box::new(CompressionOffer::of(settings, head)));
         let pages = specs.clone().flat_map(|spec| &spec.error_pages);
@@ -117,35 +123,19 @@ impl ResponseHeaders {
     }
 }
 
-/// Collects the response headers from the policies of the rule, route and listener. These headers
-/// also apply to redirects, which policies do not otherwise affect.
-#[inline]
-pub(super) fn note_response_headers(
-    routed: Routed<'_>,
-    head: &request::Parts,
-    response_headers: &mut ResponseHeaders,
-) {
-    if routed.matched.has_policies() {
-        let listener = &routed.admitted.options.name;
-        response_headers.take(&routed.matched.policies(listener, None), head);
-    }
-}
-
 /// Returns true if a request has policies, or could bring headers that only policies may set or read.
 #[inline]
-pub(super) fn apply(matched: &Matched, backend: Option<&Backend<'_>>, request: &Incoming) -> bool {
+pub(super) fn apply(matched: &Matched, decision: &Decision<'_>, request: &Incoming) -> bool {
     let (headers, present) = (&request.head.headers, request.present);
     let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
-    let is_protected = |backend: &Backend<'_>| {
-        let service = &backend.service;
-        !service.spec.policies.is_empty()
-            || !backend.passed().is_empty()
-            || matched.snapshot.identifies_callers_to(service)
-    };
+    let is_identified = |target: Target<'_>| matched.snapshot.identifies_callers_to(target.service);
     let has_session = present.has(HeaderSet::COOKIE)
         && matched.snapshot.has_logins()
         && login_cookies(headers).next().is_some();
-    is_claimed || has_session || matched.has_policies() || backend.is_some_and(is_protected)
+    is_claimed
+        || has_session
+        || !decision.policies.is_empty()
+        || decision.target.is_some_and(is_identified)
 }
 
 impl Exchange<'_> {
@@ -155,6 +145,7 @@ impl Exchange<'_> {
         &mut self,
         routed: Routed<'_>,
         request: &mut Incoming,
+        decision: &Decision<'_>,
         backend: Option<&mut Backend<'_>>,
     ) -> Result<(), Early> {
         let head = &mut request.head;
@@ -165,24 +156,13 @@ impl Exchange<'_> {
             matched,
         } = routed;
         let service = backend.as_ref().map(|it| &*it.service);
-        let chain = match backend.as_ref().map_or(&[][..], |it| it.passed()) {
-            [] => matched.policies(&admitted.options.name, service),
-            passed => {
-                let services = Vec::from_iter(passed.iter().map(|it| &**it).chain(service));
-                matched.snapshot.policy_chain_through(
-                    &matched.rule,
-                    &admitted.options.name,
-                    &services,
-                )
-            }
-        };
-        response_headers.take(&chain, head);
+        let chain = &decision.policies[..];
         if response_headers.compression.is_some() {
             offer_strong_tags(&mut head.headers);
         }
-        Early::with(response_headers.preflight())?;
-        let mut caller_headers = CallerHeaders::new(&chain, matched, service, &mut head.headers);
-        self.scripts = Scripts::of(&matched.snapshot, &chain);
+
+        let mut caller_headers = CallerHeaders::new(chain, matched, service, &mut head.headers);
+        self.scripts = Scripts::of(&matched.snapshot, chain);
         if self.scripts.is_some()
             || chain
                 .iter()
@@ -192,8 +172,8 @@ impl Exchange<'_> {
             remove_where(&mut head.headers, overrides_method);
         }
         let mut renewed = Renewed::default();
-        if renewal::applies(&matched.snapshot, &chain) {
-            renewed = Box::pin(renewal::renew(routed, &chain, &mut head.headers)).await;
+        if renewal::applies(&matched.snapshot, chain) {
+            renewed = Box::pin(renewal::renew(routed, chain, &mut head.headers)).await;
             response_headers.cookies = std::mem::take(&mut renewed.cookies);
         }
         let client = match connection.is_trusted() {
@@ -218,11 +198,11 @@ impl Exchange<'_> {
             head,
             admitted,
             matched,
-            chain: &chain,
+            chain,
             removed: caller_headers.removed(),
         };
         let (checks, mut confinement) = (&connection.worker().checks, Confinement::default());
-        let decided = decide_confined(&chain, &question, checks, &services, &mut confinement).await;
+        let decided = decide_confined(chain, &question, checks, &services, &mut confinement).await;
         let Passed {
             callers,
             hidden,
@@ -237,7 +217,7 @@ impl Exchange<'_> {
                 if matched.snapshot.has_logins() {
                     let refused = login::refusals::Refused {
                         routed,
-                        chain: &chain,
+                        chain,
                         refusal: &refusal,
                         head,
                     };
@@ -260,14 +240,17 @@ impl Exchange<'_> {
         if let Some(caller) = callers.first() {
             record.note_caller(caller);
         }
-        check_length(&head.headers, caller_headers.body_bytes_max)?;
-        let keyed = Lookup::keyed_headers(&matched.snapshot, &chain, &head.headers);
+        // No script must read such a body.
+        if matches!(decision.obstacle(), Some(Obstacle::TooLarge)) {
+            return Err(ProxyError::body_too_large().into());
+        }
+        let keyed = Lookup::keyed_headers(&matched.snapshot, chain, &head.headers);
         hide(&hidden, &mut head.headers, &mut head.uri);
         caller_headers.confinement = confinement;
         caller_headers.accept(callers, claim_headers, &mut head.headers);
         if let Some(backend) = backend {
-            backend.add_modifiers(&chain);
-            self.cache = Lookup::begin(routed, &chain, head, backend, &caller_headers, keyed);
+            backend.add_modifiers(chain);
+            self.cache = Lookup::begin(routed, chain, head, backend, &caller_headers, keyed);
         }
         self.caller = Some(Box::new(caller_headers));
         Ok(())

@@ -4,24 +4,19 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::header::HOST;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue};
 
 use super::first_report::await_first_report;
 use super::session::Session;
 use super::variables::Variables;
 use crate::connection::ClientConnection;
 use crate::exchange::Routed;
-use crate::exchange::exchange_record::ExchangeRecord;
-use crate::exchange::find_rule::redirected;
-use crate::exchange::respond::Reply;
-use crate::message::error::ProxyError;
 use crate::message::filter;
 use crate::message::sub_path::SubPath;
 use crate::model::Name;
-use crate::model::spec::{BackendRef, Files, Filter, HeaderEdits, PolicyOptions, ServiceOptions};
-use crate::table::{
-    AttachedPolicy, Attachment, Certificate, FALLBACK_CHAIN_MAX, Matched, Service, Snapshot,
-};
+use crate::model::spec::{Files, Filter, HeaderEdits, PolicyOptions, ServiceOptions};
+use crate::table::decision::Decision;
+use crate::table::{AttachedPolicy, Attachment, Certificate, Matched, Service, Snapshot};
 use crate::upstream::Endpoint;
 use crate::upstream::balance::{choose, stable_hash};
 
@@ -42,6 +37,8 @@ pub(crate) struct Backend<'a> {
     pub(crate) key: Option<u64>,
     /// The path below which the backend is published, if a filter adapts its responses to that.
     pub(crate) sub_path: Option<Box<SubPath>>,
+    /// The policies of the request.
+    pub(crate) policies: &'a [AttachedPolicy],
     /// The service's later settings.
     options: Option<&'a ServiceOptions>,
     rare: Option<Box<Rare<'a>>>,
@@ -50,8 +47,6 @@ pub(crate) struct Backend<'a> {
 /// The facts that few requests have.
 #[derive(Default)]
 struct Rare<'a> {
-    /// The services that lacked the file, and so passed the request on.
-    passed: Vec<Arc<Service>>,
     /// The header modifiers of the policies, closest last.
     modifiers: Vec<&'a PolicyOptions>,
     /// The query after the rule's `QueryModifier`.
@@ -78,6 +73,7 @@ impl DetachedBackend {
             certificate: self.certificate,
             rule_filters: Cow::Owned(self.filters),
             filters: Cow::Borrowed(&[]),
+            policies: &[],
             session: None,
             key: self.key,
             sub_path: None,
@@ -87,6 +83,29 @@ impl DetachedBackend {
 }
 
 impl<'a> Backend<'a> {
+    /// Returns the backend for the target of a decision, if it has one.
+    #[inline]
+    pub(crate) fn of(
+        matched: &'a Matched,
+        decision: &'a Decision<'a>,
+        session: Option<Box<Session<'a>>>,
+    ) -> Option<Backend<'a>> {
+        let target = decision.target.as_ref()?;
+        Some(Backend {
+            matched,
+            certificate: target.certificate.cloned(),
+            service: Arc::clone(target.service),
+            rule_filters: Cow::Borrowed(&matched.rule.rule.filters),
+            filters: Cow::Borrowed(&target.reference.filters),
+            session: session.filter(|_| target.passed == 0),
+            key: None,
+            sub_path: None,
+            policies: &decision.policies,
+            options: target.options,
+            rare: None,
+        })
+    }
+
     pub(crate) fn detached(&self) -> DetachedBackend {
         DetachedBackend {
             service: Arc::clone(&self.service),
@@ -103,16 +122,6 @@ impl<'a> Backend<'a> {
 
     pub(crate) fn files(&self) -> Option<&'a Files> {
         self.options?.files.as_ref()
-    }
-
-    /// Returns the name of the service that gets the requests for missing files.
-    pub(crate) fn fallback(&self) -> Option<&'a Name> {
-        self.options?.fallback_service()
-    }
-
-    /// Returns the services before this one, whose policies apply too.
-    pub(crate) fn passed(&self) -> &[Arc<Service>] {
-        self.rare.as_ref().map_or(&[], |it| &it.passed)
     }
 
     pub(crate) fn has_idle_timeout(&self) -> bool {
@@ -140,25 +149,6 @@ impl<'a> Backend<'a> {
     /// Returns true if each attempt must have its endpoint's address as `Host`.
     pub(crate) fn names_endpoint(&self) -> bool {
         self.options.is_some() && names_endpoint(self.matched, &self.service, self.all_filters())
-    }
-
-    /// Passes the request to the service `name`.
-    pub(crate) fn fall_back(
-        &mut self,
-        name: &Name,
-        record: &mut ExchangeRecord,
-    ) -> Result<(), ProxyError> {
-        let passed = &mut self.rare.get_or_insert_default().passed;
-        passed.push(Arc::clone(&self.service));
-        if passed.len() == FALLBACK_CHAIN_MAX {
-            return Err(ProxyError::configuration(format!(
-                "service {name}: the fallbacks form a cycle, or have more than {FALLBACK_CHAIN_MAX} services"
-            )));
-        }
-        (self.service, self.certificate) = service(self.matched, name, record)?;
-        self.options = options(self.matched, name)?;
-        self.session = None;
-        Ok(())
     }
 
     /// Puts the header modifiers of policies before the filters. Those of a service's policies come
@@ -202,15 +192,8 @@ impl<'a> Backend<'a> {
             && self.service.spec.load_balancing.is_none()
     }
 
-    /// Computes the values that depend on the request and its caller. Returns a redirect if one
-    /// replaces the backend, so that nothing is forwarded or mirrored.
-    pub(crate) fn evaluate(
-        &mut self,
-        variables: &Variables<'_>,
-    ) -> Result<Option<Reply>, ProxyError> {
-        if let Some(redirect) = filter::redirect(&self.filters) {
-            return redirected(variables, redirect, &self.filters).map(Some);
-        }
+    /// Computes the values that depend on the request and its caller.
+    pub(crate) fn evaluate(&mut self, variables: &Variables<'_>) {
         if let Some(query) = variables.modified_query() {
             self.rare.get_or_insert_default().query = Some(query);
         }
@@ -223,14 +206,6 @@ impl<'a> Backend<'a> {
         let upstreams = &variables.connection.worker().upstreams;
         upstreams.follow_starts(&self.service, &self.matched.snapshot);
         self.sub_path = SubPath::of(self.all_filters(), variables.matched);
-        let head = variables.head;
-        self.sub_path
-            .as_ref()
-            .and_then(|sub_path| {
-                sub_path.missing_slash(head, variables.admitted.path.of(&head.uri))
-            })
-            .map(|location| Reply::redirect(StatusCode::FOUND, location))
-            .transpose()
     }
 
     /// Waits for the first endpoints of a service that follows a registry.
@@ -241,12 +216,12 @@ impl<'a> Backend<'a> {
 }
 
 /// Chooses the backend of the client's session, or else one of the rule's backends by weight.
+#[inline]
 pub(crate) fn choose_backend<'a>(
     connection: &ClientConnection,
     headers: &HeaderMap,
     matched: &'a Matched,
-    record: &mut ExchangeRecord,
-) -> Result<Backend<'a>, ProxyError> {
+) -> (Option<usize>, Option<Box<Session<'a>>>) {
     let rule = &matched.rule.rule;
     let references = &rule.backend_refs;
     let session = rule
@@ -260,71 +235,7 @@ pub(crate) fn choose_backend<'a>(
             connection.worker().point(),
         ),
     };
-    let Some(BackendRef { name, filters, .. }) = index.map(|index| &references[index]) else {
-        if matched.rule.is_not_found() {
-            return Err(ProxyError::no_route());
-        }
-        let reason = if references.is_empty() {
-            "the rule has no backends"
-        } else {
-            "no backend has a weight"
-        };
-        return Err(ProxyError::configuration(format!(
-            "route {}: {reason}",
-            matched.rule.route
-        )));
-    };
-    let (service, certificate) = service(matched, name, record)?;
-    Ok(Backend {
-        matched,
-        certificate,
-        service,
-        rule_filters: Cow::Borrowed(&rule.filters),
-        filters: Cow::Borrowed(filters),
-        session,
-        key: None,
-        sub_path: None,
-        options: options(matched, name)?,
-        rare: None,
-    })
-}
-
-/// Returns the later settings of a service, unless it accepts no requests.
-#[inline]
-fn options<'a>(
-    matched: &'a Matched,
-    name: &Name,
-) -> Result<Option<&'a ServiceOptions>, ProxyError> {
-    match matched.snapshot.service_options(name) {
-        Some(options) if options.is_tcp => Err(ProxyError::configuration(format!(
-            "service {name} has `protocol: tcp`, which is only for TCP and TLS routes"
-        ))),
-        options => Ok(options.map(|it| &**it)),
-    }
-}
-
-/// Returns a service that can receive the request, and its client certificate.
-#[inline]
-fn service(
-    matched: &Matched,
-    name: &Name,
-    record: &mut ExchangeRecord,
-) -> Result<(Arc<Service>, Option<Arc<Certificate>>), ProxyError> {
-    let service = matched
-        .snapshot
-        .service(name)
-        .cloned()
-        .ok_or_else(|| ProxyError::missing_service(name))?;
-    record.note_service(&service);
-    if matched.rule.is_grpc() && !service.spec.protocol.carries_grpc() {
-        return Err(ProxyError::no_grpc(name));
-    }
-    let certificate = matched
-        .snapshot
-        .client_certificate(&service)
-        .map_err(|missing| ProxyError::missing_certificate(name, missing))?;
-    let certificate = certificate.cloned();
-    Ok((service, certificate))
+    (index, session)
 }
 
 /// Returns true if a service has `hostHeader: Endpoint`, and none of `filters` sets the host.

@@ -9,7 +9,7 @@ pub(crate) mod variables;
 
 use std::borrow::Cow;
 
-use http::header::{CONNECTION, EXPECT, TE, TRAILER};
+use http::header::{CONNECTION, EXPECT, HOST, TE, TRAILER};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version, request};
 use hyper::body::Body;
@@ -26,9 +26,9 @@ use crate::message::protocol::Protocol;
 use crate::message::upgrade::Upgrade;
 use crate::message::{filter, grpc, headers};
 use crate::model::client_info::is_consumer_claim;
-use crate::model::path::has_dot_segment;
+
 use crate::model::spec::Filter;
-use crate::table::rewrite;
+
 use crate::table::{Matched, is_grpc};
 use crate::upstream::RequestBody;
 use crate::wire::Trailers;
@@ -90,6 +90,12 @@ pub(super) fn prepare(
     if present.has(HeaderSet::TRAILER) && (body.is_end_stream() || !may_end_in_trailers) {
         head.headers.remove(TRAILER);
     }
+    let may_move = matched.snapshot.has_places()
+        && !(backend.is_plain()
+            && backend
+                .policies
+                .iter()
+                .all(|attached| attached.spec().is_none()));
     let (target, body) = {
         let filters = &*backend.rule_filters;
         let untouched = mirror::is_before_others(filters).then(|| head.clone());
@@ -97,6 +103,9 @@ pub(super) fn prepare(
             head.uri = with_query(&head.uri, query)?;
         }
         let target = apply_rule_filters(filters, &mut head, path, matched)?;
+        if may_move {
+            check_places(routed, backend, &head)?;
+        }
         let is_ours = |name: &HeaderName| {
             caller.as_ref().is_some_and(|caller| caller.are_about(name))
                 || (matched.snapshot.has_authentication() && is_consumer_claim(name.as_str()))
@@ -137,6 +146,9 @@ pub(super) fn prepare(
         (target, body)
     };
     apply_backend_filters(backend, &mut head, path, matched, &target)?;
+    if may_move && !backend.filters.is_empty() {
+        check_places(routed, backend, &head)?;
+    }
     // `grpc-timeout` may come from the client or from a filter.
     let may_have_timeout = present.has(HeaderSet::GRPC_TIMEOUT)
         || !backend.rule_filters.is_empty()
@@ -305,30 +317,31 @@ fn apply<'a>(
     }
     filter::modify_request(filters, headers)
         .map_err(|_| ProxyError::configuration("the rewritten host is not valid"))?;
-    rewritten_path(filters, path, matched)
+    Ok(matched.rewritten_path(filters, path))
 }
 
-/// Returns the new path if `filters` rewrite it.
-pub(super) fn rewritten_path<'a>(
-    filters: &'a [Filter],
-    path: &str,
-    matched: &Matched,
-) -> Result<Option<Cow<'a, str>>, ProxyError> {
-    let modifier = filter::url_rewrite(filters).and_then(|rewrite| rewrite.path.as_ref());
-    let rewritten = modifier.map(|modifier| {
-        rewrite::modified_path(
-            modifier,
-            path,
-            &matched.route_match().path.value,
-            matched.captures(),
-        )
-    });
-    // A group can capture a part of an element, as in `/files../secret` for `/files(.*)`.
-    let is_of_groups = matched.route_match().path.pattern.is_some();
-    match rewritten {
-        Some(path) if is_of_groups && has_dot_segment(&path) => Err(ProxyError::ambiguous_path()),
-        rewritten => Ok(rewritten),
+/// Refuses a request that a script or a template has moved into the place of a guard which it has not passed.
+fn check_places(
+    routed: Routed<'_>,
+    backend: &Backend<'_>,
+    head: &request::Parts,
+) -> Result<(), ProxyError> {
+    let listener = &routed.admitted.options.name;
+    let host = routed.admitted.authority.host();
+    let authority = head
+        .headers
+        .get(HOST)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or(host);
+    if routed
+        .matched
+        .enters_place(backend.policies, listener, host, authority, head.uri.path())
+    {
+        return Err(ProxyError::forbidden(
+            "the request was changed to a host or path whose guard it has not passed",
+        ));
     }
+    Ok(())
 }
 
 /// Returns `uri` in origin form with another query, or with none if `query` is empty.

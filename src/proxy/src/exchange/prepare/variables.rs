@@ -110,9 +110,13 @@ impl<'a> Variables<'a> {
     /// the gateway builds itself.
     pub(crate) fn modify_own_response(&self, of_backend: &[Filter], headers: &mut HeaderMap) {
         let matched = self.matched;
-        let chain = matched
-            .has_policies()
-            .then(|| matched.policies(&self.admitted.options.name, None));
+        let chain = matched.has_policies().then(|| {
+            matched.policies_for(
+                &self.admitted.view(self.head),
+                &self.admitted.facts(self.head),
+                None,
+            )
+        });
         let modifiers = chain
             .iter()
             .flatten()

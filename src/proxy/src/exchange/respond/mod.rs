@@ -95,7 +95,7 @@ pub(super) fn show_error_page(
             let table = connection.worker().live.load();
             let policies = table
                 .listener_policies(&options.name)
-                .filter(|it| it.spec.enabled);
+                .filter(|policy| policy.spec.enabled && table.place_of(&policy.name).is_none());
             policies
                 .flat_map(|it| &it.spec.error_pages)
                 .cloned()

@@ -78,6 +78,11 @@ pub(super) fn services_serve_files() {
     run(include_str!("files.script"));
 }
 
+#[test]
+pub(super) fn guards_cannot_be_walked_around() {
+    run(include_str!("places.script"));
+}
+
 fn run(script: &str) {
     let services = ["s", "t"].map(Service::start);
     let mut paragraphs = script.split("\n\n");
@@ -204,8 +209,7 @@ impl Case<'_> {
             "s<" => self.services[0].state.lock().unwrap().0 = arguments.to_owned(),
             "t<" => self.services[1].state.lock().unwrap().0 = arguments.to_owned(),
             "put" => {
-                let kinds = [Kind::Route, Kind::Service, Kind::Policy, Kind::Consumer];
-                let kind = kinds.into_iter().find(|kind| kind.as_str() == first);
+                let kind = Kind::ALL.into_iter().find(|kind| kind.as_str() == first);
                 let (name, spec) = word(rest);
                 self.gateway.put_yaml(kind.unwrap(), name, spec);
             }

@@ -221,6 +221,7 @@ over_http3! {
         a_policy_chooses_the_key_and_the_lifetimes
         scripts_change_requests_and_responses
         policies_have_the_fields_for_kubernetes
+        guards_cannot_be_walked_around
         services_serve_files
     }
     login {

@@ -50,11 +50,11 @@ function policyStep({ policy, managedBy, section, verdict }) {
 
 /** @param {Api['Backend'][]} backends */
 function backendStep(backends) {
-  const states = backends.map(({ service, exists, endpoints, files, weight, backendPolicy }) => {
+  const states = backends.map(({ service, exists, endpoints, files, weight, backendPolicy, host, path }) => {
     if (files) return { isWhole: true, text: `${service} serves the ${files}` };
     const healthy = endpoints?.filter((endpoint) => endpoint.healthy).length;
     const health = !exists ? 'does not exist' : endpoints ? `has ${healthy} of ${endpoints.length} endpoints` : 'exists';
-    return { isWhole: exists && healthy !== 0 && healthy === endpoints?.length, text: `${service} ${backends.length > 1 ? `(weight ${weight}) ` : ''}${health}${backendPolicy ? ` and the settings of ${backendPolicy}` : ''}` };
+    return { isWhole: exists && healthy !== 0 && healthy === endpoints?.length, text: `${service} ${backends.length > 1 ? `(weight ${weight}) ` : ''}${health}${backendPolicy ? ` and the settings of ${backendPolicy}` : ''}${path ? `, and gets ${host ?? ''}${path}` : ''}` };
   });
   const names = backends.map(({ service }, index) => [index > 0 && ' or ', resourceLink('Service', service)]);
   return step(states.every((state) => state.isWhole) ? 'good' : 'warning', ['It goes to ', names], `${listed(states.map((state) => state.text))}.`);

@@ -11,14 +11,14 @@ use crate::config::LocalConfig;
 use crate::listeners::Listener;
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{
-    EscapedSlashes, PRESERVED_DOTS, PathError, SlashRefusal, check_slashes, escaped_for_clients,
-    has_dot_segment, is_whole_server, normalize,
+    EscapedSlashes, PathError, check_slashes, escaped_for_clients, is_whole_server, normalize,
 };
 use crate::model::redirect::HttpsRedirect;
 use crate::model::spec::FieldError;
-use crate::model::{MethodRefusal, Revision, hostname};
+use crate::model::{MethodRefusal, Name, Revision, hostname};
 use crate::policy::client_address;
-use crate::table::{Matched, OpenListener, RequestView};
+use crate::table::decision::Facts;
+use crate::table::{OpenListener, RequestView, Snapshot};
 use crate::write::content::{Fields, at, type_of};
 
 /// The client address to assume if `sourceAddress` is absent.
@@ -36,8 +36,10 @@ pub(super) struct Question {
     pub(super) path: String,
     /// Whether the path has a `%2F` that is forwarded only if its decoded form is safe.
     has_checked_slash: bool,
-    /// Whether the path had a dot segment before it was normalised.
-    has_dot_segment: bool,
+    /// The path before it was normalised.
+    pub(super) sent_path: String,
+    /// The limit for a body, if the listener is from the node's file.
+    body_bytes_max: Option<u64>,
     pub(super) query: Option<String>,
     pub(super) method: Method,
     pub(super) headers: HeaderMap,
@@ -116,7 +118,8 @@ impl Question {
             host,
             path: path.into_owned(),
             has_checked_slash,
-            has_dot_segment: has_dot_segment(uri.path()),
+            sent_path: uri.path().to_owned(),
+            body_bytes_max: local.body_limits.get(&listener.name).copied(),
             query: uri.query().map(str::to_owned),
             method,
             headers,
@@ -136,20 +139,16 @@ impl Question {
         )))
     }
 
-    /// Returns the reason why the proxy refuses the path for the rule that it matches.
-    pub(super) fn path_refusal(&self, matched: &Matched) -> Option<String> {
-        let view = self.view();
-        let is_preserved = matched.rule.options().is_some_and(|it| it.preserves_path);
-        match matched.bypass(&view) {
-            Some(bypass) => Some(bypass.to_string()),
-            None if self.has_checked_slash && matched.leads_elsewhere(&view) => {
-                let reading = matched.foreign_reading(&view).map(|(path, other)| {
-                    let index = other.rule_index;
-                    format!(" ({path} reaches rule {index} of route {})", other.route)
-                });
-                Some(SlashRefusal::Elsewhere.detail().to_owned() + &reading.unwrap_or_default())
-            }
-            None => (is_preserved && self.has_dot_segment).then(|| PRESERVED_DOTS.to_owned()),
+    /// Returns the facts that the listener would know.
+    pub(super) fn facts(&self, table: &Snapshot) -> Facts<'_> {
+        let name = Name::new(self.listener.name()).ok();
+        let resource = name.and_then(|name| table.listener_resources().get(&name));
+        Facts {
+            sent_path: Some(&self.sent_path),
+            has_checked_slash: self.has_checked_slash,
+            body_bytes_max: resource
+                .map_or(self.body_bytes_max, |resource| resource.spec.body_bytes_max),
+            ..Facts::default()
         }
     }
 

@@ -13,10 +13,9 @@ pub(crate) fn path_warning(match_type: PathMatchType, path: &str) -> Option<Stri
         return None;
     }
     // In nginx and Traefik this matches a prefix, but here an expression matches the whole path.
-    if let Some(prefix) = path
-        .strip_prefix('^')
-        .filter(|rest| path_warning(PathMatchType::Exact, rest).is_none())
-        && match_type == PathMatchType::RegularExpression
+    if let Some(prefix) = path.strip_prefix('^').filter(|rest| {
+        !rest.contains(['|', '(', '?']) && path_warning(PathMatchType::Exact, rest).is_none()
+    }) && match_type == PathMatchType::RegularExpression
     {
         let instead = written("PathPrefix", prefix);
         return Some(format!(

@@ -194,7 +194,7 @@ pub(crate) fn pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pat
     field.check(report, Pattern::new(text)).map(Arc::new)
 }
 
-fn path_value(match_type: PathMatchType, text: &str) -> Result<String, String> {
+pub(crate) fn path_value(match_type: PathMatchType, text: &str) -> Result<String, String> {
     if !text.starts_with('/') {
         return Err("must start with `/`".to_owned());
     }

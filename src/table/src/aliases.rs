@@ -3,8 +3,10 @@
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 
-use super::lookup::CODINGS;
 use crate::model::spec::Files;
+
+/// The content codings of precompressed files, each with its suffix.
+pub const CODINGS: [(&str, &str); 3] = [("br", ".br"), ("zstd", ".zst"), ("gzip", ".gz")];
 
 /// Returns the paths, other than spellings of `path`, that can lead to the same content. They are those
 /// of a directory and its index, of a name with and without an extension, and of a precompressed

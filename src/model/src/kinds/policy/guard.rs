@@ -1,0 +1,135 @@
+//! Declares which sections of a policy are guards, and how each refuses a request.
+
+use http::StatusCode;
+
+use crate::spec::{Login, PolicyOptions, PolicySpec, Script};
+
+/// A section that can refuse a request. The variants are in the order of evaluation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Guard {
+    /// The section `addresses`.
+    Addresses,
+    /// The section `respond`.
+    Respond,
+    /// The section `rateLimit`.
+    RateLimit,
+    /// The section `authentication`.
+    Authentication,
+    /// The section `externalAuth`.
+    ExternalAuth,
+    /// The section `access`.
+    Access,
+    /// The section `script`.
+    Script,
+}
+
+/// All sections of one policy.
+#[derive(Debug, Clone, Copy)]
+pub struct Sections<'p> {
+    /// The older sections.
+    pub spec: &'p PolicySpec,
+    /// The later sections, if there are any.
+    pub options: Option<&'p PolicyOptions>,
+}
+
+impl Guard {
+    /// All guards, in the order of evaluation.
+    pub const ALL: [Guard; 7] = [
+        Guard::Addresses,
+        Guard::Respond,
+        Guard::RateLimit,
+        Guard::Authentication,
+        Guard::ExternalAuth,
+        Guard::Access,
+        Guard::Script,
+    ];
+}
+
+impl<'p> Sections<'p> {
+    /// Returns the status with which a section refuses, or `None` if the policy lacks it. A service or
+    /// a script can choose another status.
+    pub fn status(self, guard: Guard) -> Option<StatusCode> {
+        let spec = self.spec;
+        let forbidden = Some(StatusCode::FORBIDDEN);
+        match guard {
+            Guard::Addresses => spec.addresses.as_ref().and(forbidden),
+            Guard::Respond => Some(spec.respond.as_ref()?.status_code),
+            Guard::RateLimit => spec
+                .rate_limit
+                .as_ref()
+                .and(Some(StatusCode::TOO_MANY_REQUESTS)),
+            Guard::Authentication => {
+                let methods = spec.authentication.as_ref()?;
+                let has_challenge = methods.api_key.is_some()
+                    || methods.basic.is_some()
+                    || !methods.jwt.is_empty()
+                    || self.login().is_some();
+                has_challenge
+                    .then_some(StatusCode::UNAUTHORIZED)
+                    .or(forbidden)
+            }
+            Guard::ExternalAuth => spec.external_auth.as_ref().and(forbidden),
+            Guard::Access => spec.access.as_ref().and(forbidden),
+            Guard::Script => self.script().and(forbidden),
+        }
+    }
+
+    /// Returns true if any section can end a request.
+    pub fn has_guard(self) -> bool {
+        Guard::ALL
+            .into_iter()
+            .any(|guard| self.status(guard).is_some())
+    }
+
+    /// Returns true if the policy has this section, and its settings keep some clients out.
+    pub fn protects(self, guard: Guard) -> bool {
+        let spec = self.spec;
+        match guard {
+            Guard::Addresses => spec
+                .addresses
+                .as_ref()
+                .is_some_and(|rules| rules.allow.is_some() || !rules.deny.is_empty()),
+            Guard::Authentication => spec
+                .authentication
+                .as_ref()
+                .is_some_and(|methods| !methods.anonymous),
+            _ => self.status(guard) >= Some(StatusCode::BAD_REQUEST),
+        }
+    }
+
+    /// Returns true if all guards of both policies have the same settings.
+    pub fn guards_like(self, other: Sections<'_>) -> bool {
+        Guard::ALL.into_iter().all(|guard| match guard {
+            Guard::Addresses => self.spec.addresses == other.spec.addresses,
+            Guard::Respond => self.spec.respond == other.spec.respond,
+            Guard::RateLimit => self.spec.rate_limit == other.spec.rate_limit,
+            Guard::Authentication => {
+                self.spec.authentication == other.spec.authentication
+                    && self.login() == other.login()
+            }
+            Guard::ExternalAuth => self.spec.external_auth == other.spec.external_auth,
+            Guard::Access => self.spec.access == other.spec.access,
+            Guard::Script => self.script() == other.script(),
+        })
+    }
+
+    fn login(self) -> Option<&'p Login> {
+        self.options?.login.as_ref()
+    }
+
+    fn script(self) -> Option<&'p Script> {
+        self.options?.script.as_deref()
+    }
+}
+
+/// Returns false if the top-level field with this name is known to keep nothing from a backend.
+pub fn may_be_guard(name: &str) -> bool {
+    let of_responses = [
+        "cors",
+        "securityHeaders",
+        "compression",
+        "errorPages",
+        "cache",
+    ];
+    super::is_section(name) && !of_responses.contains(&name)
+}
