@@ -146,6 +146,12 @@ groups:
         annotations:
           summary: "A recent revision makes the gateway refuse or misroute requests"
           remedy: docs/safe-changes.md#notice-harm
+      - alert: RaftgateGuardSkipped
+        expr: max by (job) (raftgate_guard_findings) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests can reach a backend without their guard"
+          remedy: docs/guards.md#holes-and-losses
       - alert: RaftgateRouteFailing
         expr: >-
           sum by (job, route) (rate(raftgate_requests_total{route!="", code=~"5.."}[1m]))

@@ -230,6 +230,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(impact::aftermath::run(Arc::downgrade(&shared)));
         runtime.spawn(trials::controller::run(Arc::downgrade(&shared)));
+        runtime.spawn(impact::guards::run(Arc::downgrade(&shared)));
         runtime.spawn(losses::run(Arc::downgrade(&shared)));
         let responder = Responder {
             shared: Arc::downgrade(&shared),

@@ -118,6 +118,9 @@ pub struct Alert {
     pub revision: Option<Revision>,
     /// Whether a later change seems to have ended the problem, which the figures do not show yet.
     pub recovering: bool,
+    /// The revision for `POST /v1/dismissals`, if the notice is about a guard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dismissal: Option<Revision>,
 }
 
 impl Alert {

@@ -105,6 +105,12 @@ pub struct WriteResult {
     /// use, a consumer or most resources, or brings back an older certificate or a revoked credential.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub risks: Vec<String>,
+    /// The requests that passed a guard, and now reach a backend without it. They never fail `strict`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_guards: Vec<String>,
+    /// Advice that never fails `strict`, such as a request that just misses a guard.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// True for a dry run, and otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dry_run: Option<bool>,

@@ -9,7 +9,7 @@ use thiserror::Error;
 use super::arguments::ImpactArguments;
 use super::client::{CallError, Client};
 use super::overview::printable;
-use super::print::{BAD, DIM, WARN, note, out, styled};
+use super::print::{BAD, DIM, WARN, note, out, styled, warning};
 use super::prompt::{confirm_warnings, should_prompt};
 use crate::api::{Dismissal, Impact, WriteResult};
 use crate::model::Revision;
@@ -62,7 +62,7 @@ impl ImpactArguments {
         let Some(limit) = self.max_harm else {
             return Ok(());
         };
-        if impact.loses_guard {
+        if impact.loses_guard || !response.lost_guards.is_empty() {
             bail!(TooHarmful(
                 "requests would lose a guard, which --max-harm never allows".to_owned()
             ));
@@ -142,6 +142,18 @@ fn lines(impact: &Impact) -> Vec<String> {
     lines
 }
 
+/// Prints the warnings, the lost guards and the notes of a write.
+pub(super) fn print_findings(response: &WriteResult) {
+    response.warnings.iter().for_each(|text| warning(text));
+    response
+        .lost_guards
+        .iter()
+        .for_each(|text| warning(&printable(text)));
+    for text in &response.notes {
+        note(format!("{} {}", styled(WARN, "note:"), printable(text)));
+    }
+}
+
 /// The result of the check before a write.
 #[derive(Debug, Default)]
 pub(super) struct Checked {
@@ -197,6 +209,13 @@ impl Checked {
             Confirms::Warnings if asks => preview.warnings,
             _ => Vec::new(),
         };
+        shown.extend(
+            preview
+                .lost_guards
+                .iter()
+                .filter(|_| asks)
+                .map(|text| printable(text)),
+        );
         shown.extend(impact.risks.iter().map(|risk| printable(risk)));
         confirm_warnings(&shown, !asks)?;
         let is_confirmed = asks && !impact.risks.is_empty() && impact.expected_share > 0.0;
@@ -226,6 +245,9 @@ impl Checked {
 
     /// Removes the warnings that were shown.
     pub(super) fn hide_shown(&self, response: &mut WriteResult) {
+        response
+            .lost_guards
+            .retain(|text| !self.shown.contains(text));
         response.warnings.retain(|text| !self.shown.contains(text));
     }
 

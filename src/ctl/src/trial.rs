@@ -15,6 +15,7 @@ use super::print::{
     BAD, GOOD, columns, note, or_dash, out, print_or_parse, styled, table, warning,
 };
 use crate::api::{Trial, TrialGroup, Trials, WriteResult};
+use crate::impact::print_findings;
 use crate::model::spec::format_duration;
 use crate::model::trial::percentage;
 
@@ -58,7 +59,7 @@ impl TrialArguments {
         trial: Trial,
     ) -> anyhow::Result<()> {
         checked.hide_shown(&mut response);
-        response.warnings.iter().for_each(|text| warning(text));
+        print_findings(&response);
         let (id, length) = (&trial.id, seconds(trial.seconds));
         if self.detach {
             note(format!(

@@ -82,6 +82,11 @@ impl Guards {
             .is_break()
     }
 
+    /// Returns true if any rule may have a guard of its own.
+    pub(super) fn has_references(&self) -> bool {
+        !self.hosts.is_empty()
+    }
+
     /// Returns true if a gRPC rule for `host` may have a guard.
     pub(super) fn cover_calls(&self, host: &str) -> bool {
         self.call_hosts

@@ -47,6 +47,7 @@
 //! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |
 //! | `trial` | has the tables of trials, their grants and their counts |
+//! | `witness` | finds the requests that get around a guard, or have lost one |
 //! | `impact` | predicts what another table would do to recent requests |
 //!
 //! With a million routes, cache misses dominate the cost of a lookup. The data that a lookup reads
@@ -92,6 +93,7 @@ mod streams;
 mod teams;
 pub mod trial;
 mod unreadable;
+pub mod witness;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_base::{limits, observe, secrets};

@@ -14,6 +14,7 @@ use super::snapshot::Snapshot;
 use super::trial::Trials;
 use crate::model::{Endpoints, Published, Revision, State};
 use crate::secrets::Keyring;
+use crate::witness::Monitor;
 
 /// The number of recent publications whose time is recorded.
 pub const PUBLICATIONS_MAX: usize = 4_096;
@@ -45,6 +46,7 @@ pub struct Live {
     local_endpoints: watch::Sender<Option<Endpoints>>,
     listeners: watch::Sender<(Option<Revision>, Arc<NodeListeners>)>,
     trials: Trials,
+    pub(crate) guard_monitor: Monitor,
     issuer_results: IssuerResults,
     held: OnceLock<Revision>,
     has_publisher_failed: AtomicBool,
@@ -70,6 +72,7 @@ impl Live {
             local_endpoints: watch::Sender::new(None),
             listeners: watch::Sender::default(),
             trials: Trials::default(),
+            guard_monitor: Monitor::default(),
             issuer_results: IssuerResults::default(),
             held: OnceLock::new(),
             has_publisher_failed: AtomicBool::new(false),

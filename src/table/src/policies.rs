@@ -348,6 +348,22 @@ impl Snapshot {
         self.policies.modifiers.get(policy)?.place.as_ref()
     }
 
+    /// Returns false if the table has no policy, and no rule names one.
+    #[doc(hidden)]
+    pub fn may_have_guards(&self) -> bool {
+        !self.policies.by_name.is_empty() || self.guards.has_references()
+    }
+
+    /// Returns the listeners that routes and policies name.
+    pub(super) fn named_listeners(&self) -> impl Iterator<Item = &str> {
+        let of_policies = self
+            .policies
+            .of_listeners
+            .values()
+            .flat_map(|policy| &policy.spec.listeners);
+        self.bound.keys().chain(of_policies).map(String::as_str)
+    }
+
     /// Returns true if any policy has `appliesTo`.
     #[doc(hidden)]
     #[inline]

@@ -47,6 +47,7 @@ use crate::protocol::problem::Problem;
 use crate::trials;
 use crate::write::scoped::unchanged;
 use crate::write::secret_use::first_key;
+use crate::write::warnings::guards;
 use crate::write::warnings::risks::Present;
 use crate::write::warnings::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::write::write_result::{WriteResult, deleted};
@@ -126,8 +127,15 @@ pub(crate) async fn put(
                        write fewer at a time, or without strict";
         all_warnings.add([warning.to_owned()]);
     }
-    options.check_warnings(&all_warnings)?;
-    let result = apply_config(
+    let is_whole = upload.chunk_count == 0 && desired.omitted == 0;
+    let of_guards = guards::check(
+        &shared,
+        &call,
+        &base,
+        desired.pending.operations(),
+        is_whole,
+    );
+    let write = apply_config(
         &shared,
         &mut pace,
         base,
@@ -135,8 +143,10 @@ pub(crate) async fn put(
         upload,
         expected,
         &options,
-    )
-    .await?;
+    );
+    let result = options
+        .write_checked(write, of_guards, &mut all_warnings)
+        .await?;
     all_warnings.append(std::mem::take(&mut desired.warnings));
     // The results may come from an earlier call with the same idempotency key. Resources deleted by
     // that call appear neither in the document nor among the pending operations.

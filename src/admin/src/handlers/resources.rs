@@ -11,7 +11,7 @@ use super::reads::state_for;
 use super::target::Target;
 use crate::Shared;
 use crate::admission::may_have_script;
-use crate::model::Transaction;
+
 use crate::model::spelling::suggested_resource;
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
@@ -22,10 +22,10 @@ use crate::protocol::headers::{
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{resource_text, text_at};
 use crate::protocol::yaml::{resource_yaml, spec_as_json};
-use crate::write::content::{Draft, check_limits};
+use crate::write::content::Draft;
 use crate::write::secret_use::{SecretUse, sealer_for};
-use crate::write::warnings::write_warnings::check_against_table;
-use crate::write::{Shape, WriteOptions, perform};
+
+use crate::write::{Shape, WriteOptions, transact};
 
 /// `GET /v1/{kind-plural}/{name}`
 pub(crate) async fn get(
@@ -104,16 +104,15 @@ pub(crate) async fn put(
         draft.finish()
     })
     .await?;
-    check_limits(&content.operations)?;
-    let options = options.guarded(&shared, content.findings.had_plain_secret);
-    let (content, warnings) = check_against_table(&shared, &call, content).await?;
-    options.check_warnings(&warnings)?;
-    let transaction = Transaction {
+    let (result, warnings) = transact(
+        &shared,
+        &call,
+        content,
         preconditions,
-        operations: content.operations,
-        idempotency: options.idempotency.clone(),
-    };
-    let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
+        options,
+        Shape::Single,
+    )
+    .await?;
     Ok(result.single_response(true, warnings, &call.principal))
 }
 
@@ -130,13 +129,14 @@ pub(crate) async fn delete(
     let mut draft = Draft::default().within(call.principal.scope.clone());
     draft.delete(key);
     let content = draft.finish()?;
-    let (content, warnings) = check_against_table(&shared, &call, content).await?;
-    options.check_warnings(&warnings)?;
-    let transaction = Transaction {
+    let (result, warnings) = transact(
+        &shared,
+        &call,
+        content,
         preconditions,
-        operations: content.operations,
-        idempotency: options.idempotency.clone(),
-    };
-    let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
+        options,
+        Shape::Single,
+    )
+    .await?;
     Ok(result.single_response(false, warnings, &call.principal))
 }

@@ -18,12 +18,14 @@ use super::config_upload::{Basis, StepDeadlines, Upload};
 use super::rollback_plan::{Plan, Target};
 use crate::Shared;
 use crate::model::limits::ACCESS_LEVEL;
+use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::model::{Operation, Precondition, ResourceKey, Revision, State, Transaction};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::headers::state_condition;
 use crate::protocol::problem::Problem;
 use crate::write::warnings::Warnings;
+use crate::write::warnings::guards;
 use crate::write::warnings::risks::Present;
 use crate::write::write_result::WriteResult;
 use crate::write::{Shape, WriteOptions, dry_run};
@@ -69,10 +71,12 @@ async fn roll_back(
         let planned = plan(shared, call, target.clone(), state.clone(), searched).await;
         let Plan {
             operations,
-            warnings,
+            mut warnings,
             dangling,
         } = planned.map_err(|problem| problem.at(state.revision()))?;
         searched = dangling;
+        let is_whole = operations.len() <= TRANSACTION_OPERATIONS_MAX;
+        warnings.append(guards::check(shared, call, &state, &operations, is_whole).await);
         options.check_warnings(&warnings)?;
         if options.dry_run {
             return Ok((

@@ -15,16 +15,16 @@ use crate::api::{self, field_names};
 use crate::model::access::Scope;
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::model::spec::FieldError;
-use crate::model::{Precondition, Revision, Transaction};
+use crate::model::{Precondition, Revision};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::document::read_json;
 use crate::protocol::headers::no_conditions;
 use crate::protocol::problem::Problem;
-use crate::write::content::{Content, Draft, Fields, at, check_limits, type_of};
+use crate::write::content::{Content, Draft, Fields, at, type_of};
 use crate::write::secret_use::{SecretUse, sealer_for, secret_use};
-use crate::write::warnings::write_warnings::check_against_table;
-use crate::write::{Shape, WriteOptions, perform};
+
+use crate::write::{Shape, WriteOptions, transact};
 
 /// `POST /v1/transactions`
 pub(crate) async fn post(
@@ -55,16 +55,15 @@ pub(crate) async fn post(
             offload(usize::MAX, move || read(&body, draft)).await?
         }
     };
-    check_limits(&content.operations)?;
-    let options = options.guarded(&shared, content.findings.had_plain_secret);
-    let (content, warnings) = check_against_table(&shared, &call, content).await?;
-    options.check_warnings(&warnings)?;
-    let transaction = Transaction {
+    let (result, warnings) = transact(
+        &shared,
+        &call,
+        content,
         preconditions,
-        operations: content.operations,
-        idempotency: options.idempotency.clone(),
-    };
-    let result = perform(&shared, &call, transaction, &options, Shape::Transaction).await?;
+        options,
+        Shape::Transaction,
+    )
+    .await?;
     Ok(result.response(StatusCode::OK, warnings, &call.principal))
 }
 

@@ -27,6 +27,8 @@ const KEPT_MAX: usize = 256;
 #[serde(rename_all = "camelCase")]
 struct Dismissed {
     expected_share: f64,
+    #[serde(default)]
+    covers_guards: bool,
 }
 
 impl Stored for Dismissed {
@@ -46,6 +48,11 @@ pub(super) fn is_dismissed(state: &State, finding: &Finding) -> bool {
     dismissed.is_some_and(|dismissed| {
         finding.share().min(1.0) <= 1.25 * dismissed.expected_share + tolerance
     })
+}
+
+/// Returns true if a person has dismissed the revision itself, and not only confirmed its predicted harm.
+pub(super) fn is_wholly_dismissed(state: &State, revision: Revision) -> bool {
+    Dismissed::read(state.status(), &id(revision)).is_some_and(|dismissed| dismissed.covers_guards)
 }
 
 /// `POST /v1/dismissals`
@@ -86,7 +93,14 @@ pub(crate) async fn post(
         .skip(KEPT_MAX - 1)
         .filter(|old| **old != id(revision));
     let mut documents = Vec::from_iter(oldest.map(|old| Dismissed::remove(old)));
-    documents.push(Dismissed { expected_share }.put(&id(revision)));
+    let covers_guards = body.expected_share.is_none();
+    documents.push(
+        Dismissed {
+            expected_share,
+            covers_guards,
+        }
+        .put(&id(revision)),
+    );
     let changes = StatusChanges {
         term: None,
         documents,

@@ -10,6 +10,7 @@
 
 pub(crate) mod aftermath;
 pub(crate) mod dismissals;
+pub(crate) mod guards;
 pub(crate) mod prediction;
 pub(crate) mod problems;
 mod wording;

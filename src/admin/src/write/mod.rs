@@ -37,7 +37,10 @@ use http::header;
 use http::request::Parts;
 use sha2::{Digest as _, Sha256};
 
+use self::content::{Content, check_limits};
 use self::warnings::Warnings;
+use self::warnings::guards;
+use self::warnings::write_warnings::check_against_table;
 use self::write_result::{Served, WriteResult, deleted};
 use super::Shared;
 use super::access::Principal;
@@ -53,8 +56,8 @@ use crate::model::limits::ACCESS_LEVEL;
 use crate::model::spec::FieldError;
 use crate::model::trial::Settings;
 use crate::model::{
-    Attributed, Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusal, Resource,
-    ResourceKey, Revision, State, Transaction,
+    Attributed, Command, CommandBody, Digest, IdempotencyKey, Outcome, Precondition, Refusal,
+    Resource, ResourceKey, Revision, State, Transaction,
 };
 use crate::observe::KnownBug;
 use crate::raft::{NotAppliedKind, ProposeError};
@@ -119,6 +122,24 @@ impl WriteOptions {
                 .map(|line| error(String::new(), line))
                 .collect(),
         ))
+    }
+
+    /// Runs `write`, and adds the findings about its guards to `warnings`. Only a strict write waits for
+    /// them first.
+    pub(crate) async fn write_checked<T>(
+        &self,
+        write: impl Future<Output = Result<T, Problem>>,
+        of_guards: impl Future<Output = Warnings>,
+        warnings: &mut Warnings,
+    ) -> Result<T, Problem> {
+        if self.strict {
+            warnings.append(of_guards.await);
+            self.check_warnings(warnings)?;
+            return write.await;
+        }
+        let (result, of_guards) = tokio::join!(write, of_guards);
+        warnings.append(of_guards);
+        result
     }
 
     /// Adds the request's idempotency key, given the SHA-256 digest of the body.
@@ -193,8 +214,39 @@ pub(crate) enum Shape {
     Transaction,
 }
 
+/// Checks `content` against the table, and commits or previews it as one transaction.
+pub(crate) async fn transact(
+    shared: &Arc<Shared>,
+    call: &Call,
+    content: Content,
+    preconditions: Vec<Precondition>,
+    options: WriteOptions,
+    shape: Shape,
+) -> Result<(WriteResult, Warnings), Problem> {
+    check_limits(&content.operations)?;
+    let options = options.guarded(shared, content.findings.had_plain_secret);
+    let (content, mut warnings) = check_against_table(shared, call, content).await?;
+    let of_guards = guards::check(
+        shared,
+        call,
+        &shared.admin.cluster.state(),
+        &content.operations,
+        true,
+    );
+    let transaction = Transaction {
+        preconditions,
+        operations: content.operations,
+        idempotency: options.idempotency.clone(),
+    };
+    let write = perform(shared, call, transaction, &options, shape);
+    let result = options
+        .write_checked(write, of_guards, &mut warnings)
+        .await?;
+    Ok((result, warnings))
+}
+
 /// Commits or previews `transaction`, depending on the options.
-pub(crate) async fn perform(
+async fn perform(
     shared: &Shared,
     call: &Call,
     transaction: Transaction,

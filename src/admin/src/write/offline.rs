@@ -8,13 +8,14 @@ use serde_json::Value;
 use super::content::{Fields, at};
 use super::document::document;
 use super::warnings::findings::Findings;
+use super::warnings::guards;
 use crate::admission::Sealer;
 use crate::admission::{check_placeholders, under};
-use crate::model::limits::DOCUMENT_BYTES_MAX;
+use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::schema::respell::respelled;
 use crate::model::schema::walk::secrets;
 use crate::model::spec::FieldError;
-use crate::model::{Kind, ResourceKey, State};
+use crate::model::{Kind, Operation, ResourceKey, State};
 use crate::secrets::Keyring;
 use crate::table::Snapshot;
 
@@ -35,6 +36,7 @@ pub fn check_resources(
         sealer,
         findings: Findings::default(),
         seen: BTreeSet::new(),
+        operations: Vec::new(),
     };
     let errors = resources
         .enumerate()
@@ -46,6 +48,13 @@ pub fn check_resources(
     let mut warnings = check.findings.own_warnings();
     let table = Snapshot::empty();
     warnings.add(check.findings.of_routes(&table, None));
+    let mut of_guards = guards::preview(Arc::new(table), &State::default(), check.operations, &[]);
+    // The other routes and policies may be in the cluster.
+    of_guards.unserved.clear();
+    of_guards
+        .all
+        .retain(|finding| finding.resources().all(|key| check.seen.contains(&key)));
+    warnings.append(guards::warnings(&of_guards, None));
     Ok(warnings.lines())
 }
 
@@ -53,6 +62,8 @@ struct Check {
     sealer: Sealer,
     findings: Findings,
     seen: BTreeSet<ResourceKey>,
+    /// The resources, as far as they fit into one transaction, and one more.
+    operations: Vec<Operation>,
 }
 
 impl Check {
@@ -71,14 +82,12 @@ impl Check {
         if keeps_stored_secrets(key.kind, spec) {
             return check_placeholders(key.kind, spec).map_err(|errors| under(&pointer, errors));
         }
-        let bytes = self
-            .findings
-            .add(
-                &key,
-                document(&self.sealer, &key, spec, &pointer)?,
-                &pointer,
-            )
-            .len();
+        let document = document(&self.sealer, &key, spec, &pointer)?;
+        let spec = self.findings.add(&key, document, &pointer);
+        let bytes = spec.len();
+        if self.operations.len() <= TRANSACTION_OPERATIONS_MAX {
+            self.operations.push(Operation::Put { key, spec });
+        }
         if bytes > DOCUMENT_BYTES_MAX {
             return Err(vec![at(
                 pointer,

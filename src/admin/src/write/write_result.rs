@@ -210,6 +210,8 @@ impl WriteResult {
         client: &Principal,
     ) -> Response {
         let risks = warnings.risks();
+        let lost_guards = warnings.lost_guards.clone();
+        let notes = warnings.notes.clone();
         let is_dry_run = self.difference.is_some();
         let body = api::WriteResult {
             revision: self.revision,
@@ -217,6 +219,8 @@ impl WriteResult {
             results: self.results.iter().map(Written::result).collect(),
             warnings: [warnings.lines_for(client), self.warnings.clone()].concat(),
             risks,
+            lost_guards,
+            notes,
             dry_run: is_dry_run.then_some(true),
             changes: self.difference.clone(),
             impact: self.impact.clone(),

@@ -296,6 +296,8 @@ families! {
     /// Sampled requests of the last five minutes that a recent revision has harmed, unless it is
     /// dismissed.
     harmed_requests: Gauge = "raftgate_harmed_requests";
+    /// Rules through which requests get around a guard or have lost one, unless that is dismissed.
+    guard_findings: Gauge = "raftgate_guard_findings";
     /// Members with a problem that `raftgate status` describes. `kind` is clock_skew, not_receiving,
     /// old_disk, further_writes, second_address, other_cluster, disk_hung, peer_port_unreachable or
     /// writes_failing.

@@ -34,6 +34,7 @@ use super::print::{out, warning};
 use super::prompt::{confirm_warnings, should_prompt};
 use super::reading::{Reading, lock};
 use crate::api::{FieldError, WriteOutcome, WriteResult};
+use crate::impact::print_findings;
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 
 /// Creates or updates the resources in the files.
@@ -83,7 +84,7 @@ pub(super) async fn diff(
         trial: Default::default(),
     };
     let (response, _) = send(client, &arguments, reading).await?;
-    response.warnings.iter().for_each(|text| warning(text));
+    print_findings(&response);
     let changes = response.changes.as_deref().unwrap_or_default();
     diff_lines(changes).iter().for_each(out);
     let omitted = response.changes_omitted.unwrap_or(0);

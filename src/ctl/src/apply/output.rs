@@ -7,6 +7,7 @@ use anyhow::bail;
 
 use crate::api::{Change, MemberLive, OperationCounts, ResourceResult, WriteResult};
 use crate::arguments::ApplyArguments;
+use crate::impact::print_findings;
 use crate::model::Revision;
 use crate::print::{DIM, GOOD, WARN, or_dash, out, styled, warning};
 
@@ -38,7 +39,7 @@ pub(super) fn print_applied(
 }
 
 fn print(response: &WriteResult, lines_max: usize, waited: bool) -> anyhow::Result<()> {
-    response.warnings.iter().for_each(|text| warning(text));
+    print_findings(response);
     lines(response, lines_max).iter().for_each(out);
     if waited {
         let subject = format!("revision {}", response.revision);

@@ -23,7 +23,7 @@ mod lookup;
 mod shape;
 mod store;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use self::assessment::{Assessment, HARM_SHARE_MIN, Line, REQUESTS_MIN};
 pub use self::comparison::Comparison;

@@ -20,7 +20,7 @@ const ONCE: Amount = Amount {
 };
 
 /// Applies documents such as `Route/a`. Null deletes one.
-fn changed(state: &State, documents: &Value) -> (State, Vec<ResourceKey>) {
+pub(crate) fn changed(state: &State, documents: &Value) -> (State, Vec<ResourceKey>) {
     let operations = documents.as_object().unwrap().iter().map(|(id, spec)| {
         let (kind, name) = id.split_once('/').unwrap();
         let key = ResourceKey::new(kind.parse::<Kind>().unwrap(), Name::new(name).unwrap());
@@ -50,7 +50,7 @@ fn changed(state: &State, documents: &Value) -> (State, Vec<ResourceKey>) {
     (state, keys)
 }
 
-fn table(state: &State) -> Arc<Snapshot> {
+pub(crate) fn table(state: &State) -> Arc<Snapshot> {
     let table = Snapshot::build(state);
     assert_eq!(table.not_compiled().collect::<Vec<_>>(), []);
     Arc::new(table)

@@ -198,7 +198,6 @@ impl Hosts {
     }
 
     /// Returns true if no hosts or counts remain.
-    #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.named.is_empty() && self.wildcard_labels.is_empty() && self.any.is_empty()
     }

@@ -91,7 +91,7 @@ pub struct Snapshot {
     pub(super) keyring: Arc<Keyring>,
     not_compiled: OrdMap<ResourceKey, Arc<str>>,
     /// The routes that are bound to specific listeners, by listener name.
-    bound: OrdMap<String, OrdSet<ResourceKey>>,
+    pub(super) bound: OrdMap<String, OrdSet<ResourceKey>>,
     /// The total number of regular expressions in all routes.
     pattern_count: usize,
     pub(super) teams: Arc<Teams>,
@@ -245,6 +245,22 @@ impl Snapshot {
             }
         }
         changed
+    }
+
+    /// Returns the stored and generated resources that differ from those of `old`.
+    pub(super) fn changes_since<'a>(
+        &'a self,
+        old: &'a Snapshot,
+    ) -> impl Iterator<Item = &'a ResourceKey> {
+        let stored = self.source.changes_since(&old.source);
+        let generated = old.generated.diff(&self.generated).map(|item| match item {
+            DiffItem::Add(key, _)
+            | DiffItem::Remove(key, _)
+            | DiffItem::Update { new: (key, _), .. } => key,
+        });
+        stored
+            .filter_map(|(before, after)| Some(&after.or(before)?.key))
+            .chain(generated)
     }
 
     /// Returns the names of the routes generated for `discovery`, each with an error if the route

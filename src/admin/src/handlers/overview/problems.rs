@@ -35,6 +35,7 @@ pub(crate) enum Rule {
     NodeCertificateExpiring,
     RouteFailing,
     ChangeHarmful,
+    GuardSkipped,
     EndpointExcluded,
     BreakerOpen,
     ScriptFailing,
@@ -58,7 +59,7 @@ impl Rule {
         }
     }
 
-    pub(super) fn notice(self, text: impl Into<String>, detail: impl Into<String>) -> Alert {
+    pub(crate) fn notice(self, text: impl Into<String>, detail: impl Into<String>) -> Alert {
         Alert {
             severity: "notice".to_owned(),
             ..self.warning(text, detail)

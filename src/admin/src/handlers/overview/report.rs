@@ -10,12 +10,14 @@ use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
 use crate::Shared;
 use crate::api::{Alert, Process, Stretch};
 use crate::impact::aftermath::Finding;
+use crate::impact::guards;
 use crate::members::Reports;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Kind, NodeId, ResourceKey, Revision, Timestamp};
 use crate::observe::{ErrorOrigins, Machine, RecentTraffic};
 use crate::protocol::render::{now, system_time};
 use crate::raft::Node;
+use crate::table::witness;
 use crate::table::{Service, Snapshot};
 use crate::upstream::Exclusion;
 
@@ -40,6 +42,8 @@ pub(crate) struct NodeReport {
     pub(super) origins: Vec<(String, String, ErrorOrigins)>,
     /// The revisions that have harmed requests.
     pub(super) harm: Vec<Finding>,
+    /// The guards that requests have lost, which a restarted node no longer knows.
+    pub(super) lost_guards: Vec<witness::Finding>,
     /// Whether the node opens `Listener` resources, unless it is too old to say.
     pub(super) opens_resources: Option<bool>,
     /// The highest feature level that the node supports, unless it is too old to say.
@@ -84,6 +88,7 @@ impl NodeReport {
             problems,
             warnings: warnings(shared),
             origins: shared.admin.metrics.error_origins(Instant::now()),
+            lost_guards: guards::losses(shared),
             harm: shared
                 .harm
                 .lock()

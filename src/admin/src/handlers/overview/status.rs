@@ -194,6 +194,11 @@ fn problems(
         .iter()
         .flat_map(|(id, report)| report.harm.iter().map(|finding| (*id, finding)));
     problems.extend(crate::impact::problems::of(findings, state, client));
+    let lost = reports
+        .received
+        .iter()
+        .flat_map(|(_, report)| &report.lost_guards);
+    problems.extend(crate::impact::guards::notices(shared, lost, state, client));
     problems.extend(super::ports::unopened(reports, &table));
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(resource_problems::of_certificates(state, &table));

@@ -6,6 +6,7 @@ mod overlaps;
 mod reach;
 mod reading;
 mod scopes;
+mod witnesses;
 
 use super::api::TestResponse;
 use super::certificates::raise;

@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 pub(crate) mod certificates;
 pub(crate) mod findings;
+pub(crate) mod guards;
 pub(crate) mod https;
 pub(crate) mod limit_captures;
 pub(crate) mod missing_backends;
@@ -25,6 +26,9 @@ pub(crate) struct Warnings {
     listed: Vec<String>,
     /// The warnings that deserve a confirmation. They are shown first.
     risks: Vec<String>,
+    /// The findings about guards that do not fail a strict write.
+    pub(super) lost_guards: Vec<String>,
+    pub(super) notes: Vec<String>,
     /// The number of warnings beyond [`LISTED_MAX`].
     omitted: usize,
     /// Whether there may be further warnings that were not counted.
@@ -75,6 +79,8 @@ impl Warnings {
     pub(crate) fn append(&mut self, others: Warnings) {
         self.add(others.listed);
         self.risks.extend(others.risks);
+        self.lost_guards.extend(others.lost_guards);
+        self.notes.extend(others.notes);
         self.omitted += others.omitted;
         self.is_truncated |= others.is_truncated;
     }

@@ -39,15 +39,16 @@ export function problemList(problems) {
     const [label, target] = remedy(problem);
     const cause = isNotice ? problem.detail.replace(/ ?If this is intended.*/, '') : problem.detail;
     const detail = /^$|^\d|^\S*[.:]\S/.test(cause) ? cause : sentence(cause);
-    const dismiss = () => perform(() => call('dismissals', { method: 'POST', json: { revision: problem.revision } }));
+    const revision = problem.dismissal ?? problem.revision;
+    const dismiss = () => perform(() => call('dismissals', { method: 'POST', json: { revision } }));
     return h(
       'li.problem',
-      { key: `${problem.name} ${problem.resource ?? problem.revision ?? problem.nodes}` },
+      { key: `${problem.name} ${problem.resource ?? problem.revision ?? problem.nodes} ${problem.dismissal ? problem.detail : ''}` },
       h('span.tile', { class: tone, role: 'img', 'aria-label': problem.recovering ? 'recovering' : problem.severity }, icon(tone)),
       h('p.grow', h('strong', problem.text), ' ', h('span.muted', detail)),
       h('span.small', problem.since && `since ${moment(problem.since)}`),
       own && own !== location.hash && h('a.action', { href: own }, 'Show errors'),
-      isNotice && mayWrite() && h('button.action', { type: 'button', onclick: dismiss }, 'It is intended'),
+      isNotice && Boolean(revision) && mayWrite() && h('button.action', { type: 'button', onclick: dismiss }, 'It is intended'),
       target !== location.hash && h('a.action', { href: target }, label),
     );
   });

@@ -67,7 +67,7 @@ export function verdict({ data, error, isCurrent }) {
   const groups = Map.groupBy(data.changes ?? [], (change) => change.change);
   const changes = [...groups].map(([effect, group]) => `${group.length} ${effect}`);
   const omitted = data.changesOmitted ? [`${data.changesOmitted} more`] : [];
-  const count = data.warnings.length + (data.impact?.risks.length ?? 0);
+  const count = data.warnings.length + (data.lostGuards?.length ?? 0) + (data.impact?.risks.length ?? 0);
   const warnings = count ? counted(count, 'warning') : 'no warnings';
   return line(count ? 'warning' : 'good', h('strong', 'Dry run passed: '), [...changes, ...omitted, warnings].join(', '));
 }
@@ -79,7 +79,7 @@ export function verdict({ data, error, isCurrent }) {
 export function findings({ data, error }) {
   if (error?.status === 503 && status().data?.leader === null) return banner('bad', 'The cluster has no quorum, so changes are not possible now.');
   if (error?.errors.length) return error.errors.map(({ path, message }) => banner('bad', path && [h('code', path), ' '], message));
-  return error ? banner('bad', sentence(error.message)) : data && [...data.warnings, ...(data.impact?.risks ?? [])].map((warning) => banner('warning', warning));
+  return error ? banner('bad', sentence(error.message)) : data && [...data.warnings, ...(data.lostGuards ?? []), ...(data.notes ?? []), ...(data.impact?.risks ?? [])].map((warning) => banner('warning', warning));
 }
 
 /**

@@ -43,7 +43,7 @@ const dryRunOf = ({ json }) => query(JSON.stringify(json), () => call(pathOf(['r
 function outlook({ data, error }) {
   if (error) return ['bad', error.status === 409 ? 'Its resources have changed since.' : error.status === 403 ? 'Your account may not do this.' : 'This is not possible now.'];
   if (!data) return ['neutral', 'Checking…'];
-  const [risk] = [...(data.risks ?? []), ...(data.impact?.risks ?? []), ...data.warnings];
+  const [risk] = [...(data.risks ?? []), ...(data.impact?.risks ?? []), ...(data.lostGuards ?? []), ...data.warnings];
   if (risk) return ['warning', sentence(risk)];
   return data.changed ? ['good', `Changes ${counted((data.changes?.length ?? 0) + (data.changesOmitted ?? 0), 'resource')}, without warnings.`] : ['neutral', 'Nothing would change.'];
 }

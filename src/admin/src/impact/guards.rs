@@ -1,0 +1,198 @@
+//! Reports the [holes and losses](crate::table::witness) of the live table as notices.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use itertools::Itertools as _;
+
+use super::dismissals::is_wholly_dismissed;
+use crate::Shared;
+use crate::access::Principal;
+use crate::api::Alert;
+use crate::handlers::overview::problems::Rule;
+use crate::listeners::Listener;
+use crate::model::access::Scope;
+use crate::model::{Kind, Name, State};
+use crate::protocol::render::{now, time};
+use crate::table::witness::{FileListener, Finding, Findings};
+
+/// The delay after a new table, so that a burst of writes is examined once.
+const DELAY: Duration = Duration::from_secs(1);
+/// The time between two updates of the metric, because losses expire.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The time for which a loss is reported.
+const LOSS_MILLIS: u64 = 24 * 3_600_000;
+/// The number of notices, so that they do not crowd out other problems.
+const NOTICES_MAX: usize = 20;
+
+/// Returns the listeners of this node's file.
+pub(crate) fn listeners(shared: &Shared) -> Vec<FileListener> {
+    let table = shared.admin.live.load();
+    let is_resource = |listener: &Listener| {
+        listener.open.role.port.is_some()
+            || Name::in_effect(&listener.name)
+                .is_ok_and(|name| table.listener_resources().contains_key(&name))
+    };
+    let all = shared.admin.listeners();
+    let of_file = all.iter().filter(|listener| !is_resource(listener));
+    of_file
+        .map(|listener| FileListener {
+            open: listener.open.clone(),
+            is_secured: listener.tls,
+            redirects: listener.redirect_to_https.is_some(),
+        })
+        .collect()
+}
+
+/// Describes a finding for a client with this scope.
+pub(crate) fn describe(finding: &Finding, scope: Option<&Scope>) -> String {
+    finding.describe(&|kind, name| {
+        scope
+            .is_none_or(|scope| scope.knows(kind, name))
+            .then(|| format!("{kind} \"{name}\""))
+    })
+}
+
+/// Returns the holes and the recent losses that are not dismissed. A new hole is a loss too, and is
+/// reported once.
+fn reported<'a>(
+    all: impl Iterator<Item = &'a Finding>,
+    state: &State,
+) -> impl Iterator<Item = &'a Finding> {
+    let is_recent = |finding: &Finding| {
+        state
+            .history_at(finding.revision)
+            .is_some_and(|entry| entry.at.plus_millis(LOSS_MILLIS) > now())
+    };
+    let current = all.filter(move |finding| {
+        finding.class.is_hole() || (finding.class.is_loss() && is_recent(finding))
+    });
+    let distinct = current.unique_by(|finding| {
+        (
+            &finding.policy,
+            &finding.open,
+            finding.rule,
+            &finding.guarded,
+        )
+    });
+    distinct.filter(|finding| !is_wholly_dismissed(state, finding.dismissal(state)))
+}
+
+/// Returns the losses that this node has found, for the other members.
+pub(crate) fn losses(shared: &Shared) -> Vec<Finding> {
+    let state = shared.admin.cluster.state();
+    let findings = shared.admin.live.guard_findings();
+    let losses = reported(findings.all.iter(), &state).filter(|finding| finding.class.is_loss());
+    losses.take(NOTICES_MAX).cloned().collect()
+}
+
+/// Examines the live table, and updates the metric. This may block.
+fn refresh(shared: &Shared) -> Arc<Findings> {
+    let state = shared.admin.cluster.state();
+    let findings = shared
+        .admin
+        .live
+        .examine_guards(&state, Some(listeners(shared)));
+    let reported = reported(findings.all.iter(), &state);
+    shared
+        .admin
+        .metrics
+        .guard_findings
+        .set(reported.count() as i64);
+    findings
+}
+
+/// Examines each new table until the admin API stops.
+pub(crate) async fn run(shared: Weak<Shared>) {
+    let Some(mut published) = shared.upgrade().map(|shared| shared.admin.live.published()) else {
+        return;
+    };
+    while let Some(shared) = shared.upgrade() {
+        let has_table = shared.admin.live.load().published_at().is_some();
+        if let Err(error) = tokio::task::spawn_blocking(move || refresh(&shared)).await
+            && error.is_panic()
+        {
+            tracing::error!(%error, "the guards of a revision were not checked");
+        }
+        if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, published.changed()).await {
+            return;
+        }
+        if has_table {
+            tokio::time::sleep(DELAY).await;
+        }
+    }
+}
+
+/// Returns the notices that a client may see. `of_members` has the losses that other nodes remember.
+pub(crate) fn notices<'a>(
+    shared: &Shared,
+    of_members: impl Iterator<Item = &'a Finding>,
+    state: &State,
+    client: &Principal,
+) -> Vec<Alert> {
+    let own = refresh(shared);
+    let earlier = of_members
+        .filter(|finding| finding.revision <= own.since)
+        .cloned()
+        .collect_vec();
+    let is_visible = |finding: &Finding| {
+        finding
+            .resources()
+            .any(|key| client.sees(key.name.as_str()))
+    };
+    let mut all =
+        reported(own.all.iter().chain(&earlier), state).filter(|finding| is_visible(finding));
+    let mut notices = Vec::from_iter(
+        all.by_ref()
+            .take(NOTICES_MAX)
+            .map(|finding| notice(finding, state, client)),
+    );
+    if let more @ 1.. = all.count() {
+        notices.push(Rule::GuardSkipped.notice(
+            format!("{more} more rules skip a guard"),
+            "They are shown once the others are fixed or dismissed.",
+        ));
+    }
+    if own.is_incomplete {
+        notices.push(Rule::GuardSkipped.notice("Some guards were not checked", "Too many rules overlap. A policy with `appliesTo` guards its paths whichever rule wins."));
+    }
+    notices
+}
+
+fn notice(finding: &Finding, state: &State, client: &Principal) -> Alert {
+    let scope = client.scope.as_deref();
+    let revision = finding.dismissal(state);
+    let is_known = scope.is_none_or(|scope| scope.knows(Kind::Policy, finding.policy.as_str()));
+    let policy = if is_known {
+        format!("Policy {}", finding.policy)
+    } else {
+        "a policy".to_owned()
+    };
+    let entry = state
+        .history_at(revision)
+        .filter(|_| finding.class.is_loss());
+    let text = match entry {
+        Some(_) => format!("Since revision {revision}, requests have lost a guard of {policy}"),
+        None => format!("Requests can get around {policy}"),
+    };
+    let detail = format!(
+        "{}. If this is intended, run `raftgate dismiss {revision}`.",
+        describe(finding, scope)
+    );
+    let alert = Alert {
+        since: entry.map(|entry| time(entry.at)),
+        // The controller would revert an undo.
+        revision: entry
+            .filter(|entry| !entry.actor.starts_with("kubernetes:"))
+            .map(|entry| entry.revision),
+        dismissal: Some(revision),
+        ..Rule::GuardSkipped.notice(text, detail)
+    };
+    match finding
+        .resources()
+        .find(|key| client.sees(key.name.as_str()))
+    {
+        Some(key) => alert.about(key.kind, key.name.as_str()),
+        None => alert,
+    }
+}

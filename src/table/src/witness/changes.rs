@@ -1,0 +1,349 @@
+//! Lists the matches whose requests a change may affect, and those that can overlap with them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use itertools::Either;
+
+use super::language::literal_start;
+use crate::index::key::ANY_HOST;
+use crate::index::rule::CompiledRoute;
+use crate::model::hostname::intersect;
+use crate::model::spec::{PathMatch, Place, RouteMatch};
+use crate::model::{Kind, Name, ResourceKey};
+use crate::policies::references;
+use crate::{CompiledRule, Snapshot};
+
+/// One match of a rule under one of its hosts, from either table.
+#[derive(Clone, Copy)]
+pub(super) struct Area<'t> {
+    pub(super) rule: &'t CompiledRule,
+    pub(super) conditions: &'t RouteMatch,
+    pub(super) host: &'t str,
+    pub(super) is_stream: bool,
+    /// The text with which all of its paths start.
+    pub(super) start: &'t str,
+}
+
+/// Returns the narrower of two host patterns, if they have a host in common.
+pub(super) fn common_host<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
+    let is_shared = one == other || one == ANY_HOST || other == ANY_HOST || intersect(one, other);
+    is_shared.then(|| std::cmp::max_by_key(one, other, |host| (!host.starts_with('*'), host.len())))
+}
+
+impl<'t> Area<'t> {
+    fn all_of(rule: &'t CompiledRule, kind: Kind) -> impl Iterator<Item = Area<'t>> {
+        let is_stream = kind.is_stream_route();
+        rule.scope.hostnames.iter().flat_map(move |host| {
+            rule.rule.matches.iter().map(move |conditions| Area {
+                rule,
+                conditions,
+                host,
+                is_stream,
+                start: literal_start(&conditions.path),
+            })
+        })
+    }
+
+    pub(super) fn path(&self) -> &'t PathMatch {
+        &self.conditions.path
+    }
+
+    /// Returns false if none of its paths starts with this text.
+    pub(super) fn may_start_with(&self, text: &str) -> bool {
+        self.start.starts_with(text) || text.starts_with(self.start)
+    }
+}
+
+/// The differences between two tables that can matter to guards.
+pub(super) struct Changes<'t> {
+    /// The old and the new table.
+    tables: [&'t Snapshot; 2],
+    routes: BTreeSet<&'t ResourceKey>,
+    services: BTreeSet<&'t Name>,
+    pub(super) policies: BTreeSet<&'t Name>,
+    /// The listeners on the ports that have changed.
+    listeners: BTreeSet<&'t str>,
+    /// Whether a policy has changed that can concern rules which do not name it.
+    concerns_all: bool,
+    /// The places of the guards in both tables.
+    pub(super) places: Vec<&'t Place>,
+    /// The routes to examine, although they may not have changed.
+    suspects: &'t BTreeSet<ResourceKey>,
+}
+
+fn route_of<'t>(table: &'t Snapshot, key: &ResourceKey) -> Option<&'t Arc<CompiledRoute>> {
+    table
+        .routes
+        .get(key)
+        .or_else(|| table.streams.all.get(key))
+        .or_else(|| table.detached.routes.get(key))
+}
+
+fn is_same_policy(tables: [&Snapshot; 2], name: &Name) -> bool {
+    let [Some(old), Some(new)] =
+        tables.map(|table| Some(table.policies.sections(table.policy(name)?)))
+    else {
+        return false;
+    };
+    old.guards_like(new)
+        && old.spec.enabled == new.spec.enabled
+        && old.spec.listeners == new.spec.listeners
+        && tables[0].place_of(name) == tables[1].place_of(name)
+}
+
+impl<'t> Changes<'t> {
+    pub(super) fn between(
+        old: &'t Snapshot,
+        new: &'t Snapshot,
+        suspects: &'t BTreeSet<ResourceKey>,
+    ) -> Changes<'t> {
+        let tables = [old, new];
+        let mut changes = Changes {
+            tables,
+            routes: suspects.iter().collect(),
+            services: BTreeSet::new(),
+            policies: BTreeSet::new(),
+            listeners: BTreeSet::new(),
+            concerns_all: false,
+            places: Vec::new(),
+            suspects,
+        };
+        let mut ports = BTreeSet::new();
+        for key in new.changes_since(old) {
+            let name = &key.name;
+            match key.kind {
+                Kind::Service => _ = changes.services.insert(name),
+                Kind::Policy if !is_same_policy(tables, name) => _ = changes.policies.insert(name),
+                Kind::LISTENER => ports.extend(
+                    tables
+                        .iter()
+                        .filter_map(|table| Some(table.listeners.get(name)?.spec.bind_port)),
+                ),
+                kind if kind.is_route() || kind.is_stream_route() => _ = changes.routes.insert(key),
+                _ => {}
+            }
+        }
+        for (index, table) in tables.into_iter().enumerate() {
+            let sharing = table
+                .listeners
+                .iter()
+                .filter(|(_, listener)| ports.contains(&listener.spec.bind_port));
+            changes
+                .listeners
+                .extend(sharing.map(|(name, _)| name.as_str()));
+            let guard = |name| {
+                table
+                    .policy(name)
+                    .filter(|policy| table.policies.sections(policy).has_guard())
+            };
+            let placed = table.policies.placed.iter().filter(|name| {
+                (index == 0 || changes.policies.contains(name)) && guard(name).is_some()
+            });
+            changes
+                .places
+                .extend(placed.filter_map(|name| table.place_of(name)));
+            // A new guard of a whole listener can neither be lost nor have a hole.
+            changes.concerns_all |=
+                changes
+                    .policies
+                    .iter()
+                    .filter_map(|name| guard(name))
+                    .any(|policy| {
+                        table.place_of(&policy.name).is_some()
+                            || (index == 0 && !policy.spec.listeners.is_empty())
+                    });
+        }
+        changes
+    }
+
+    /// Returns true if a rule has policies of its own in either table.
+    pub(super) fn is_guarded(&self, rule: &CompiledRule) -> bool {
+        self.tables
+            .iter()
+            .any(|table| table.guards.may_have_guards(rule))
+    }
+
+    /// Returns true if the guards of requests can differ, even though their rules name none.
+    pub(super) fn has_outer_guards(&self) -> bool {
+        self.concerns_all
+            || !self.places.is_empty()
+            || (!self.listeners.is_empty() && self.tables[0].policies.guard_listeners())
+    }
+
+    /// Returns the areas whose requests may have another decision, on hosts that may have guards.
+    pub(super) fn affected(&self) -> Vec<Area<'t>> {
+        let mut areas = Vec::new();
+        let has_outer_guards = self.has_outer_guards();
+        let has_guards = |area: &Area<'_>| {
+            has_outer_guards
+                || area.is_stream
+                || area.host.starts_with('*')
+                || self
+                    .tables
+                    .iter()
+                    .any(|table| table.guards.cover(area.host))
+        };
+        let mut add = |rule: &'t CompiledRule, kind| {
+            areas.extend(Area::all_of(rule, kind).filter(has_guards))
+        };
+        // Other hosts become a hole if a covered host starts to use their service.
+        let mut services = self.services.clone();
+        let has_covered_hosts = self.places.iter().any(|place| !place.hostnames.is_empty());
+        for key in &self.routes {
+            let [old, new] = self
+                .tables
+                .map(|table| route_of(table, key).map_or(&[][..], |route| &route.rules));
+            let [was_detached, is_detached] = self
+                .tables
+                .map(|table| table.detached.routes.contains_key(*key));
+            for (own, others) in [(old, new), (new, old)] {
+                for (index, rule) in own.iter().enumerate() {
+                    if others.get(index) != Some(rule)
+                        || was_detached != is_detached
+                        || self.suspects.contains(key)
+                    {
+                        add(rule, key.kind);
+                    }
+                }
+            }
+            let backends = |rules: &'t [Arc<CompiledRule>]| {
+                rules
+                    .iter()
+                    .flat_map(|rule| rule.rule.backend_refs.iter())
+                    .map(|backend| &backend.name)
+            };
+            if has_covered_hosts
+                && new
+                    .iter()
+                    .flat_map(|rule| Area::all_of(rule, key.kind))
+                    .any(|area| self.is_near_place(&area))
+            {
+                services.extend(
+                    backends(new).filter(|name| !backends(old).any(|former| former == *name)),
+                );
+            }
+        }
+        if !(services.is_empty() && self.policies.is_empty() && self.listeners.is_empty()) {
+            let [old, _] = self.tables;
+            for route in old
+                .routes
+                .values()
+                .chain(old.streams.all.values())
+                .chain(old.detached.routes.values())
+            {
+                let users = route
+                    .rules
+                    .iter()
+                    .filter(|rule| self.concerns(rule, &services));
+                users.for_each(|rule| add(rule, route.key.kind));
+            }
+        }
+        areas
+    }
+
+    /// Returns true if some requests of an area may be in a place that has hostnames.
+    fn is_near_place(&self, area: &Area<'_>) -> bool {
+        self.places.iter().any(|place| {
+            place
+                .hostnames
+                .iter()
+                .any(|host| common_host(host, area.host).is_some())
+                && (place.paths.is_empty()
+                    || place.paths.iter().any(|path| area.may_start_with(path)))
+        })
+    }
+
+    /// Returns true if a rule uses a changed listener or policy, or one of `services`.
+    fn concerns(&self, rule: &CompiledRule, services: &BTreeSet<&Name>) -> bool {
+        let [old, _] = self.tables;
+        let has_changed = |name: &Name| {
+            let mut passed = old
+                .service(name)
+                .into_iter()
+                .flat_map(|first| old.with_fallbacks(first));
+            services.contains(name)
+                || passed.any(|service| {
+                    let fallback = old
+                        .service_options(&service.id.name)
+                        .and_then(|options| options.fallback_service());
+                    fallback.is_some_and(|name| services.contains(name))
+                        || service
+                            .spec
+                            .policies
+                            .iter()
+                            .any(|policy| self.policies.contains(policy))
+                })
+        };
+        self.concerns_all
+            || self
+                .listeners
+                .iter()
+                .any(|listener| rule.is_bound_to(listener))
+            || references(rule).any(|(_, policy)| self.policies.contains(&policy.name))
+            || rule
+                .rule
+                .backend_refs
+                .iter()
+                .any(|backend| has_changed(&backend.name))
+    }
+
+    /// Returns the areas of the new table, and those that only the old one has.
+    pub(super) fn all_areas(
+        &self,
+        is_wanted: impl Fn(&CompiledRule) -> bool,
+    ) -> impl Iterator<Item = Area<'t>> {
+        let [old, new] = self.tables;
+        let former = self.routes.iter().filter_map(move |key| route_of(old, key));
+        areas_of(
+            new.routes
+                .values()
+                .chain(new.streams.all.values())
+                .chain(former),
+            is_wanted,
+        )
+    }
+}
+
+pub(super) fn areas_of<'t>(
+    routes: impl Iterator<Item = &'t Arc<CompiledRoute>>,
+    is_wanted: impl Fn(&CompiledRule) -> bool,
+) -> impl Iterator<Item = Area<'t>> {
+    let rules = routes.flat_map(|route| route.rules.iter().map(|rule| (rule, route.key.kind)));
+    rules
+        .filter(move |(rule, _)| is_wanted(rule))
+        .flat_map(|(rule, kind)| Area::all_of(rule, kind))
+}
+
+/// Areas by their host, or under [`ANY_HOST`] if that is a wildcard.
+#[derive(Default)]
+pub(super) struct ByHost<'t>(BTreeMap<&'t str, Vec<Area<'t>>>);
+
+impl<'t> ByHost<'t> {
+    pub(super) fn add(&mut self, area: Area<'t>) {
+        let key = if area.host.starts_with('*') {
+            ANY_HOST
+        } else {
+            area.host
+        };
+        self.0.entry(key).or_default().push(area);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the areas that may have a host in common with a pattern.
+    pub(super) fn near(&self, host: &str) -> impl Iterator<Item = &Area<'t>> {
+        let lists = if host.starts_with('*') {
+            Either::Left(self.0.values())
+        } else {
+            Either::Right(
+                [self.0.get(host), self.0.get(ANY_HOST)]
+                    .into_iter()
+                    .flatten(),
+            )
+        };
+        lists.flatten()
+    }
+}

@@ -1,0 +1,34 @@
+//! Finds the requests that get around a guard, or have lost one, without any traffic.
+//!
+//! A [`Witness`] is a made-up request. This module does not know the ways in which a guard can be lost.
+//! It builds witnesses where rules overlap, and looks at their [decisions](crate::decision). Each
+//! [`Finding`] is thus a real request, although it may be intended.
+//!
+//! ```text
+//! two tables -> changes (the affected matches) -> search (witnesses) -> judge -> findings
+//! ```
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `language` | finds texts that several patterns match |
+//! | `request` | has the witness, and finds its listener and rule |
+//! | `changes` | lists the matches whose requests a change may affect |
+//! | `search` | builds the witnesses of those matches, and of their overlaps with others |
+//! | `judge` | decides whether one witness shows a finding |
+//! | `finding` | describes the result |
+//! | `monitor` | keeps the findings of the live table |
+
+mod changes;
+mod finding;
+mod judge;
+mod language;
+mod monitor;
+mod request;
+mod search;
+#[cfg(test)]
+mod tests;
+
+pub use self::finding::{Class, Finding, Findings};
+pub(crate) use self::monitor::Monitor;
+pub use self::request::{FileListener, Witness};
+pub use self::search::examine;

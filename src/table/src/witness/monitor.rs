@@ -1,0 +1,201 @@
+//! Keeps the findings of the live table, whoever has written its revisions.
+//!
+//! Holes follow from the table alone. A loss needs the table before it, so a node knows only those
+//! since its start. A finding ends as soon as its witness passes the guard, or reaches no backend.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arc_swap::ArcSwap;
+use itertools::Itertools as _;
+
+use super::finding::{Class, Finding, Findings};
+use super::language::Solver;
+use super::request::{FileListener, Site};
+use super::search::{FINDINGS_MAX, WRITE_BUDGET, examine_with, sites};
+use crate::decision::Obstacle;
+use crate::model::spec::Guard;
+use crate::model::{Revision, State};
+use crate::{AttachedPolicy, Live, Snapshot};
+
+const BUDGET: usize = 10 * WRITE_BUDGET;
+/// The number of recent revisions that are examined one by one, so that a loss names its own.
+const STEPS_MAX: u64 = 16;
+/// The number of changes from which a revision is too large for that.
+const STEP_CHANGES_MAX: usize = 1_000;
+
+/// The findings of a node, and the table that they describe.
+#[derive(Debug, Default)]
+pub(crate) struct Monitor {
+    examined: Mutex<(Option<Arc<Snapshot>>, Vec<FileListener>)>,
+    findings: ArcSwap<Findings>,
+}
+
+impl Live {
+    /// Returns the findings about guards as of the last [`Live::examine_guards`].
+    #[doc(hidden)]
+    pub fn guard_findings(&self) -> Arc<Findings> {
+        self.guard_monitor.findings.load_full()
+    }
+
+    /// Brings the findings up to date with the live table, and returns them. This may block for seconds.
+    /// `state` has the history. Without `listeners`, the last known ones are used.
+    #[doc(hidden)]
+    pub fn examine_guards(
+        &self,
+        state: &State,
+        listeners: Option<Vec<FileListener>>,
+    ) -> Arc<Findings> {
+        let mut examined = self
+            .guard_monitor
+            .examined
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (previous, known) = &mut *examined;
+        let table = self.load();
+        let mut findings = Findings::clone(&self.guard_findings());
+        let has_new_listeners = listeners
+            .as_ref()
+            .is_some_and(|listeners| listeners != known);
+        *known = listeners.unwrap_or_else(|| std::mem::take(known));
+        // The revision goes back if an ephemeral node follows a restored cluster.
+        let old = previous
+            .replace(Arc::clone(&table))
+            .filter(|old| old.revision <= table.revision && old.published_at().is_some());
+        match &old {
+            None => {
+                findings = Findings {
+                    since: table.revision,
+                    ..Findings::default()
+                }
+            }
+            Some(old) if old.identity() == table.identity() => {}
+            Some(old) => {
+                for (old, new) in steps(old, &table, state).iter().tuple_windows() {
+                    findings.follow(old, new, known);
+                }
+            }
+        }
+        if old.is_none() || has_new_listeners {
+            findings.is_incomplete = false;
+            findings.follow(&Arc::new(Snapshot::empty()), &table, known);
+        }
+        self.guard_monitor.findings.store(Arc::new(findings));
+        self.guard_findings()
+    }
+}
+
+/// Returns `old`, the tables of the last revisions after it, and `new`.
+fn steps(old: &Arc<Snapshot>, new: &Arc<Snapshot>, state: &State) -> Vec<Arc<Snapshot>> {
+    let mut tables = vec![Arc::clone(new)];
+    let first = new
+        .revision
+        .0
+        .saturating_sub(STEPS_MAX)
+        .max(old.revision.0 + 1);
+    let is_small = |revision: &Revision| {
+        state
+            .history_at(revision.next())
+            .is_some_and(|entry| entry.changes.len() < STEP_CHANGES_MAX)
+    };
+    let revisions = (first..new.revision.0)
+        .rev()
+        .map(Revision)
+        .take_while(is_small);
+    if old.may_have_guards() || new.may_have_guards() {
+        for past in revisions.map_while(|revision| state.at(revision)) {
+            let later = &tables[tables.len() - 1];
+            tables.push(Arc::new(
+                later.with_resources_of(&past.with_endpoints(state.endpoints().clone())),
+            ));
+        }
+    }
+    tables.push(Arc::clone(old));
+    tables.reverse();
+    tables
+}
+
+impl Snapshot {
+    /// Returns this table with the resources of another state, to examine its guards.
+    #[doc(hidden)]
+    pub fn with_resources_of(&self, state: &State) -> Snapshot {
+        let own = self
+            .source
+            .clone()
+            .with_endpoints(state.endpoints().clone());
+        self.updated(&own, state)
+    }
+}
+
+impl Findings {
+    /// Removes the findings that have ended with `new`, and adds those that have begun.
+    fn follow(&mut self, old: &Arc<Snapshot>, new: &Arc<Snapshot>, listeners: &[FileListener]) {
+        let [before, after] = sites([old, new], listeners);
+        let solver = Solver::new(BUDGET);
+        let ended = self
+            .all
+            .extract_if(.., |finding| !lasts(finding, &before, &after, &solver))
+            .collect_vec();
+        // Another request may still get through the same hole.
+        let suspects = BTreeSet::from_iter(
+            ended
+                .iter()
+                .filter(|finding| !finding.class.is_loss())
+                .flat_map(Finding::resources),
+        );
+        let found = examine_with(old, new, listeners, &suspects, BUDGET);
+        let all = found
+            .all
+            .into_iter()
+            .filter(|finding| finding.class != Class::NearMiss);
+        let (losses, holes): (Vec<_>, Vec<_>) = all.partition(|finding| finding.class.is_loss());
+        self.all = losses
+            .into_iter()
+            .chain(self.all.drain(..))
+            .chain(holes)
+            .unique_by(Finding::identity)
+            .collect();
+        // The oldest losses give way first.
+        self.all.sort_by_key(|finding| finding.class.is_loss());
+        self.is_incomplete |= found.is_incomplete
+            || self
+                .all
+                .get(FINDINGS_MAX)
+                .is_some_and(|finding| !finding.class.is_loss());
+        self.is_incomplete &= new.may_have_guards();
+        self.all.truncate(FINDINGS_MAX);
+    }
+}
+
+/// Returns true if a finding's witness still shows it.
+fn lasts(finding: &Finding, old: &Site<'_>, new: &Site<'_>, solver: &Solver) -> bool {
+    let Some(witness) = &finding.witness else {
+        return false;
+    };
+    if !finding.class.is_loss() {
+        return new
+            .holes(witness, solver)
+            .iter()
+            .any(|hole| hole.identity() == finding.identity());
+    }
+    // Returns the number of guards on the least guarded way to a backend.
+    let guard_count = |site: &Site<'_>| {
+        let arrival = site.receive(witness)?;
+        let decisions = arrival.decisions();
+        let open = decisions.iter().filter(|decision| {
+            decision.reached().is_some()
+                || matches!(decision.obstacle(), Some(Obstacle::Detached(..)))
+        });
+        let counts = open.map(|decision| {
+            let guards = decision.policies.iter().cartesian_product(Guard::ALL);
+            let counts = |(attached, guard): &(&AttachedPolicy, Guard)| {
+                site.table.protects(attached, *guard)
+                    && (attached.name == finding.policy
+                        || matches!(guard, Guard::Authentication | Guard::ExternalAuth))
+            };
+            guards.filter(counts).count()
+        });
+        counts.min()
+    };
+    guard_count(new).is_some_and(|count| guard_count(old).is_none_or(|former| count <= former))
+}

@@ -1,0 +1,483 @@
+//! Builds the witnesses of the affected matches, alone and where they overlap with another.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, Method};
+use itertools::Itertools as _;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::changes::{Area, ByHost, Changes, areas_of, common_host};
+use super::finding::{Class, Finding, Findings};
+use super::judge::example_host;
+use super::language::{FILLER, Solver, prefix};
+use super::request::{Entrance, FileListener, Site, Witness};
+use crate::decision::CALL_TYPE;
+use crate::impact::RouteId;
+use crate::index::accepts;
+use crate::index::key::ANY_HOST;
+use crate::model::spec::{ALL_LISTENERS, PathMatch, PathMatchType, UrlRewrite};
+use crate::model::{Name, ResourceKey};
+use crate::rewrite::url_rewrite;
+use crate::{Matched, Snapshot};
+
+/// The budget of a write, in the units of [`Solver`].
+pub(super) const WRITE_BUDGET: usize = 5_000_000;
+const WITNESS_COST: usize = 50;
+pub(super) const FINDINGS_MAX: usize = 1_000;
+/// The number of other rules that the search for one witness gets around.
+const AVOIDED_MAX: usize = 8;
+/// The methods for matches that name none. A later one is used if another rule takes the earlier.
+static METHODS: [Method; 6] = [
+    Method::GET,
+    Method::POST,
+    Method::PUT,
+    Method::DELETE,
+    Method::PATCH,
+    Method::OPTIONS,
+];
+
+/// Returns the holes and losses on the hosts that differ between two tables.
+pub fn examine(old: &Arc<Snapshot>, new: &Arc<Snapshot>, listeners: &[FileListener]) -> Findings {
+    examine_with(old, new, listeners, &BTreeSet::new(), WRITE_BUDGET)
+}
+
+/// Returns the two tables with their listeners.
+pub(super) fn sites<'t>(
+    tables: [&'t Arc<Snapshot>; 2],
+    listeners: &[FileListener],
+) -> [Site<'t>; 2] {
+    let is_resource = |name: &str| {
+        Name::in_effect(name).is_ok_and(|name| {
+            tables
+                .iter()
+                .any(|table| table.listeners.contains_key(&name))
+        })
+    };
+    let of_file = Vec::from_iter(
+        listeners
+            .iter()
+            .filter(|listener| !is_resource(listener.open.name()))
+            .cloned(),
+    );
+    let mut named = BTreeSet::from_iter(tables.iter().flat_map(|table| table.named_listeners()));
+    named.retain(|name| *name != ALL_LISTENERS && !is_resource(name));
+    let is_unknown = of_file.is_empty() && tables.iter().all(|table| table.listeners.is_empty());
+    named.extend((is_unknown && named.is_empty()).then_some(""));
+    tables.map(|table| Site::new(table, &of_file, named.iter().copied()))
+}
+
+/// Works like [`examine`], and also examines the routes in `suspects`.
+pub(super) fn examine_with(
+    old: &Arc<Snapshot>,
+    new: &Arc<Snapshot>,
+    listeners: &[FileListener],
+    suspects: &BTreeSet<ResourceKey>,
+    budget: usize,
+) -> Findings {
+    if !old.may_have_guards() && !new.may_have_guards() {
+        return Findings::default();
+    }
+    let changes = Changes::between(old, new, suspects);
+    let [old, new] = sites([old, new], listeners);
+    let solver = Solver::new(budget);
+    let mut search = Search {
+        old: &old,
+        new: &new,
+        changes: &changes,
+        solver: &solver,
+        found: BTreeMap::new(),
+    };
+    let is_complete = search.run().is_some();
+    Findings {
+        unserved: changes
+            .policies
+            .iter()
+            .flat_map(|policy| search.unserved(policy))
+            .collect(),
+        since: old.table.revision,
+        all: search.found.into_values().collect(),
+        is_incomplete: !is_complete || solver.is_incomplete(),
+    }
+}
+
+/// One examination. Its methods return `None` once it has reached a limit.
+struct Search<'a> {
+    old: &'a Site<'a>,
+    new: &'a Site<'a>,
+    changes: &'a Changes<'a>,
+    solver: &'a Solver,
+    found: BTreeMap<(Class, Name, RouteId, u32, RouteId), Finding>,
+}
+
+fn rewrites<'t>(area: &Area<'t>) -> impl Iterator<Item = &'t UrlRewrite> {
+    let rule = &area.rule.rule;
+    let lists = rule
+        .backend_refs
+        .iter()
+        .map(|backend| &backend.filters)
+        .chain([&rule.filters]);
+    lists.filter_map(|filters| url_rewrite(filters))
+}
+
+fn rewrites_path(area: &Area<'_>) -> bool {
+    rewrites(area).any(|rewrite| rewrite.path.is_some())
+}
+
+impl<'a> Search<'a> {
+    fn run(&mut self) -> Option<()> {
+        let changes = self.changes;
+        let has_outer_guards = changes.has_outer_guards();
+        // A rewrite can lead into a place, so such a rule's guards differ from those of its neighbours.
+        let is_special = |area: &Area<'_>| {
+            changes.is_guarded(area.rule) || (has_outer_guards && rewrites(area).next().is_some())
+        };
+        let mut special = ByHost::default();
+        let mut plain = ByHost::default();
+        let mut seen = HashSet::new();
+        for area in changes.affected() {
+            if is_special(&area) || has_outer_guards {
+                self.try_overlap(&[area])?;
+            }
+            if is_special(&area) {
+                special.add(area)
+            } else {
+                plain.add(area)
+            }
+        }
+        if special.is_empty() && plain.is_empty() {
+            return Some(());
+        }
+        let needs_all = !special.is_empty() || has_outer_guards;
+        let id = |area: &Area<'_>| (std::ptr::from_ref(area.conditions), area.host.as_ptr());
+        for other in changes.all_areas(|rule| needs_all || changes.is_guarded(rule)) {
+            let of_plain =
+                (!plain.is_empty() && is_special(&other)).then(|| plain.near(other.host));
+            for area in special
+                .near(other.host)
+                .chain(of_plain.into_iter().flatten())
+            {
+                self.solver.spend(1)?;
+                let may_overlap = area.may_start_with(other.start)
+                    && area.is_stream == other.is_stream
+                    && !std::ptr::eq(area.rule, other.rule);
+                if may_overlap
+                    && common_host(area.host, other.host).is_some()
+                    && seen.insert([id(area).min(id(&other)), id(area).max(id(&other))])
+                {
+                    self.try_overlap(&[*area, other])?;
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Judges the witnesses that all of `areas` match.
+    fn try_overlap(&mut self, areas: &[Area<'a>]) -> Option<()> {
+        let paths = areas.iter().map(Area::path).collect_vec();
+        let examples = self.solver.paths(&paths, &[]);
+        let Some(request) = examples.first().and_then(|_| self.conditions(areas)) else {
+            return self.solver.spend(5);
+        };
+        let borders = self.borders(areas)?;
+        for (entrance, host) in self.destinations(areas) {
+            let mut witness = Witness {
+                entrance,
+                host,
+                ..request.clone()
+            };
+            self.try_paths(areas, &paths, examples.clone(), &mut witness)?;
+            for area in areas
+                .iter()
+                .filter(|area| self.changes.is_guarded(area.rule))
+            {
+                witness.path.clone_from(&examples[0]);
+                self.try_near_misses(area, &witness)?;
+            }
+            for border in &borders {
+                let paths = [&paths[..], &[border]].concat();
+                self.try_paths(areas, &paths, self.solver.paths(&paths, &[]), &mut witness)?;
+            }
+        }
+        Some(())
+    }
+
+    /// Judges a witness with each of `examples`. If other rules take all of them, it tries other methods,
+    /// and other paths that meet `wanted`.
+    fn try_paths(
+        &mut self,
+        areas: &[Area<'_>],
+        wanted: &[&PathMatch],
+        mut examples: Vec<String>,
+        witness: &mut Witness,
+    ) -> Option<()> {
+        let has_method = areas
+            .iter()
+            .any(|area| area.conditions.method.is_some() || area.rule.is_grpc || area.is_stream);
+        let methods = if has_method {
+            vec![witness.method.clone()]
+        } else {
+            METHODS.to_vec()
+        };
+        let has_expression = wanted.iter().any(|path| path.pattern.is_some());
+        let mut avoided: Vec<PathMatch> = Vec::new();
+        while !examples.is_empty() && avoided.len() < AVOIDED_MAX {
+            let count = avoided.len();
+            for path in examples {
+                witness.path = path;
+                for method in &methods {
+                    witness.method.clone_from(method);
+                    let winners = self.judge(witness)?;
+                    let matches = winners.iter().flatten().map(Matched::route_match);
+                    let others = matches
+                        .filter(|own| areas.iter().all(|area| area.conditions != *own))
+                        .collect_vec();
+                    if others.is_empty() && self.changes.places.is_empty() {
+                        return Some(());
+                    }
+                    if others.iter().all(|other| other.method.is_none()) {
+                        // A rule that matches all these paths cannot be avoided, and may be the one that matters.
+                        for other in others
+                            .iter()
+                            .filter(|other| has_expression || other.path.pattern.is_some())
+                        {
+                            if !avoided.contains(&other.path)
+                                && !self.solver.paths(wanted, &[&other.path]).is_empty()
+                            {
+                                avoided.push(other.path.clone());
+                            }
+                        }
+                        break;
+                    }
+                }
+            }
+            if avoided.len() == count {
+                break;
+            }
+            examples = self.solver.paths(wanted, &avoided.iter().collect_vec());
+        }
+        Some(())
+    }
+
+    /// Records the findings of one witness, and returns its rules in both tables.
+    fn judge(&mut self, witness: &Witness) -> Option<[Option<Matched>; 2]> {
+        self.solver.spend(WITNESS_COST)?;
+        let before = self.old.receive(witness);
+        let after = self.new.receive(witness);
+        if let Some(after) = &after {
+            let decisions = after.decisions();
+            let mut findings = self.new.holes_at(witness, after, &decisions, self.solver);
+            if !findings.is_empty() {
+                let former = self.old.holes(witness, self.solver);
+                for hole in &mut findings {
+                    hole.is_new = !former
+                        .iter()
+                        .any(|old| old.class == hole.class && old.policy == hole.policy);
+                }
+            }
+            findings.extend(
+                before
+                    .iter()
+                    .flat_map(|before| after.losses(&decisions, before)),
+            );
+            findings
+                .into_iter()
+                .try_for_each(|finding| self.record(finding, witness))?;
+        }
+        Some([before, after].map(|arrival| Some(arrival?.matched)))
+    }
+
+    fn record(&mut self, mut finding: Finding, witness: &Witness) -> Option<()> {
+        let key = finding.identity();
+        if self
+            .found
+            .get(&key)
+            .is_none_or(|known| finding.is_new && !known.is_new)
+        {
+            finding.witness = Some(witness.clone());
+            self.found.insert(key, finding);
+        }
+        (self.found.len() < FINDINGS_MAX).then_some(())
+    }
+
+    /// Tries the requests that a reader would expect a guarded match to include, although it does not.
+    fn try_near_misses(&mut self, area: &Area<'_>, inside: &Witness) -> Option<()> {
+        let mut near = Vec::new();
+        if !area.conditions.headers.is_empty() || !area.conditions.query_params.is_empty() {
+            let headers =
+                HeaderMap::from_iter(area.rule.is_grpc.then_some((CONTENT_TYPE, CALL_TYPE)));
+            near.push(Witness {
+                headers,
+                query: None,
+                ..inside.clone()
+            });
+        }
+        if matches!(
+            area.path().match_type,
+            PathMatchType::PathTemplate | PathMatchType::RegularExpression
+        ) && !area.rule.is_grpc
+        {
+            let is_open_ended = accepts(area.path(), &format!("{}/{FILLER}", inside.path));
+            let parent = inside
+                .path
+                .rsplit_once('/')
+                .map(|(parent, _)| parent.to_owned());
+            let child = inside
+                .path
+                .ends_with('/')
+                .then(|| format!("{}{FILLER}", inside.path));
+            let path = if is_open_ended { parent } else { child };
+            let path = path.filter(|path| !path.is_empty() && !accepts(area.path(), path));
+            near.extend(path.map(|path| Witness {
+                path,
+                ..inside.clone()
+            }));
+        }
+        for outside in near {
+            self.solver.spend(WITNESS_COST)?;
+            if let Some(finding) = self.new.near_miss(inside, &outside)
+                && self.old.near_miss(inside, &outside).is_none()
+            {
+                self.record(finding, &outside)?;
+            }
+        }
+        Some(())
+    }
+
+    /// Returns a request with the method, headers and query of all areas, unless they contradict each other.
+    fn conditions(&self, areas: &[Area<'_>]) -> Option<Witness> {
+        let is_call = areas.iter().any(|area| area.rule.is_grpc);
+        let named = areas
+            .iter()
+            .filter_map(|area| area.conditions.method.cloned());
+        let methods = named
+            .chain(is_call.then_some(Method::POST))
+            .chain(areas[0].is_stream.then_some(Method::CONNECT));
+        let method = methods.dedup().at_most_one().ok()?.unwrap_or_default();
+        let mut headers = HeaderMap::from_iter(is_call.then_some((CONTENT_TYPE, CALL_TYPE)));
+        let wanted = areas.iter().flat_map(|area| &area.conditions.headers);
+        for header in wanted.clone() {
+            let same = wanted.clone().filter(|other| other.name == header.name);
+            let value = self
+                .solver
+                .value(&same.map(|other| &other.value).collect_vec())?;
+            headers.insert(&header.name, value.try_into().ok()?);
+        }
+        let mut query = Vec::new();
+        let wanted = areas.iter().flat_map(|area| &area.conditions.query_params);
+        for name in wanted.clone().map(|parameter| &parameter.name).unique() {
+            let same = wanted.clone().filter(|other| other.name == *name);
+            let value = self
+                .solver
+                .value(&same.map(|other| &other.value).collect_vec())?;
+            query.push(
+                [name, &value]
+                    .iter()
+                    .map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC))
+                    .join("="),
+            );
+        }
+        Some(Witness {
+            entrance: Entrance::Port(0),
+            host: String::new(),
+            path: String::new(),
+            method,
+            query: (!query.is_empty()).then(|| query.join("&")),
+            headers,
+        })
+    }
+
+    /// Returns the sockets and hosts at which a rule of `areas` can get the requests that all of them match.
+    fn destinations(&self, areas: &[Area<'_>]) -> BTreeSet<(Entrance, String)> {
+        let mut destinations = BTreeSet::new();
+        let shared = areas
+            .iter()
+            .try_fold(ANY_HOST, |host, area| common_host(host, area.host));
+        for (entrance, listeners) in self.old.entrances.iter().chain(&self.new.entrances) {
+            for open in listeners.iter().map(|listener| &listener.open) {
+                let is_served = open.role.stream.is_some() == areas[0].is_stream
+                    && areas.iter().any(|area| open.serves(area.rule.listeners()));
+                let host = shared.filter(|_| is_served).and_then(|host| {
+                    common_host(host, open.hostname.as_deref().unwrap_or(ANY_HOST))
+                });
+                let Some(host) = host else { continue };
+                let covered = self
+                    .changes
+                    .places
+                    .iter()
+                    .flat_map(|place| &place.hostnames);
+                let hosts = covered
+                    .filter_map(|covered| common_host(host, covered))
+                    .chain([host]);
+                destinations.extend(hosts.map(|host| (entrance.clone(), example_host(host))));
+            }
+        }
+        destinations
+    }
+
+    /// Returns the prefixes within `areas` at which a place may begin or end.
+    fn borders(&self, areas: &[Area<'_>]) -> Option<Vec<PathMatch>> {
+        let mut borders = BTreeSet::new();
+        let places = self.changes.places.iter();
+        for path in places.flat_map(|place| place.paths.iter().chain(&place.except_paths)) {
+            self.solver.spend(1)?;
+            borders.insert(path.clone());
+            // A rewrite can replace the start of a path with any start of the place.
+            for area in areas.iter().filter(|area| rewrites_path(area)) {
+                let start = area.start.trim_end_matches('/');
+                borders.extend(
+                    path.match_indices('/')
+                        .map(|(index, _)| format!("{start}{}", &path[index..])),
+                );
+            }
+        }
+        borders.retain(|path| areas.iter().all(|area| area.may_start_with(path)));
+        Some(borders.iter().map(|path| prefix(path)).collect())
+    }
+
+    /// Returns the hosts and paths of a policy's place that no rule serves.
+    fn unserved(&self, policy: &Name) -> Vec<(Name, String)> {
+        let table = self.new.table;
+        let Some(place) = table.place_of(policy) else {
+            return Vec::new();
+        };
+        let any_area = |test: &dyn Fn(&Area<'_>) -> bool| {
+            let mut areas = areas_of(
+                table.routes.values().chain(table.streams.all.values()),
+                |_| true,
+            );
+            areas.any(|area| self.solver.spend(1).is_none() || test(&area))
+        };
+        let has_host = |area: &Area<'_>, host: &str| common_host(area.host, host).is_some();
+        let mut unserved = place
+            .hostnames
+            .iter()
+            .filter(|host| !any_area(&|area| has_host(area, host)))
+            .collect_vec();
+        let has_path = |area: &Area<'_>, path: &str| {
+            let is_on_host = place.hostnames.is_empty()
+                || place.hostnames.iter().any(|host| has_host(area, host));
+            is_on_host
+                && !area.is_stream
+                && (rewrites_path(area)
+                    || (area.may_start_with(path)
+                        && !self
+                            .solver
+                            .paths(&[area.path(), &prefix(path)], &[])
+                            .is_empty()))
+        };
+        if unserved.is_empty() {
+            unserved.extend(
+                place
+                    .paths
+                    .iter()
+                    .filter(|path| !path.is_empty() && !any_area(&|area| has_path(area, path))),
+            );
+        }
+        unserved
+            .into_iter()
+            .map(|entry| (policy.clone(), entry.clone()))
+            .collect()
+    }
+}

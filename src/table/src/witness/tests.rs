@@ -1,0 +1,208 @@
+//! Tests the findings of single writes. `proxy::tests::outcomes` compares them with real requests.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use itertools::Itertools as _;
+use serde_json::{Value, json};
+
+use super::search::examine_with;
+use super::{Findings, examine};
+use crate::Live;
+use crate::impact::tests::{changed, table};
+use crate::model::State;
+
+/// Parses a route such as `/admin +keys`. A path can start with `=` or `~`. The other words are
+/// `@HOST`, `>SERVICE`, `-POLICY`, `#LISTENER`, `HEADER:VALUE` and a method.
+fn route(text: &str) -> Value {
+    let mut spec = json!({"hostnames": ["a.test"]});
+    let mut rule = json!({"backendRefs": [{"name": "s"}]});
+    let mut found = json!({});
+    for word in text.split(' ') {
+        match word.split_at(1) {
+            ("/", _) if word.contains('{') => {
+                found["path"] = json!({"type": "PathTemplate", "value": word})
+            }
+            ("/", _) => found["path"] = json!({"value": word}),
+            ("=", path) => found["path"] = json!({"type": "Exact", "value": path}),
+            ("~", path) => found["path"] = json!({"type": "RegularExpression", "value": path}),
+            ("@", host) => spec["hostnames"] = json!([host]),
+            ("#", listener) => spec["listeners"] = json!([listener]),
+            ("+", policy) => spec["policies"] = json!([policy]),
+            ("-", policy) => {
+                rule["filters"] =
+                    json!([{"type": "Policy", "policy": {"name": policy, "enabled": false}}])
+            }
+            (">", service) => rule["backendRefs"][0]["name"] = json!(service),
+            _ if let Some((name, value)) = word.split_once(':') => {
+                found["headers"] =
+                    json!([{"type": "RegularExpression", "name": name, "value": value}])
+            }
+            _ => found["method"] = json!(word),
+        }
+    }
+    rule["matches"] = json!([found]);
+    spec["rules"] = json!([rule]);
+    spec
+}
+
+fn basics() -> State {
+    let at = |port: u16| json!([{"address": format!("127.0.0.1:{port}")}]);
+    let keys = json!({"apiKey": {}});
+    let documents = json!({
+        "Service/s": {"endpoints": at(1)}, "Service/twin": {"endpoints": at(1)}, "Service/t": {"endpoints": at(2)},
+        "Service/locked": {"endpoints": at(3), "policies": ["keys"]},
+        "Service/placed": {"endpoints": at(4), "policies": ["staff"]},
+        "Policy/keys": {"authentication": keys}, "Policy/basic": {"authentication": {"basic": {}}},
+        "Policy/staff": {"authentication": keys, "appliesTo": {"hostnames": ["a.test"], "paths": ["/staff"]}},
+        "Policy/limit": {"rateLimit": {"requests": 1, "per": "1s"}},
+        "Policy/closed": {"respond": {"statusCode": 403}}, "Policy/pause": {"respond": {}},
+    });
+    changed(&State::default(), &documents).0
+}
+
+/// Writes routes that `, ` separates. They are named by their positions.
+fn with_routes(state: &State, routes: &str) -> State {
+    let each = routes
+        .split(", ")
+        .enumerate()
+        .filter(|(_, text)| !text.is_empty());
+    let documents = each.map(|(index, text)| (format!("Route/r{index}"), route(text)));
+    changed(state, &Value::Object(documents.collect())).0
+}
+
+fn summary(findings: &Findings) -> String {
+    assert!(!findings.is_incomplete);
+    let new = findings.all.iter().filter(|finding| finding.is_new);
+    let text = new
+        .map(|finding| format!("{:?} {}", finding.class, finding.command))
+        .join(", ");
+    text.replace("`curl ", "")
+        .replace('`', "")
+        .replace("http://a.test", "")
+}
+
+/// The routes before a write, those after it, and its findings.
+const CASES: &str = "\
+ | /users/export +keys, /users/{id} | Hole /users/export
+ | /users/export +keys, /users/{id} >twin | Hole /users/export
+ | /users/export +keys, /users/{id} >t |
+ | /admin +keys, ~/.*\\.png | Hole /admin/.png
+ | /(x) +closed, ~/.*\\.png | Hole '/(x)/.png'
+ | ~/(a|b)/.* +keys, /{x}/c, =/a/c +keys | Hole /b/c
+ | /admin +keys, /admin x-canary:v[2-9] | Hole -H 'x-canary: v2' /admin
+ | /admin +keys @*.test, / | Hole /admin
+ | /admin +keys, /{a}, =/admin GET +keys | Hole -X POST /admin
+ | /admin >t, /admin +keys | Shadow /admin
+ | /admin +keys, /admin/health, =/admin, /admin GET, /{a} #inner, / |
+ | /admin +keys, /{a} +basic, /{a}/b -keys |
+ | /admin +limit, /{a} |
+ | /admin/{*rest} +keys, / | NearMiss /admin
+ | ~/admin/.+ +keys, / | NearMiss /admin
+ | /admin x-a:1 +keys, / | NearMiss /admin
+ | /admin/{*rest} +keys, / >t |
+ | / >placed, / >placed @b.test | OtherHost http://b.test/staff
+ | / >placed, /shop >placed @b.test |
+/admin +keys | /admin | Loss /admin
+/admin +keys | /admin +basic |
+/admin +keys | /other +keys |
+/admin +keys, / >t | /other +keys, / >t | Loss /admin
+/admin +keys | /admin +keys, /admin/health | Loss /admin/health
+/admin +keys | /admin +keys, /admin POST | Loss -X POST /admin
+/ >locked | / >t | Loss /any
+/ >placed | / >t | Loss /staff
+/a +closed | /a | Loss /a
+/a +pause | /a |
+/a +gone | /a | Loss /a
+/a/b +keys, /a/{id} | /a/b +keys, /a/{name} |
+/a/b +keys, /a/{id} | /a/b +keys, /a/{*rest} | Hole /a/b/any, Loss /a/b/any";
+
+#[test]
+fn each_write_has_its_findings() {
+    let mut failures = Vec::new();
+    for case in CASES.lines() {
+        let line = format!(" {case} ");
+        let (before, after, expected) = line.split(" | ").map(str::trim).collect_tuple().unwrap();
+        let old = with_routes(&basics(), before);
+        let found = summary(&examine(
+            &table(&old),
+            &table(&with_routes(&old, after)),
+            &[],
+        ));
+        failures.extend((found != expected).then(|| format!("{case}\n  found {found}")));
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn a_connection_can_lose_its_guard() {
+    let route = |policies: &[&str]| json!({"listeners": ["db"], "policies": policies, "rules": [{"backendRefs": [{"name": "s"}]}]});
+    let listener = json!({"port": 5432, "protocol": "TCP"});
+    let old = changed(
+        &basics(),
+        &json!({"Listener/db": listener, "TCPRoute/db": route(&["closed"])}),
+    )
+    .0;
+    let new = changed(&old, &json!({"TCPRoute/db": route(&[])})).0;
+    assert_eq!(
+        summary(&examine(&table(&old), &table(&new), &[])),
+        "Loss a connection to listener db"
+    );
+}
+
+#[test]
+fn a_place_that_no_rule_serves_is_reported() {
+    for (routes, expected) in [
+        ("/", ""),
+        ("/ @b.test", "a.test"),
+        ("/shop, /staffs", "/staff"),
+    ] {
+        let new = table(&with_routes(&basics(), routes));
+        let unserved = examine(&table(&State::default()), &new, &[]).unserved;
+        assert_eq!(unserved.iter().map(|(_, entry)| entry).join(" "), expected);
+    }
+}
+
+#[test]
+fn a_write_pays_only_for_its_overlaps_and_admits_what_it_has_skipped() {
+    let routes = (0..1000)
+        .map(|index| format!("/p{index}x{}", if index < 10 { " +keys" } else { "" }))
+        .join(", ");
+    let old = with_routes(&basics(), &routes);
+    let tables = [&basics(), &old, &with_routes(&old, "/new +keys")].map(table);
+    let is_incomplete = |index: usize| {
+        examine_with(
+            &tables[index],
+            &tables[index + 1],
+            &[],
+            &BTreeSet::new(),
+            4_000,
+        )
+        .is_incomplete
+    };
+    assert!(is_incomplete(0) && !is_incomplete(1));
+}
+
+#[test]
+fn findings_last_until_their_requests_are_guarded() {
+    let live = Live::new();
+    let mut state = basics();
+    let mut write = |steps: &[&str]| {
+        state = steps
+            .iter()
+            .fold(state.clone(), |state, routes| with_routes(&state, routes));
+        live.store(Arc::new(live.load().rebuilt(&state)));
+        let findings = live.examine_guards(&state, None);
+        findings
+            .all
+            .iter()
+            .map(|finding| format!("{:?} {}", finding.class, finding.dismissal(&state)))
+            .join(", ")
+    };
+    assert_eq!(write(&["/a +keys, ~/[ab].*"]), "Hole 2");
+    assert_eq!(write(&[", , =/a +keys"]), "Hole 2");
+    assert_eq!(write(&[", /b"]), "");
+    assert_eq!(write(&[", /b +keys", ", /b", ", , /c"]), "Loss 6");
+    assert_eq!(write(&[", /b +limit"]), "Loss 6");
+    assert_eq!(write(&[", /b +keys"]), "Loss 9");
+}
