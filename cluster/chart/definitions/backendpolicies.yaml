@@ -309,6 +309,7 @@ spec:
         required:
         - spec
         type: object
+        x-kubernetes-preserve-unknown-fields: true
     served: true
     storage: true
     subresources:
@@ -322,7 +323,7 @@ metadata:
   name: backendpolicies.raftgate.internal
 spec:
   matchConditions:
-  - expression: oldObject == null || object.spec != oldObject.spec
+  - expression: oldObject == null || object.spec != oldObject.spec || dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).exists(k, !(k in dyn(oldObject)))
     name: changed
   matchConstraints:
     resourceRules:
@@ -342,6 +343,7 @@ spec:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
+      dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).map(k, ' ' + k).join('') +
       variables.spec.filter(k, !(k in ['targetRefs','protocol','tls','proxyProtocol','closeWhenDown','hostHeader','loadBalancing','connectTimeout','healthCheck','limits','breaker'])).map(k, ' spec.' + k).join('') +
       (!('targetRefs' in variables.spec) ? '' : variables.spec['targetRefs'] == null ? ' spec.targetRefs' : variables.spec['targetRefs'].map(v15, v15.filter(k, !(k in ['group','kind','name','sectionName'])).map(k, ' spec.targetRefs[].' + k).join('')).join('')) +
       (!('tls' in variables.spec) ? '' : variables.spec['tls'] == null ? ' spec.tls' : variables.spec['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify','subjectAltNames'])).map(k, ' spec.tls.' + k).join('') +

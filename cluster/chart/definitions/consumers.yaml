@@ -177,6 +177,7 @@ spec:
         required:
         - spec
         type: object
+        x-kubernetes-preserve-unknown-fields: true
     served: true
     storage: true
     subresources:
@@ -190,7 +191,7 @@ metadata:
   name: consumers.raftgate.internal
 spec:
   matchConditions:
-  - expression: oldObject == null || object.spec != oldObject.spec
+  - expression: oldObject == null || object.spec != oldObject.spec || dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).exists(k, !(k in dyn(oldObject)))
     name: changed
   matchConstraints:
     resourceRules:
@@ -210,6 +211,7 @@ spec:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
+      dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).map(k, ' ' + k).join('') +
       variables.spec.filter(k, !(k in ['enabled','groups','apiKeys','passwords','certificates','subjects'])).map(k, ' spec.' + k).join('') +
       (!('groups' in variables.spec) ? '' : variables.spec['groups'] == null ? ' spec.groups' : '') +
       (!('apiKeys' in variables.spec) ? '' : variables.spec['apiKeys'] == null ? ' spec.apiKeys' : variables.spec['apiKeys'].map(v12, v12.filter(k, !(k in ['name','key'])).map(k, ' spec.apiKeys[].' + k).join('') +

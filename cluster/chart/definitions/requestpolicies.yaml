@@ -112,6 +112,33 @@ spec:
                     type: array
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              appliesTo:
+                description: Limits all sections to these requests, wherever the policy is attached.
+                nullable: true
+                properties:
+                  exceptPaths:
+                    description: The paths to which the policy does not apply, each with all paths below it.
+                    items:
+                      type: string
+                    maxItems: 64
+                    nullable: true
+                    type: array
+                  hostnames:
+                    description: The hosts, such as `shop.example.com` or `*.example.com`. Defaults to all.
+                    items:
+                      type: string
+                    maxItems: 64
+                    nullable: true
+                    type: array
+                  paths:
+                    description: The paths, each with all paths below it. Defaults to all.
+                    items:
+                      type: string
+                    maxItems: 64
+                    nullable: true
+                    type: array
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               authentication:
                 description: The accepted kinds of credentials. A request needs one of them.
                 nullable: true
@@ -1207,6 +1234,7 @@ spec:
         required:
         - spec
         type: object
+        x-kubernetes-preserve-unknown-fields: true
     served: true
     storage: true
     subresources:
@@ -1220,7 +1248,7 @@ metadata:
   name: requestpolicies.raftgate.internal
 spec:
   matchConditions:
-  - expression: oldObject == null || object.spec != oldObject.spec
+  - expression: oldObject == null || object.spec != oldObject.spec || dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).exists(k, !(k in dyn(oldObject)))
     name: changed
   matchConstraints:
     resourceRules:
@@ -1240,9 +1268,16 @@ spec:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
-      variables.spec.filter(k, !(k in ['targetRefs','enabled','addresses','respond','rateLimit','authentication','externalAuth','access','limits','script','cache','cors','securityHeaders','compression','errorPages','requestHeaderModifier','responseHeaderModifier','offeredTo'])).map(k, ' spec.' + k).join('') +
+      dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).map(k, ' ' + k).join('') +
+      variables.spec.filter(k, !(k in ['targetRefs','enabled','appliesTo','addresses','respond','rateLimit','authentication','externalAuth','access','limits','script','cache','cors','securityHeaders','compression','errorPages','requestHeaderModifier','responseHeaderModifier','offeredTo'])).map(k, ' spec.' + k).join('') +
       (!('targetRefs' in variables.spec) ? '' : variables.spec['targetRefs'] == null ? ' spec.targetRefs' : variables.spec['targetRefs'].map(v15, v15.filter(k, !(k in ['group','kind','name','sectionName'])).map(k, ' spec.targetRefs[].' + k).join('')).join('')) +
+      (!('appliesTo' in variables.spec) ? '' : variables.spec['appliesTo'] == null ? ' spec.appliesTo' : variables.spec['appliesTo'].filter(k, !(k in ['hostnames','paths','exceptPaths'])).map(k, ' spec.appliesTo.' + k).join('') +
+      (variables.spec['appliesTo'].all(k, variables.spec['appliesTo'][k] == []) ? ' spec.appliesTo' : '') +
+      (!('hostnames' in variables.spec['appliesTo']) ? '' : variables.spec['appliesTo']['hostnames'] == null ? ' spec.appliesTo.hostnames' : '') +
+      (!('paths' in variables.spec['appliesTo']) ? '' : variables.spec['appliesTo']['paths'] == null ? ' spec.appliesTo.paths' : '') +
+      (!('exceptPaths' in variables.spec['appliesTo']) ? '' : variables.spec['appliesTo']['exceptPaths'] == null ? ' spec.appliesTo.exceptPaths' : '')) +
       (!('addresses' in variables.spec) ? '' : variables.spec['addresses'] == null ? ' spec.addresses' : variables.spec['addresses'].filter(k, !(k in ['allow','deny'])).map(k, ' spec.addresses.' + k).join('') +
+      (variables.spec['addresses'].all(k, variables.spec['addresses'][k] == []) ? ' spec.addresses' : '') +
       (!('allow' in variables.spec['addresses']) ? '' : variables.spec['addresses']['allow'] == null ? ' spec.addresses.allow' : '') +
       (!('deny' in variables.spec['addresses']) ? '' : variables.spec['addresses']['deny'] == null ? ' spec.addresses.deny' : '')) +
       (!('respond' in variables.spec) ? '' : variables.spec['respond'] == null ? ' spec.respond' : variables.spec['respond'].filter(k, !(k in ['statusCode','contentType','body','retryAfter','exemptAddresses'])).map(k, ' spec.respond.' + k).join('') +

@@ -49,6 +49,7 @@ subjects: [{kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .top
 {{- end -}}
 
 {{- define "raftgate.policyRules" }}
+- {apiGroups: [""], resources: [events], verbs: [create, patch]}
 - {apiGroups: [raftgate.internal], resources: [requestpolicies, backendpolicies, consumers], verbs: [list, watch]}
 - {apiGroups: [raftgate.internal], resources: [requestpolicies/status, backendpolicies/status, consumers/status], verbs: [patch]}
 {{- end -}}

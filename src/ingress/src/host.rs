@@ -49,6 +49,22 @@ pub fn plan_host<'a>(context: Context<'_>, host: &str, all: &'a Ingresses) -> Pl
 }
 
 impl<'a> Planner<'a, '_> {
+    /// Returns true if the Ingress or the Service of a path may keep requests from its backend.
+    fn is_guarded(&self, location: &Location<'_>) -> bool {
+        let namespace = &location.ingress.owner.namespace;
+        let has_policies = location.path.service().is_some_and(|service| {
+            let port = self
+                .port(namespace, &service.name, &service.port())
+                .unwrap_or(service.port());
+            let fields = self
+                .context
+                .cluster
+                .service_fields(namespace, &service.name, &port);
+            fields.map_or(true, |fields| fields.contains_key("policies"))
+        });
+        has_policies || location.ingress.options.may_guard()
+    }
+
     /// Plans the paths that the Ingresses have for `source`.
     fn serve(&mut self, source: &str) {
         let ingresses = self.all.with_rules_for(source);
@@ -68,7 +84,7 @@ impl<'a> Planner<'a, '_> {
                     it.path.path
                 )),
             );
-            it.ingress.options.may_guard()
+            self.is_guarded(it)
         });
         self.find_certificate(&ingresses);
         let served = self
@@ -311,7 +327,7 @@ impl<'a> Planner<'a, '_> {
         let refuse = |location: &&Location<'a>| {
             // A root keeps its host's requests from wider hosts.
             let is_guarded =
-                ingress.options.may_guard() || server.clients.is_some() || location.path.is_default;
+                self.is_guarded(location) || server.clients.is_some() || location.path.is_default;
             Unserved {
                 kind: Kind::Route,
                 is_guarded,

@@ -40,7 +40,7 @@ pub fn suggested_resource(name: &Name, kind: Kind, state: &State) -> String {
 }
 
 /// Returns the case-insensitive Levenshtein distance, or `usize::MAX` if `left` is too long.
-fn distance(left: &str, right: &str) -> usize {
+pub fn distance(left: &str, right: &str) -> usize {
     if left.len() > NAME_BYTES_MAX {
         return usize::MAX;
     }

@@ -15,3 +15,16 @@ pub fn in_repository(path: impl AsRef<Path>) -> PathBuf {
     let this_crate = Path::new(env!("CARGO_MANIFEST_DIR"));
     this_crate.ancestors().nth(2).unwrap().join(path)
 }
+
+/// Returns the seeds that an environment variable names, as in `17..18`, or else the first `count`.
+pub fn seeds(variable: &str, count: u64) -> std::ops::Range<u64> {
+    let Ok(text) = std::env::var(variable) else {
+        return 0..count;
+    };
+    let range = text
+        .split_once("..")
+        .and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
+    range
+        .filter(|range| !range.is_empty())
+        .unwrap_or_else(|| panic!("{variable} is a range such as 0..5000, found {text:?}"))
+}

@@ -38,7 +38,8 @@ def status():
 
 
 def change_discovery(**fields):
-    apply("Discovery", "k8s", read("get", "discovery", "k8s")["spec"] | fields)
+    spec = read("get", "discovery", "k8s")["spec"] | fields
+    apply("Discovery", "k8s", {name: value for name, value in spec.items() if value is not None})
 
 
 def expressions():
@@ -101,6 +102,23 @@ def request_policy():
     misspelt = json.dumps(new("RequestPolicy", "shop/key", spec={"access": {"allow": [{"group": ["a"]}]}}))
     command = ("kubectl", "--kubeconfig", kube.kubeconfig, "apply", "--dry-run=server", "--validate=false", "-f", "-")
     within(20, lambda: "fields: spec.access.allow[].group;" in run(*command, input=misspelt, check=False))
+    stray = new("RequestPolicy", "shop/key", spec={"authentication": {"apiKey": {}}}) | {"access": {"allow": [{"groups": ["a"]}]}}
+    emptied = new("RequestPolicy", "shop/office", spec={"addresses": {"allow": None}})
+    for document, field in ((stray, "access"), (emptied, "spec.addresses")):
+        output = run(*command, input=json.dumps(document), check=False)
+        assert f"fields: {field}" in output, output
+
+
+def unread_policy():
+    put(kube, route("shop/aimed", rule("/aimed", "web", kind="Exact")))
+    spec = {"targetRefs": [{"kind": "HTTPRoute", "name": "aimed"}], "authentication": {"apiKey": {}}}
+    put(kube, new("RequestPolicy", "shop/aimed", spec=spec))
+    within(20, lambda: nodes.statuses("/aimed"), {401})
+    change_discovery(policies=None)
+    within(20, lambda: nodes.statuses("/aimed"), {500})
+    within(20, lambda: "raftgate delete policy" in status())
+    change_discovery(policies={})
+    within(20, lambda: nodes.statuses("/aimed"), {401})
 
 
 def examples_of_the_manual():
@@ -126,6 +144,6 @@ def routability():
     assert get(kube, "Service", "default/inner-raftgate")["reason"] == "NotFound"
 
 
-for check in (expressions, budget, listener_filters, later_default, request_policy, examples_of_the_manual, routability):
+for check in (expressions, budget, listener_filters, later_default, request_policy, unread_policy, examples_of_the_manual, routability):
     check()
     print("passed:", check.__name__, flush=True)

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::model::managed::{Control, ManagedBy};
+use crate::model::managed::{Control, ManagedBy, is_unread};
 use crate::model::{CommandBody, Operation, State};
 use crate::protocol::problem::Problem;
 
@@ -31,6 +31,8 @@ fn refusal(state: &State, operation: &Operation) -> Option<String> {
         return changes_settings.then(|| format!("{key} is applied from the file {} of the leader; change that file, or only `paused`", owner.name));
     }
     match control {
+        // This is the explicit release of such a guard.
+        Control::Active if written.is_none() && is_unread(stored?) => None,
         Control::Active => Some(format!(
             "{key} is derived from {owner}; change that object in Kubernetes, or set `paused: true` in Discovery \"{discovery}\""
         )),

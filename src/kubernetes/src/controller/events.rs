@@ -1,50 +1,76 @@
-//! Reports the findings of each Ingress in one Event, because its status has no conditions.
+//! Reports the findings of each Ingress in one Event, because its status has no conditions. A
+//! RequestPolicy gets an Event if requests skip or lose its guard.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use itertools::Itertools as _;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::findings::SKIPPED;
+use super::status::View;
 use crate::ingress::Verdict;
-use crate::server::{Call, Id, ObjectKind, Store};
-use crate::translation::{Translation, digest};
+use crate::server::{Call, Id, Object, ObjectKind};
+use crate::translation::{Fault, digest};
 
 /// The time after which Events are written again. The API server keeps them for an hour.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 const MESSAGE_CHARS_MAX: usize = 1024;
+/// The start of the name in the ID of a RequestPolicy's Event.
+const OF_POLICY: &str = "RequestPolicy/";
 
 #[derive(Default)]
 pub(super) struct Events {
     /// The message of each Event, and its time.
     reported: BTreeMap<Id, (String, SystemTime)>,
     repeat_at: Option<Instant>,
+    /// The findings that [`Events::due`] last saw.
+    findings: Rc<BTreeMap<Id, Fault>>,
 }
 
 impl Events {
-    /// Returns the Events that are about to expire.
-    pub(super) fn due(&mut self, now: Instant) -> Vec<Id> {
-        if now < *self.repeat_at.get_or_insert(now + REPEAT_INTERVAL) {
-            return Vec::new();
+    /// Returns the Events that are new, or about to expire. That of a loss is not repeated.
+    pub(super) fn due(&mut self, view: &View<'_>) -> Vec<Id> {
+        let is_repeated = view.now >= *self.repeat_at.get_or_insert(view.now + REPEAT_INTERVAL);
+        let former = std::mem::replace(&mut self.findings, Rc::clone(view.findings));
+        let is_due = |(id, fault): &(&Id, &Fault)| {
+            id.kind == ObjectKind::RequestPolicy
+                && (former.get(id) != Some(fault) || (is_repeated && fault.reason == SKIPPED))
+        };
+        let policies = view.findings.iter().filter(is_due);
+        let mut due = Vec::from_iter(policies.map(|(id, _)| {
+            Id::new(
+                ObjectKind::Event,
+                &id.namespace,
+                &format!("{OF_POLICY}{}", id.name),
+            )
+        }));
+        if is_repeated {
+            self.repeat_at = None;
+            let reported = std::mem::take(&mut self.reported).into_keys();
+            due.extend(reported.filter(|id| !id.name.starts_with(OF_POLICY)));
         }
-        self.repeat_at = None;
-        std::mem::take(&mut self.reported).into_keys().collect()
+        due
     }
 
-    /// Returns the write of an Event, whose ID has the name of its Ingress. It is the same until the findings change.
-    pub(super) fn call(
-        &mut self,
-        id: &Id,
-        translation: &Translation,
-        store: &Store,
-    ) -> Option<Call> {
+    /// Returns the write of an Event, whose ID has the name of its object. It is the same until the findings change.
+    pub(super) fn call(&mut self, id: &Id, view: &View<'_>) -> Option<Call> {
+        let View {
+            translation, store, ..
+        } = view;
+        if let Some(name) = id.name.strip_prefix(OF_POLICY) {
+            let policy = store.get(&Id::new(ObjectKind::RequestPolicy, &id.namespace, name))?;
+            let fault = view.findings.get(&policy.id)?;
+            return Some(self.write(id, view, policy, "Warning", fault));
+        }
         let ingress = store
             .get(&Id {
                 kind: ObjectKind::Ingress,
                 ..id.clone()
             })
-            .filter(|it| translation.ingresses.contains(&it.id))?;
+            .filter(|ingress| translation.ingresses.contains(&ingress.id))?;
         let findings = translation.ingresses.findings(&ingress.id);
         let (kind, reason) = match findings.last().map(|it| it.verdict) {
             Some(Verdict::Refused) => ("Warning", "Refused"),
@@ -56,12 +82,28 @@ impl Events {
         let message = if all.is_empty() {
             "all paths are served as written".to_owned()
         } else {
-            all.chars().take(MESSAGE_CHARS_MAX).collect()
+            all
         };
+        Some(self.write(id, view, ingress, kind, &Fault { reason, message }))
+    }
+
+    fn write(
+        &mut self,
+        id: &Id,
+        view: &View<'_>,
+        object: &Object,
+        kind: &str,
+        fault: &Fault,
+    ) -> Call {
+        let View {
+            translation, store, ..
+        } = view;
+        let message: String = fault.message.chars().take(MESSAGE_CHARS_MAX).collect();
+        let version = format!("{}/v1", object.id.kind.group());
         let known = self.reported.get(id).filter(|(known, _)| *known == message);
         let at = known.map_or_else(SystemTime::now, |(_, at)| *at);
         let time = humantime::format_rfc3339_seconds(at).to_string();
-        let uid = &ingress.metadata.uid;
+        let uid = &object.metadata.uid;
         let name = format!(
             "raftgate.{}",
             digest(&format!("{uid}{}", translation.settings.cluster_label))
@@ -70,15 +112,15 @@ impl Events {
             "apiVersion": "v1",
             "kind": "Event",
             "metadata": {"name": name, "namespace": id.namespace},
-            "involvedObject": {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "namespace": id.namespace, "name": id.name, "uid": uid},
+            "involvedObject": {"apiVersion": version, "kind": object.id.kind.to_string(), "namespace": id.namespace, "name": object.id.name, "uid": uid},
             "source": {"component": "raftgate"},
             "type": kind,
-            "reason": reason,
+            "reason": fault.reason,
             "message": message,
             "firstTimestamp": time,
             "lastTimestamp": time,
         });
         self.reported.insert(id.clone(), (message, at));
-        Some(Call::apply(&store.path(&Id { name, ..id.clone() }), &event))
+        Call::apply(&store.path(&Id { name, ..id.clone() }), &event)
     }
 }

@@ -6,6 +6,7 @@
 mod busy;
 mod defaults;
 mod events;
+mod findings;
 mod infrastructure;
 mod loss;
 mod resources;
@@ -264,7 +265,9 @@ impl Controller {
                 .start(|id| self.infrastructure.call(id, store, None));
         };
         let served = tracker.served();
+        let findings = statuses.findings(&served, &state, &translation.settings.discovery);
         let view = View {
+            findings: &findings,
             translation,
             store,
             state: &state,
@@ -274,7 +277,7 @@ impl Controller {
             now: Instant::now(),
         };
         self.writes.mark(statuses.due(&view));
-        self.writes.mark(events.due(view.now));
+        self.writes.mark(events.due(&view));
         // A Service must not send to a port whose assignment a later leader would not know.
         let planned = resources
             .has_ports(translation)
@@ -289,7 +292,7 @@ impl Controller {
                 }
                 Some(call)
             }
-            ObjectKind::Event => events.call(id, translation, store),
+            ObjectKind::Event => events.call(id, &view),
             _ => statuses.call(id, &view),
         });
         self.writes.mark_later(kept);

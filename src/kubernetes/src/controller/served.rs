@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use crate::discovery::Options;
 use crate::model::{Kind, Name, NodeId, Revision};
 use crate::raft::MemberStatus;
 use crate::table::IssuerProblem;
+use crate::table::witness::Findings;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The silence after which a member outside Kubernetes no longer counts.
@@ -41,6 +43,8 @@ pub(super) struct Served {
     pub(super) failures: BTreeMap<String, String>,
     /// The reason why this node cannot use a policy's issuer.
     pub(super) issuers: BTreeMap<Name, IssuerProblem>,
+    /// The requests that get around a guard, or have lost one.
+    pub(super) findings: Arc<Findings>,
 }
 
 /// A handle to the task that follows the proxies.
@@ -108,6 +112,12 @@ async fn track(
         };
         served.obstacle = check.await.err();
         served.issuers = issuer_problems(&options, revision).await;
+        let live = Arc::clone(&options.live);
+        let state = options.node.state();
+        match tokio::task::spawn_blocking(move || live.examine_guards(&state, None)).await {
+            Ok(findings) => served.findings = findings,
+            Err(error) => tracing::warn!(%error, "the guards of a revision were not checked"),
+        }
         sender.send_if_modified(|it| *std::mem::replace(it, Rc::new(served.clone())) != served);
         let is_fetching = served
             .issuers

@@ -1,6 +1,7 @@
 //! Tests of the controller's parts, and its writes for the cases in `translation/tests`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_testing::wait::until;
@@ -15,7 +16,7 @@ use super::served::{Pods, Served, Tracker};
 use super::status::{Statuses, View, affects_ingresses};
 use crate::model::{Kind, State};
 use crate::server::{Call, Change, Id, ObjectKind, Store};
-use crate::table::{NodeListeners, Snapshot};
+use crate::table::{Live, NodeListeners, Snapshot};
 use crate::tests::node::Leader;
 use crate::translation::{Settings, Translation};
 
@@ -25,6 +26,7 @@ pub(crate) struct Writer {
     statuses: Statuses,
     events: Events,
     served: Served,
+    live: Live,
     /// The objects that may need a write.
     pub(crate) dirty: BTreeSet<Id>,
     /// The failures of earlier writes.
@@ -39,6 +41,7 @@ impl Writer {
             statuses: Statuses::default(),
             events: Events::default(),
             served: Served::default(),
+            live: Live::new(),
             dirty: BTreeSet::new(),
             errors: BTreeMap::new(),
             now: Instant::now(),
@@ -85,7 +88,13 @@ impl Writer {
         if self.served.obstacle.is_none() {
             self.served.revision = Some(state.revision());
         }
+        self.live.store(Arc::new(table.clone()));
+        self.served.findings = self.live.examine_guards(state, None);
+        let findings = self
+            .statuses
+            .findings(&self.served, state, &translation.settings.discovery);
         let view = View {
+            findings: &findings,
             translation,
             store,
             state,
@@ -95,7 +104,7 @@ impl Writer {
             now: self.now,
         };
         self.dirty.extend(self.statuses.due(&view));
-        self.dirty.extend(self.events.due(self.now));
+        self.dirty.extend(self.events.due(&view));
         let with_call = |id: Id| {
             let call = match id.kind {
                 _ if self.errors.contains_key(&id) => None,
@@ -103,7 +112,7 @@ impl Writer {
                     self.infrastructure
                         .call(&id, store, Some(&translation.gateways))
                 }
-                ObjectKind::Event => self.events.call(&id, translation, store),
+                ObjectKind::Event => self.events.call(&id, &view),
                 _ => self.statuses.call(&id, &view),
             };
             Some((id, call?))

@@ -76,7 +76,7 @@ impl ObjectKind {
     }
 
     /// Returns the kind that a policy's target names, even in another letter case.
-    pub(super) fn of_target(name: &str) -> Option<ObjectKind> {
+    pub(crate) fn of_target(name: &str) -> Option<ObjectKind> {
         let mut all = Self::OF_GATEWAYS
             .into_iter()
             .chain([Self::Service, Self::Ingress]);

@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::ObjectKind;
+use crate::model::spelling::distance;
 
 /// The label that names the Service of an EndpointSlice.
 pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -128,7 +129,7 @@ impl Object {
             ObjectKind::Ingress | ObjectKind::IngressClass => {
                 !key.starts_with("kubectl.kubernetes.io/")
             }
-            _ => key.starts_with("raftgate.internal/"),
+            _ => key.starts_with("raftgate.internal/") || Object::may_name_policies(key),
         });
         let id = Id {
             kind,
@@ -141,6 +142,34 @@ impl Object {
             spec: spec.into(),
             status: status.into(),
         }
+    }
+
+    /// Returns a policy of which only the targets are known.
+    pub(crate) fn with_targets(id: Id, targets: &Value) -> Object {
+        Object {
+            id,
+            metadata: Metadata::default(),
+            spec: json!({"targetRefs": targets}).to_string().into(),
+            status: "{}".into(),
+        }
+    }
+
+    /// Returns true if the key of an annotation or a label is `raftgate.internal/policies`, or is close to it.
+    pub(crate) fn may_name_policies(key: &str) -> bool {
+        let key = key.to_ascii_lowercase().replace(['-', '_'], "");
+        let (prefix, name) = key
+            .rsplit_once(['/', '.'])
+            .or(key.split_at_checked("raftgate".len()))
+            .unwrap_or_default();
+        let name = name.trim_start_matches("request");
+        let is_ours = prefix
+            .split(['.', '/'])
+            .any(|label| distance(label.trim_end_matches("internal"), "raftgate") <= 2);
+        let is_close = ["policy", "policies"]
+            .iter()
+            .any(|own| distance(name, own) <= 2);
+        is_ours
+            && (is_close || name.starts_with("polic") || key.starts_with("raftgate.internal/pol"))
     }
 
     /// Parses the spec, which counts as empty if that fails. This suits only objects whose absence

@@ -115,6 +115,13 @@ fn unknown_fields(ty: &Type, value: &str, path: &str) -> Option<String> {
                     " +\n(!('{name}' in {value}) ? '' : {member} == null ? ' {path}' : {inner})"
                 ))
             });
+            // `kubectl apply` drops an empty `allow:` before the API server sees it.
+            let emptied = format!(" +\n({value}.all(k, {value}[k] == []) ? ' {path}' : '')");
+            let own = if matches!(path, "spec.addresses" | "spec.appliesTo") {
+                own + &emptied
+            } else {
+                own
+            };
             Some(own + &below.collect::<String>())
         }
         _ => None,
@@ -146,6 +153,7 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
         "description": description,
         "required": ["spec"],
         "properties": {"spec": spec, "status": status},
+        PRESERVED: true,
     });
     let definition = json!({
         "group": OBJECT_GROUP,
@@ -162,11 +170,17 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
     });
     let rule = json!({"apiGroups": [OBJECT_GROUP], "apiVersions": ["v1"], "resources": [plural], "operations": ["CREATE", "UPDATE"]});
     let unknown = unknown_fields(kind.spec(), "variables.spec", "spec").unwrap();
+    // A section with too little indentation is next to `spec`.
+    let strays = "dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status']))";
+    let unknown = format!("{strays}.map(k, ' ' + k).join('') +\n{unknown}");
+    let is_changed = format!(
+        "oldObject == null || object.spec != oldObject.spec || {strays}.exists(k, !(k in dyn(oldObject)))"
+    );
     let advice = format!("; `kubectl explain {plural}.spec` lists the valid ones");
     let policy = json!({
         "matchConstraints": {"resourceRules": [rule]},
         // An object that already has an unknown field can still lose a finalizer.
-        "matchConditions": [{"name": "changed", "expression": "oldObject == null || object.spec != oldObject.spec"}],
+        "matchConditions": [{"name": "changed", "expression": is_changed}],
         "variables": [
             {"name": "spec", "expression": "dyn(object.spec)"},
             {"name": "unknown", "expression": unknown},

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::own_objects::is_guard;
 use super::reader::{Checked, Fault, Reader, digest};
 use crate::admission::{self, Sealer};
 use crate::model::ResourceKey;
@@ -108,6 +109,10 @@ impl Admissions {
     ) -> Option<Checked<Vec<String>>> {
         let (id, keyring) = (&object.id, &reader.settings.keyring);
         spec["managedBy"] = reader.owner(object);
+        // See `unread`.
+        if is_guard(object) && spec["enabled"] != false && !object.targets().is_empty() {
+            spec["managedBy"]["targets"] = object.spec::<Value>()["targetRefs"].take();
+        }
         let text = spec.to_string();
         let location = SecretLocation {
             kind: key.kind,

@@ -110,15 +110,20 @@ pub(super) fn named(
     (Attached { name, usage }, resolved)
 }
 
-/// Returns a policy that fails closed if an annotation looks like [`ANNOTATION`].
+/// Returns a policy that fails closed if an annotation or a label looks like [`ANNOTATION`].
 fn misspelt_annotation(target: &Object) -> Option<(Attached, Checked)> {
-    let is_similar = |key: &&String| {
-        let lower = key.to_ascii_lowercase();
-        *key != ANNOTATION && lower.starts_with("raftgate.") && lower.contains("/pol")
-    };
-    let key = target.metadata.annotations.keys().find(is_similar)?;
+    let annotations = target
+        .metadata
+        .annotations
+        .keys()
+        .filter(|key| *key != ANNOTATION);
+    let labels = target.metadata.labels.keys().map(|key| ("label", key));
+    let mut keys = annotations
+        .map(|key| ("unknown annotation", key))
+        .chain(labels);
+    let (noun, key) = keys.find(|(_, key)| Object::may_name_policies(key))?;
     let message = format!(
-        "{} has the unknown annotation {key}; write {ANNOTATION}",
+        "{} has the {noun} {key}; write the annotation {ANNOTATION} instead",
         target.id
     );
     let fault = Fault::new("PolicyNotFound", message);
@@ -131,6 +136,19 @@ fn misspelt_annotation(target: &Object) -> Option<(Attached, Checked)> {
     };
     let name = MARK.to_owned();
     Some((Attached { name, usage }, Err(fault)))
+}
+
+/// Returns true if an object names a policy, or is the target of one.
+pub(super) fn exist(reader: &Reader<'_>, target: &Object) -> bool {
+    let mut keys = target
+        .metadata
+        .annotations
+        .keys()
+        .chain(target.metadata.labels.keys());
+    keys.any(|key| Object::may_name_policies(key))
+        || !reader
+            .policies_of(ObjectKind::RequestPolicy, &target.id)
+            .is_empty()
 }
 
 /// Returns the sections of `target` that a policy selects, or `None` if it selects the whole object.

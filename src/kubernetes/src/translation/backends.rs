@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::attachments::Use;
+use super::attachments::{self, Use};
 use super::certificates::authorities;
 use super::fields::Read;
 use super::objects::Reference;
@@ -88,6 +88,14 @@ impl<'a> Backends<'a> {
             ));
         }
         Ok(name)
+    }
+
+    /// Returns true if the Service of a reference has a RequestPolicy.
+    pub(super) fn has_policies(&self, reference: &Reference) -> bool {
+        let service = self
+            .reader
+            .resolve(self.route, reference, ObjectKind::Service, "", "");
+        service.is_ok_and(|service| attachments::exist(self.reader, service))
     }
 
     /// Plans the service for a reference.

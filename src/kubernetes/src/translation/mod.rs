@@ -24,6 +24,7 @@ mod service_policies;
 mod services;
 #[cfg(test)]
 mod tests;
+mod unread;
 mod uses;
 
 use std::collections::btree_map::Entry;
@@ -45,14 +46,17 @@ pub(crate) use self::own_objects::ObjectReport;
 pub(crate) use self::ports::Ports;
 pub(crate) use self::reader::{Checked, Fault, Settings, digest, validated};
 use self::reader::{Input, Reader, Resources};
-pub(crate) use self::routes::RouteReport;
+pub(crate) use self::routes::{DETACHED, RouteReport};
 pub(crate) use self::services::{CLUSTER_LABEL, service_id, slice_id};
+use self::unread::Unread;
 use crate::model::{ResourceKey, State};
 use crate::server::{Change, Defaults, Id, ObjectKind, Store};
 
 /// The part that is translated at a time. A unit depends only on those before it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Unit {
+    /// The guards that cannot be read.
+    Unread,
     /// A RequestPolicy, a BackendPolicy or a Consumer.
     Object(Rc<Id>),
     Gateways,
@@ -91,6 +95,7 @@ pub(crate) struct Translation {
     pub(crate) ingresses: Ingresses,
     pub(crate) objects: BTreeMap<Id, ObjectReport>,
     admissions: Admissions,
+    unread: Option<Rc<Unread>>,
     /// The uses of each RequestPolicy and BackendPolicy, with the units that have them.
     uses: BTreeMap<Id, BTreeMap<Use, BTreeSet<Unit>>>,
     /// The planned resources, each with the number of units that need it.
@@ -122,6 +127,7 @@ impl Translation {
             ingresses: Ingresses::default(),
             objects: BTreeMap::new(),
             admissions: Admissions::default(),
+            unread: None,
             uses: BTreeMap::new(),
             resources: BTreeMap::new(),
             attached: BTreeMap::new(),
@@ -133,7 +139,7 @@ impl Translation {
             sealed: Sealed::default(),
             footprints: BTreeMap::new(),
             readers: BTreeMap::new(),
-            dirty: BTreeSet::from([Unit::Gateways, Unit::IngressListeners]),
+            dirty: BTreeSet::from([Unit::Unread, Unit::Gateways, Unit::IngressListeners]),
         }
     }
 
@@ -258,8 +264,9 @@ impl Translation {
             ))
         });
         let parent = self.gateways.flawed.first_key_value();
-        route
+        self.unread_problem()
             .into_iter()
+            .chain(route)
             .chain(parent.map(|(id, problem)| format!("{id} is not fully served: {problem}")))
             .chain(self.sealed.problem())
     }
@@ -279,10 +286,13 @@ impl Translation {
         let mut effects = Effects::default();
         let settings = self.settings.clone();
         let defaults = Rc::clone(&self.defaults);
+        let unread = self.follow_unread(state);
         while let Some(unit) = self.next_unit() {
             let shortages = self.expressions.shortages(&unit);
-            let reader = Reader::new(store, state, &settings, &defaults, shortages.as_ref());
+            let mut reader = Reader::new(store, state, &settings, &defaults, shortages.as_ref());
+            reader.unread = &unread.objects;
             match (&unit, &settings.ingress) {
+                (Unit::Unread, _) => unread.plan(&reader),
                 (Unit::Object(id), _) => {
                     let report = store
                         .get(id)
@@ -424,7 +434,7 @@ impl Translation {
                 .or_default()
                 .insert(unit.clone());
         }
-        if !new.inputs.is_empty() {
+        if !new.inputs.is_empty() || !new.resources.is_empty() {
             self.footprints.insert(unit, new);
         }
     }

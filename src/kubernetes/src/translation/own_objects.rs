@@ -25,6 +25,8 @@ pub(crate) struct ObjectReport {
     pub(crate) is_enabled: bool,
     /// Whether it is a RequestPolicy that can refuse requests.
     pub(crate) is_guard: bool,
+    /// Whether it has `addresses` without a network, as `kubectl apply` leaves an empty `allow:`.
+    pub(crate) has_empty_addresses: bool,
 }
 
 /// Resolves the references of one object.
@@ -190,6 +192,15 @@ pub(super) fn backend_fields(reader: &Reader<'_>, policy: &Object, plans: bool) 
     Ok(valid)
 }
 
+/// Returns true for a RequestPolicy that may refuse requests.
+pub(super) fn is_guard(object: &Object) -> bool {
+    let spec: BTreeMap<String, Value> = object.spec();
+    let mut sections = spec
+        .keys()
+        .filter(|name| !matches!(name.as_str(), "targetRefs" | "responseHeaderModifier"));
+    object.id.kind == ObjectKind::RequestPolicy && sections.any(|name| may_be_guard(name))
+}
+
 /// Plans the resource of an object, unless it is invalid.
 pub(super) fn translate(
     reader: &Reader<'_>,
@@ -217,13 +228,16 @@ pub(super) fn translate(
         }
     };
     let spec: BTreeMap<String, Value> = object.spec();
-    let mut sections = spec
-        .keys()
-        .filter(|it| !matches!(it.as_str(), "targetRefs" | "responseHeaderModifier"));
+    let lists_nothing = |section: &Value| {
+        ["allow", "deny"]
+            .iter()
+            .all(|list| section[list].as_array().is_none_or(Vec::is_empty))
+    };
     Some(ObjectReport {
         generation: reader.get(&object.id)?.metadata.generation,
         accepted,
         is_enabled: spec.get("enabled").is_none_or(|it| *it != false),
-        is_guard: ty == ObjectType::RequestPolicy && sections.any(|it| may_be_guard(it)),
+        is_guard: is_guard(object),
+        has_empty_addresses: spec.get("addresses").is_some_and(lists_nothing),
     })
 }

@@ -89,6 +89,8 @@ pub(super) struct Reader<'a> {
     pub(super) store: &'a Store,
     pub(super) state: &'a State,
     pub(super) settings: &'a Settings,
+    /// The guards that can no longer be read.
+    pub(super) unread: &'a [Object],
     defaults: &'a Defaults,
     /// The room for the expressions of each object that cannot have all.
     shortages: Option<&'a Counts>,
@@ -112,6 +114,7 @@ impl<'a> Reader<'a> {
             settings,
             defaults,
             shortages,
+            unread: &[],
             inputs: RefCell::default(),
             resources: RefCell::default(),
             wanted: RefCell::default(),
@@ -169,6 +172,19 @@ impl<'a> Reader<'a> {
         self.uses.borrow_mut().insert(usage);
     }
 
+    /// Records that the policies of `target` in its own namespace do not have their whole effect.
+    pub(super) fn note_fault(&self, target: &Id, fault: &Fault) {
+        let mut uses = self.uses.borrow_mut();
+        let own = uses
+            .iter()
+            .filter(|usage| usage.target == *target && usage.policy.namespace == target.namespace);
+        let faulty = Vec::from_iter(own.map(|usage| Use {
+            fault: Some(fault.clone()),
+            ..usage.clone()
+        }));
+        uses.extend(faulty);
+    }
+
     /// Returns the policies of a kind that target an object, oldest first.
     pub(super) fn policies_of(&self, kind: ObjectKind, target: &Id) -> Vec<&'a Object> {
         // An input for each route would cost memory in installations that have no policies.
@@ -178,6 +194,10 @@ impl<'a> Reader<'a> {
         let all = self
             .store
             .policies_of(target)
+            .chain(self.unread.iter().filter(|policy| {
+                policy.id.namespace == target.namespace
+                    && policy.targets().iter().any(|(id, _)| id == target)
+            }))
             .filter(|it| it.id.kind == kind);
         all.sorted_by_key(|it| it.age()).collect()
     }

@@ -13,6 +13,7 @@ use super::listeners::Listener;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Input, Reader, digest, validated};
 use super::rules::{self, Rules, Surroundings, Written};
+use crate::model::limits::PLACE_LEVEL;
 use crate::model::refusal::{Unserved, pattern_count, routes_of};
 use crate::model::{Kind, Name, hostname};
 use crate::server::{Id, Object, ObjectKind};
@@ -41,8 +42,11 @@ pub(crate) struct RouteReport {
     pub(super) unserved: Option<String>,
 }
 
-/// The rules of a route on some listeners, and the names of its policies there.
-type Variant = (Rules, Vec<String>);
+/// The reason of a policy whose route has lost a listener.
+pub(crate) const DETACHED: &str = "TargetDetached";
+
+/// The rules of a route on some listeners, the names of its policies there, and whether it is detached.
+type Variant = (Rules, Vec<String>, bool);
 
 /// The served listeners that have the same policies, and from which the backends look the same.
 #[derive(Default)]
@@ -50,6 +54,8 @@ struct Group<'a> {
     policies: Vec<&'a Attached>,
     client_certificate: Option<&'a Checked<Name>>,
     terminates: bool,
+    /// Whether the route only keeps its guards on these listeners, and serves no request there.
+    is_detached: bool,
     listeners: BTreeSet<&'a Name>,
 }
 
@@ -64,6 +70,7 @@ pub(super) fn translate(
     let spec = &read.spec;
     let mut parents = Vec::new();
     let mut attached = BTreeMap::new();
+    let mut lost = Vec::new();
     for raw in &spec.parent_refs {
         let reference = Reference::deserialize(raw).unwrap_or_default();
         let kinds = [ObjectKind::Gateway, ObjectKind::ListenerSet];
@@ -77,6 +84,13 @@ pub(super) fn translate(
             let listeners = attach(reader, &route.id, &spec.hostnames, parent, &reference);
             for listener in listeners.iter().flatten() {
                 attached.insert((id.clone(), listener.name.clone()), (parent, *listener));
+            }
+            match &listeners {
+                Err(fault) => lost.push((parent, fault.message.clone())),
+                Ok(all) if all.iter().all(|listener| listener.resource.is_none()) => {
+                    lost.push((parent, format!("its listeners of {id} are not valid")))
+                }
+                Ok(_) => {}
             }
             parents.push((raw.to_string(), listeners.map(drop)));
         }
@@ -94,12 +108,27 @@ pub(super) fn translate(
         policies: BTreeMap::new(),
         unserved: None,
     };
-    let groups = groups(attached.values().copied(), kind);
+    let mut groups = groups(attached.values().copied(), kind);
+    if !lost.is_empty()
+        && kind.is_route()
+        && has_own_policies(reader, route, &read.written)
+        && reader.feature_level() >= PLACE_LEVEL
+    {
+        let parents = lost.iter().map(|(parent, _)| *parent);
+        groups.push(detached_group(reader, &route.id, parents, &groups));
+    }
     if let Err(fault) = report.plan(reader, route, &read, groups) {
         report.unserved = Some(fault.message.clone());
         for (_, accepted) in &mut report.parents {
             *accepted = accepted.clone().and(Err(fault.clone()));
         }
+    }
+    if let Some((_, problem)) = lost.first() {
+        let message = format!(
+            "{} is detached, so its requests do not pass the policy: {problem}",
+            route.id
+        );
+        reader.note_fault(&route.id, &Fault::new(DETACHED, message));
     }
     report.unserved.take_if(|_| attached.is_empty());
     if !report.policies.is_empty() {
@@ -171,6 +200,7 @@ fn groups<'a>(
                 policies,
                 client_certificate,
                 terminates,
+                is_detached: false,
                 listeners: served.collect(),
             }),
         }
@@ -179,6 +209,44 @@ fn groups<'a>(
         groups.push(Group::default());
     }
     groups
+}
+
+/// Returns true if a route or one of its rules has a policy.
+fn has_own_policies(reader: &Reader<'_>, route: &Object, spec: &Value) -> bool {
+    let rules = spec["rules"].as_array().into_iter().flatten();
+    let mut filters = rules
+        .filter_map(|rule| rule["filters"].as_array())
+        .flatten();
+    attachments::exist(reader, route)
+        || filters
+            .any(|filter| filter["type"] == "ExtensionRef" || filter["type"] == "ExternalAuth")
+}
+
+/// Returns the listeners on which a route keeps its guards, although it does not attach to `parents`.
+/// A namespace that no listener admits must not affect the requests of others.
+fn detached_group<'a>(
+    reader: &Reader<'_>,
+    route: &Id,
+    parents: impl Iterator<Item = &'a Parent>,
+    served: &[Group<'_>],
+) -> Group<'a> {
+    let admits = |parent: &&Parent| {
+        parent
+            .listeners
+            .iter()
+            .any(|listener| listener.allowed.admits(reader, &parent.id, route, "Same"))
+    };
+    let listeners = parents.filter(admits).flat_map(|parent| &parent.listeners);
+    let names = listeners
+        .flat_map(|listener| &listener.resource)
+        .map(|key| &key.name);
+    Group {
+        is_detached: true,
+        listeners: names
+            .filter(|name| served.iter().all(|group| !group.listeners.contains(name)))
+            .collect(),
+        ..Group::default()
+    }
 }
 
 /// Returns the rules of a route. A flaw outside the rules concerns all of them.
@@ -278,14 +346,15 @@ impl RouteReport {
             };
             let rules = rules::translate(&mut backends, kind, &written, &surroundings, room);
             self.resolved = self.resolved.clone().and(fits).and(rules.resolved.clone());
-            let variant = (rules, policies);
+            let variant = (rules, policies, group.is_detached);
             match variants.iter_mut().find(|(other, _)| *other == variant) {
                 Some((_, all)) => all.extend(group.listeners),
                 None => variants.push((variant, group.listeners)),
             }
         }
         let mut result = conflict.map_or(Ok(()), Err);
-        for (index, ((rules, policies), listeners)) in variants.into_iter().enumerate() {
+        for (index, ((rules, policies, is_detached), listeners)) in variants.into_iter().enumerate()
+        {
             self.unserved = self.unserved.take().or(rules.problems.first().cloned());
             if let Some(problem) = rules
                 .problems
@@ -298,12 +367,17 @@ impl RouteReport {
             let Some(first) = listeners.first() else {
                 continue;
             };
-            let suffix = if index == 0 {
+            let suffix = if is_detached {
+                "--_detached".to_owned()
+            } else if index == 0 {
                 String::new()
             } else {
                 format!("_{}", digest(first.as_str()))
             };
             let mut outline = json!({"listeners": listeners, "managedBy": reader.owner(route)});
+            if is_detached {
+                outline["managedBy"]["detached"] = true.into();
+            }
             if !hostnames.is_empty() {
                 outline["hostnames"] = json!(hostnames);
             }

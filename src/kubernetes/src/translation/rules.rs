@@ -90,7 +90,12 @@ pub(super) fn translate(
             Ok(rule) => translated.push(rule),
             Err(problem) => {
                 problems.push(format!("/rules/{index}{problem}"));
-                let has_policies = !own.is_empty() || !surroundings.chosen.is_empty();
+                let references = rule["backendRefs"].as_array().into_iter().flatten();
+                let mut references =
+                    references.filter_map(|backend| Reference::deserialize(backend).ok());
+                let has_policies = !own.is_empty()
+                    || !surroundings.chosen.is_empty()
+                    || references.any(|backend| translator.backends.has_policies(&backend));
                 let is_guarded = flaw.is_some() || has_policies || may_guard(rule);
                 translated.extend(
                     Unserved {

@@ -160,6 +160,11 @@ pub fn is_detached(spec: &[u8]) -> bool {
     MARKER.find(spec).is_some() && has_flag(spec, "detached")
 }
 
+/// Returns true if a stored policy replaces a guard that its controller can no longer read.
+pub fn is_unread(spec: &[u8]) -> bool {
+    has_flag(spec, "unread")
+}
+
 fn has_flag(spec: &[u8], name: &str) -> bool {
     serde_json::from_slice(spec)
         .is_ok_and(|spec: serde_json::Value| spec["managedBy"][name] == true)

@@ -7,15 +7,17 @@ mod policies;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub(super) use self::ingresses::affects_ingresses;
+use super::findings::{self, SKIPPED};
 use super::served::Served;
 use crate::model::managed::ManagedBy;
-use crate::model::{Kind, ResourceKey, Revision, State};
+use crate::model::{Kind, Name, ResourceKey, Revision, State};
 use crate::server::{Call, Id, Object, ObjectKind, Store};
 use crate::table::Snapshot;
 use crate::translation::{Fault, Translation, is_parent};
@@ -30,6 +32,8 @@ pub(super) struct View<'a> {
     pub(super) state: &'a State,
     pub(super) table: &'a Snapshot,
     pub(super) served: &'a Served,
+    /// The result of [`Statuses::findings`].
+    pub(super) findings: &'a Rc<BTreeMap<Id, Fault>>,
     /// The failures of writes to the API server.
     pub(super) errors: &'a BTreeMap<Id, String>,
     pub(super) now: Instant,
@@ -41,6 +45,7 @@ pub(super) struct Statuses {
     waiting: BTreeMap<Id, Waiting>,
     /// The facts that [`Statuses::due`] last saw.
     served: Served,
+    findings: Rc<BTreeMap<Id, Fault>>,
     /// The routes that have lost a conflict, and the consumers that have lost a credential.
     inactive: BTreeSet<ResourceKey>,
     next_check: Option<Instant>,
@@ -55,6 +60,13 @@ struct Waiting {
 }
 
 impl View<'_> {
+    /// Returns a request that gets around the guard of a policy or a route.
+    fn hole(&self, id: &Id) -> Option<&Fault> {
+        self.findings
+            .get(id)
+            .filter(|fault| fault.reason == SKIPPED)
+    }
+
     /// Returns the revision from which on the object's resources are as planned.
     fn revision_of(&self, object: &Object) -> Revision {
         let id = &object.id;
@@ -115,6 +127,19 @@ impl View<'_> {
 }
 
 impl Statuses {
+    /// Returns the findings about guards by their objects.
+    pub(super) fn findings(
+        &self,
+        served: &Served,
+        state: &State,
+        discovery: &Name,
+    ) -> Rc<BTreeMap<Id, Fault>> {
+        if self.served.findings == served.findings {
+            return Rc::clone(&self.findings);
+        }
+        Rc::new(findings::by_object(&served.findings, state, discovery))
+    }
+
     /// Returns the objects whose status may have changed because of the proxies or the time.
     pub(super) fn due(&mut self, view: &View<'_>) -> Vec<Id> {
         let now = view.now;
@@ -150,6 +175,12 @@ impl Statuses {
                 owners.map(|it| Id::new(ObjectKind::RequestPolicy, &it.namespace, &it.name)),
             );
         }
+        let former = std::mem::replace(&mut self.findings, Rc::clone(view.findings));
+        let ids = former.keys().chain(view.findings.keys());
+        due.extend(
+            ids.filter(|id| former.get(id) != view.findings.get(id))
+                .cloned(),
+        );
         let shadowed = view.table.consumers().shadowed();
         let consumers = shadowed.map(|(name, _)| ResourceKey::new(Kind::Consumer, name.clone()));
         let routes = view.table.waiting().map(|(key, _)| key);
@@ -188,6 +219,8 @@ impl Statuses {
         let ready = all.find(|it| {
             it["type"] == "Ready" && it["status"] == "False" && it["reason"] != policies::DISABLED
         });
+        // `status` has a notice for a hole, which can be dismissed.
+        let ready = ready.filter(|condition| condition["reason"] != SKIPPED);
         let message = ready.and_then(|it| it["message"].as_str());
         self.unready
             .extend(message.map(|it| (object.id.clone(), it.to_owned())));

@@ -13,7 +13,7 @@ use crate::model::managed::ManagedBy;
 use crate::model::{Kind, Name, ResourceKey};
 use crate::server::{Id, Object, ObjectKind};
 use crate::table::IssuerProblem;
-use crate::translation::{ANNOTATION, Checked, Fault, ObjectReport, Use, class_id};
+use crate::translation::{ANNOTATION, Checked, DETACHED, Fault, ObjectReport, Use, class_id};
 
 const AFFECTED: &str = "raftgate.internal/PolicyAffected";
 /// The reason of an object that is not ready on purpose.
@@ -111,7 +111,10 @@ fn attachment(
         it.target == *target && (it.section.is_none() || it.section.as_deref() == section)
     };
     let uses = Vec::from_iter(view.translation.uses_of(policy).filter(covers));
-    let fault = uses.iter().find_map(|it| it.fault.clone());
+    let fault = uses
+        .iter()
+        .filter_map(|usage| usage.fault.clone())
+        .find(|fault| fault.reason != DETACHED);
     (!uses.is_empty()).then(|| (fault.map_or(Ok(()), Err), uses.iter().any(|it| it.is_named)))
 }
 
@@ -156,6 +159,22 @@ fn fails_open(view: &View<'_>, policy: &Id, target: &Id) -> Fault {
 fn obstacle(view: &View<'_>, id: &Id, report: &ObjectReport) -> Checked {
     if !report.is_enabled {
         return Err(Fault::new(DISABLED, "the spec has `enabled: false`"));
+    }
+    if report.has_empty_addresses {
+        return Err(Fault::new(
+            "Ineffective",
+            "`addresses` lists no network, so all clients pass; fill in `allow` or `deny`, or remove it",
+        ));
+    }
+    let mut faults = view
+        .translation
+        .uses_of(id)
+        .filter_map(|usage| usage.fault.as_ref());
+    if let Some(fault) = faults
+        .find(|fault| report.is_guard && fault.reason == DETACHED)
+        .or(view.hole(id))
+    {
+        return Err(fault.clone());
     }
     let settings = &view.translation.settings;
     let own = view.translation.resources_of(id);

@@ -96,6 +96,7 @@ pub(super) fn route(
                         &report.resolved.clone().and(policies::check_valid(view, id)),
                     );
                     policies::flag_affected(view, id, pending, conditions);
+                    conditions.flag("raftgate.internal/GuardSkipped", view.hole(id));
                     conditions.flag(
                         "PartiallyInvalid",
                         partial.as_ref().filter(|_| accepted.is_ok()),

@@ -3,6 +3,7 @@
 //! | step | meaning |
 //! |---|---|
 //! | `{settings: FIELDS}` | as the first step, sets fields of the `Discovery` |
+//! | `{restart: FIELDS}`, `{release: POLICY}` | replaces those fields, or deletes the resource of a guard that cannot be read |
 //! | `{level: N}` | sets the feature level. Unless this is the first step, it starts at the highest |
 //! | `{KIND NAME: SPEC}` | stores an object, by default in `shop`. It is younger than those before it. Other keys are `status`, or fields of `metadata` |
 //! | `{patch KIND NAME: PATCH}`, `delete KIND NAME` | changes or deletes an object |
@@ -224,9 +225,19 @@ impl Case {
             .iter()
             .max_by_key(|(key, _)| key.contains(' '))
             .unwrap();
-        let Cluster { world, writer, .. } = &mut self.cluster;
+        let Cluster {
+            world,
+            writer,
+            objects,
+            ..
+        } = &mut self.cluster;
         match Vec::from_iter(key.split(' '))[..] {
             ["settings"] => {}
+            ["restart"] => world.restart(
+                value,
+                objects.values().filter(|object| object["kind"] != "Event"),
+            ),
+            ["release"] => world.release(value.as_str().unwrap()),
             ["level"] => world.commit(CommandBody::RaiseFeatureLevel(
                 u32::deserialize(value).unwrap(),
             )),

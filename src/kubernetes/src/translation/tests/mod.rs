@@ -5,6 +5,7 @@ mod changes;
 mod cluster;
 mod guards;
 mod named_guards;
+mod outcomes;
 mod sizes;
 mod text;
 mod world;

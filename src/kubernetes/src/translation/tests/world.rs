@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{HeaderMap, Uri};
+use http::{HeaderMap, Method, Uri};
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -14,13 +14,14 @@ use tokio::time::Instant;
 use crate::model::hostname::taking;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::managed::SECRET_LABEL;
-use crate::model::spec::{Filter, KubernetesSpec, canonical, parse_kubernetes};
+use crate::model::spec::{KubernetesSpec, canonical, parse_kubernetes};
 use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
 use crate::secrets::Keyring;
 use crate::server::{Change, Event, Id, Object, Store};
-use crate::table::{OpenListener, RequestView, Snapshot};
+use crate::table::decision::{Ending, Facts};
+use crate::table::{Matched, OpenListener, RequestView, Snapshot};
 use crate::translation::{Ports, Settings, Translation};
 
 /// Returns the spec of a `Discovery` with the additional fields in `more`.
@@ -123,6 +124,8 @@ pub(super) struct World {
     pub(super) table: Arc<Snapshot>,
     /// The resources that the controller has written.
     pub(super) written: BTreeMap<ResourceKey, Bytes>,
+    /// The resources of the former controller, until the first translation.
+    inherited: Vec<ResourceKey>,
 }
 
 impl World {
@@ -138,6 +141,7 @@ impl World {
             table: Arc::new(Snapshot::with_keyring(Arc::clone(&settings.keyring))),
             translation: Translation::new(settings, Ports::default()),
             written: BTreeMap::new(),
+            inherited: Vec::new(),
         };
         world.commit(CommandBody::RaiseFeatureLevel(level));
         world
@@ -201,7 +205,12 @@ impl World {
             effects.resources.extend(more.resources);
             effects.objects.extend(more.objects);
         }
-        let keys = effects.resources.into_iter().map(|(key, ..)| key).unique();
+        let keys = effects
+            .resources
+            .into_iter()
+            .map(|(key, ..)| key)
+            .chain(std::mem::take(&mut self.inherited))
+            .unique();
         let changes = keys.map(|key| (key.clone(), self.translation.planned(&key).cloned()));
         let changes =
             Vec::from_iter(changes.filter(|(key, spec)| self.written.get(key) != spec.as_ref()));
@@ -250,10 +259,17 @@ impl World {
         };
         let listeners = Vec::from_iter(resources.map(open));
         if let Some(listener) = self.table.stream_listener(&listeners, host) {
-            let found = self
-                .table
-                .find_stream(listener, host)
-                .map(|(it, _)| self.destination(&it, listener.name()));
+            let found = self.table.find_stream(listener, host).map(|(matched, _)| {
+                let view = RequestView {
+                    listener: listener.name(),
+                    host,
+                    path: "/",
+                    query: None,
+                    method: &Method::CONNECT,
+                    headers: &headers,
+                };
+                destination(&matched, &view, true)
+            });
             return found
                 .filter(|it| it.starts_with("to "))
                 .unwrap_or("closed".to_owned());
@@ -279,41 +295,84 @@ impl World {
             .ok()
         {
             None => "404".to_owned(),
-            Some(matched) if matched.rule.is_not_found() => "404".to_owned(),
-            Some(matched) if matched.rule.unservable().is_some() => "500".to_owned(),
-            Some(matched) if matched.bypass(&view).is_some() => "400".to_owned(),
-            Some(matched) => self.destination(&matched, listener.name()),
+            Some(matched) => destination(&matched, &view, false),
         }
     }
 
-    fn destination(&self, matched: &crate::table::Matched, listener: &str) -> String {
-        let rule = &matched.rule.rule;
-        if let Some(Filter::RequestRedirect(redirect)) = rule
-            .filters
-            .iter()
-            .find(|it| matches!(it, Filter::RequestRedirect(_)))
-        {
-            return redirect.status_code.as_str().to_owned();
+    /// Starts a new controller, as a change of the Discovery does. `objects` are those that it can read.
+    pub(super) fn restart<'a>(
+        &mut self,
+        more_settings: &Value,
+        objects: impl Iterator<Item = &'a Value>,
+    ) {
+        self.store = Store::default();
+        self.inherited = self.written.keys().cloned().collect();
+        self.translation =
+            Translation::new(settings(more_settings), self.translation.ports.clone());
+        let reads_policies = self.translation.settings.policies.is_some();
+        objects
+            .filter(|object| reads_policies || object["kind"] != "RequestPolicy")
+            .for_each(|object| self.put(object));
+    }
+
+    /// Deletes a policy, as an administrator does.
+    pub(super) fn release(&mut self, name: &str) {
+        let key = ResourceKey::new(Kind::Policy, Name::new(name).unwrap());
+        assert!(crate::model::managed::is_unread(
+            &self.written.remove(&key).unwrap()
+        ));
+        self.write([(key, None)]);
+    }
+}
+
+fn destination(matched: &Matched, request: &RequestView<'_>, is_connection: bool) -> String {
+    let choices = matched.resolve_all(
+        request,
+        &Facts {
+            is_connection,
+            ..Facts::default()
+        },
+    );
+    let decisions = choices
+        .iter()
+        .filter(|choice| choice.share > 0.0)
+        .map(|choice| &choice.decisions[0]);
+    let decision = decisions
+        .clone()
+        .find_or_first(|decision| decision.target.is_some())
+        .unwrap();
+    let mut specs = decision
+        .policies
+        .iter()
+        .filter_map(|attached| attached.spec());
+    match &decision.ending {
+        Ending::Redirect(redirect) if !decision.meets_guards => {
+            redirect.status_code.as_str().to_owned()
         }
-        let weighted = rule.backend_refs.iter().filter(|it| it.weight > 0);
-        let services = Vec::from_iter(weighted.filter_map(|it| self.table.service(&it.name)));
-        let chain = matched.policies(listener, services.first().map(|it| &***it));
-        let mut specs = chain.iter().filter_map(|it| it.spec());
-        if services.is_empty()
-            || chain.iter().any(|it| it.is_missing())
-            || specs.clone().any(|it| it.respond.is_some())
+        Ending::Refused(obstacle) => obstacle.status().as_str().to_owned(),
+        _ if decision
+            .policies
+            .iter()
+            .any(|attached| attached.is_missing())
+            || specs.clone().any(|spec| spec.respond.is_some()) =>
         {
             "500".to_owned()
-        } else if specs.any(|it| {
-            it.authentication.is_some() || it.external_auth.is_some() || it.addresses.is_some()
-        }) {
+        }
+        _ if specs.any(|spec| {
+            spec.authentication.is_some()
+                || spec.external_auth.is_some()
+                || spec.addresses.is_some()
+        }) =>
+        {
             "guarded".to_owned()
-        } else {
-            let names = services.iter().map(|it| it.id.name.as_str());
+        }
+        _ => {
+            let names =
+                decisions.filter_map(|decision| Some(decision.target?.service.id.name.as_str()));
             format!(
                 "to {}",
                 names
-                    .map(|it| it.split('_').nth(2).unwrap_or(it))
+                    .map(|name| name.split('_').nth(2).unwrap_or(name))
                     .join(", ")
             )
         }

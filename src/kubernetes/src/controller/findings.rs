@@ -1,0 +1,62 @@
+//! Assigns the [holes and losses](crate::table::witness) of the live table to objects.
+
+use std::collections::BTreeMap;
+
+use crate::model::managed::{ManagedBy, namespace_prefix};
+use crate::model::{Kind, Name, ResourceKey, State};
+use crate::server::{Id, ObjectKind};
+use crate::table::witness::{Class, Findings};
+use crate::translation::Fault;
+
+/// The reason for requests that get around a guard.
+pub(super) const SKIPPED: &str = "GuardSkipped";
+const LOST: &str = "GuardLost";
+
+/// Returns the first finding of each RequestPolicy and guarded route of `discovery`.
+pub(super) fn by_object(
+    findings: &Findings,
+    state: &State,
+    discovery: &Name,
+) -> BTreeMap<Id, Fault> {
+    let owner = |kind, name: &str| {
+        let stored = state.get(&ResourceKey::new(kind, Name::new(name).ok()?))?;
+        let owner = ManagedBy::of(&stored.spec).filter(|owner| owner.discovery == *discovery)?;
+        let kind = match owner.kind.as_str() {
+            "RequestPolicy" => ObjectKind::RequestPolicy,
+            other => ObjectKind::of_target(other)?,
+        };
+        Some(Id::new(kind, &owner.namespace, &owner.name))
+    };
+    let mut faults = BTreeMap::new();
+    for finding in &findings.all {
+        let route = owner(finding.guarded.kind, &finding.guarded.name);
+        let mut policy = owner(Kind::Policy, finding.policy.as_str());
+        // Another namespace must not make an offered policy unready by its own routes.
+        policy.take_if(|policy| {
+            finding.class != Class::OtherHost
+                && route
+                    .as_ref()
+                    .is_some_and(|route| route.namespace != policy.namespace)
+        });
+        for id in policy.into_iter().chain(route) {
+            // The former route of a loss may be gone.
+            let prefix = namespace_prefix(discovery, &id.namespace);
+            let name_of = |kind, name: &str| {
+                let own = name.strip_prefix(&prefix)?;
+                Some(
+                    owner(kind, name).map_or(format!("{kind} {}/{own}", id.namespace), |owner| {
+                        owner.to_string()
+                    }),
+                )
+            };
+            let reason = if finding.class.is_loss() {
+                LOST
+            } else {
+                SKIPPED
+            };
+            let fault = Fault::new(reason, finding.describe(&name_of));
+            faults.entry(id).or_insert(fault);
+        }
+    }
+    faults
+}
