@@ -39,6 +39,7 @@ mod mirrors;
 mod nginx_auth;
 mod node;
 mod notation;
+mod outcomes;
 mod over_tls;
 mod policies;
 mod publishing;

@@ -57,7 +57,7 @@ impl Detached {
 }
 
 /// Returns the paths as which a backend may read `path`, starting with itself.
-fn spellings(path: &str) -> Vec<Cow<'_, str>> {
+pub(crate) fn spellings(path: &str) -> Vec<Cow<'_, str>> {
     let mut all = Vec::new();
     for reading in readings(path).unwrap_or_default() {
         let toggled = toggle_last_slash(&reading.path).map(Cow::Owned);

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use http::Method;
 use http::header::{ACCEPT, CONTENT_LENGTH};
 
-pub(crate) use self::detours::{CALL_TYPE, Detached};
+pub(crate) use self::detours::{CALL_TYPE, Detached, spellings};
 pub use self::obstacle::Obstacle;
 pub(crate) use self::protection::lost_guards;
 use crate::model::Name;
@@ -266,12 +266,11 @@ impl Matched {
         if facts.has_checked_slash && self.leads_elsewhere(request) {
             return Err(Obstacle::EscapedSlash(self.foreign_reading(request)));
         }
-        if facts.sent_path.is_some_and(has_dot_segment)
-            && self
-                .rule
-                .options()
-                .is_some_and(|options| options.preserves_path)
-        {
+        let preserves_path = self
+            .rule
+            .options()
+            .is_some_and(|options| options.preserves_path);
+        if preserves_path && has_dot_segment(facts.sent_path.unwrap_or(request.path)) {
             return Err(Obstacle::PreservedDots);
         }
         if is_on_guarded_host && let Some(bypass) = self.bypass(request) {

@@ -13,7 +13,7 @@ use crate::model::hostname::intersect;
 use crate::model::spec::{AddressRules, PathMatch, Place, PolicySpec};
 use crate::model::{Kind, Name, ResourceKey};
 
-use super::forecast::{Branch, Forecaster, id};
+use super::forecast::{Branch, Forecaster, id, is_revoked};
 use crate::decision::lost_guards;
 use crate::{AttachedPolicy, CompiledRule, Snapshot};
 
@@ -26,6 +26,8 @@ pub struct Comparison<'t> {
     pub(super) old: &'t Arc<Snapshot>,
     new: &'t Arc<Snapshot>,
     forecasters: [Forecaster<'t>; 2],
+    /// Whether a consumer loses a credential or a group.
+    revokes: bool,
     /// The changed places with a path that a placeholder may hide.
     doubtful_places: Vec<&'t Place>,
     /// The new paths that may test what a placeholder hides.
@@ -84,6 +86,9 @@ impl<'t> Comparison<'t> {
             old,
             new,
             forecasters: [Forecaster::new(old), Forecaster::new(new)],
+            revokes: changed
+                .iter()
+                .any(|key| key.kind == Kind::Consumer && is_revoked(old, new, &key.name)),
             doubtful_places: places.filter(has_identifier).collect(),
             doubtful_paths,
         }
@@ -123,7 +128,13 @@ impl<'t> Comparison<'t> {
     fn blur(&self, shape: &Shape, difference: &mut Difference) {
         let has_changed = |route: &RouteId| {
             let key = Name::in_effect(&route.name).map(|name| ResourceKey::new(route.kind, name));
-            key.is_ok_and(|key| self.old.rules_of(&key) != self.new.rules_of(&key))
+            key.is_ok_and(|key| {
+                let rules = self.old.rules_of(&key);
+                let chains = |table: &Snapshot| {
+                    Some(table.policy_chains(rules?.get(shape.rule as usize)?, &shape.listener))
+                };
+                rules != self.new.rules_of(&key) || chains(self.old) != chains(self.new)
+            })
         };
         let is_affected =
             !difference.effects.is_empty() || shape.route.as_ref().is_some_and(has_changed);
@@ -193,6 +204,16 @@ impl<'t> Comparison<'t> {
         if let Some((candidate, value)) = doubts.next() {
             return Some(Effect::Unknown(id(shape, &candidate.rule), value.clone()));
         }
+        let mut rivals = before.rivals.iter().chain(&after.rivals);
+        if let Some(rule) = after.rule()
+            && (before.is_misread(shape)
+                || (before.rivals != after.rivals && rivals.any(|(_, guard)| guard.is_some())))
+        {
+            return Some(Effect::Unknown(
+                id(shape, rule),
+                "a value of the request, for another spelling of its path".to_owned(),
+            ));
+        }
         if let Some(rule) = after.rule().filter(|_| shape.is_masked)
             && self
                 .doubtful_places
@@ -260,12 +281,30 @@ impl<'t> Comparison<'t> {
                 let former = same.map_or(&old_chain, |former| &former.chain);
                 let mut changes = Vec::new();
                 if has_succeeded && !branch.response.as_ref().is_some_and(is_error) {
-                    changes = self.new_guards(former, &branch.chain);
+                    // A fixed response has kept the request from the later guards.
+                    let is_first_time =
+                        served(&before).next().is_none() && branch.response.is_none();
+                    let passed = if is_first_time { &[][..] } else { former };
+                    changes = self.new_guards(passed, &branch.chain);
                 }
-                if let Some(Effect::Responded(name, _)) = &branch.response {
+                let tests_address = |attached: &AttachedPolicy| {
+                    attached.spec().is_some_and(|spec| spec.addresses.is_some())
+                };
+                if let Some(Effect::Responded(name, _)) = &branch.response
+                    && !branch.chain.iter().any(tests_address)
+                {
                     changes.retain(|effect| *effect != Effect::Guarded(name.clone()));
                 }
                 if branch.response.is_none() {
+                    if self.revokes
+                        && shape.status != 401
+                        && self.forecasters[0].may_be_consumer(shape, former)
+                    {
+                        changes.push(Effect::Unknown(
+                            route.clone(),
+                            "the caller's credential".to_owned(),
+                        ));
+                    }
                     let lost = lost_guards(self.old, former, self.new, &branch.chain)
                         .into_iter()
                         .unique();
@@ -275,7 +314,8 @@ impl<'t> Comparison<'t> {
                     {
                         changes.push(Effect::Rewritten(route.clone()));
                     }
-                    if same.and_then(|former| former.if_missing.as_ref())
+                    let same_file = same.filter(|former| former.url == branch.url);
+                    if same_file.and_then(|former| former.if_missing.as_ref())
                         != branch.if_missing.as_ref()
                     {
                         changes.push(Effect::Unknown(

@@ -60,6 +60,36 @@ pub(super) fn id(shape: &Shape, rule: &CompiledRule) -> RouteId {
     }
 }
 
+/// Returns true if a consumer loses a credential or a group.
+pub(super) fn is_revoked(old: &Snapshot, new: &Snapshot, name: &Name) -> bool {
+    let [before, after] = [old, new]
+        .map(|table| Some(&table.consumers().get(name)?.spec).filter(|spec| spec.enabled));
+    before.is_some_and(|before| {
+        after.is_none_or(|after| {
+            before
+                .api_keys
+                .iter()
+                .any(|key| !after.api_keys.contains(key))
+                || before
+                    .passwords
+                    .iter()
+                    .any(|password| !after.passwords.contains(password))
+                || before
+                    .certificates
+                    .iter()
+                    .any(|name| !after.certificates.contains(name))
+                || before
+                    .subjects
+                    .iter()
+                    .any(|subject| !after.subjects.contains(subject))
+                || before
+                    .groups
+                    .iter()
+                    .any(|group| !after.groups.contains(group))
+        })
+    })
+}
+
 impl<'t> Forecaster<'t> {
     pub(super) fn new(table: &'t Snapshot) -> Forecaster<'t> {
         Forecaster {
@@ -215,8 +245,12 @@ impl<'t> Forecaster<'t> {
                 .iter()
                 .all(|response| !response.exempt_addresses.is_empty()),
             Guard::Authentication => spec.authentication.iter().all(|methods| {
-                methods.anonymous
-                    || !methods.exempt_addresses.is_empty()
+                // A wrong key is refused, even if none is needed.
+                let has_key = methods
+                    .api_key
+                    .iter()
+                    .any(|key| shape.headers.lines().any(|name| key.header == name));
+                (!has_key && (methods.anonymous || !methods.exempt_addresses.is_empty()))
                     || self.may_identify(shape, policy, methods)
             }),
             Guard::Access => spec
@@ -226,6 +260,16 @@ impl<'t> Forecaster<'t> {
                 .any(|rule| self.may_meet(shape, chain, rule)),
             Guard::Addresses | Guard::RateLimit | Guard::ExternalAuth | Guard::Script => true,
         }
+    }
+
+    /// Returns true if a policy of `chain` may identify the request's caller.
+    pub(super) fn may_be_consumer(&self, shape: &Shape, chain: &[AttachedPolicy]) -> bool {
+        chain.iter().any(|attached| {
+            let methods = attached
+                .spec()
+                .and_then(|spec| spec.authentication.as_ref());
+            methods.is_some_and(|methods| self.may_identify(shape, &attached.name, methods))
+        })
     }
 
     /// Returns true if the request may have a credential that the policy accepts.

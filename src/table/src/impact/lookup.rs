@@ -3,17 +3,20 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Method};
+use http::header::{ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE, ORIGIN};
+use http::{HeaderMap, HeaderValue, Method};
 
 use super::shape::{Met, Shape, conditions, masked};
-use crate::decision::CALL_TYPE;
+use crate::decision::{CALL_TYPE, spellings};
+use crate::index::accepts;
 use crate::index::conditions::Failure;
 use crate::index::key::ANY_HOST;
 use crate::index::rule::Candidate;
 use crate::model::Name;
 use crate::model::hostname::intersect;
-use crate::model::spec::{ListenerRole, PathMatch, PathMatchType, StreamMode, ValueMatch};
+use crate::model::spec::{
+    ListenerRole, PathMatch, PathMatchType, RouteMatch, StreamMode, ValueMatch,
+};
 use crate::{AcceptedRoutes, CompiledRule, Matched, OpenListener, RequestView, Snapshot};
 
 /// The rule that a shape finds, if it matches none of the doubtful candidates before it.
@@ -22,9 +25,22 @@ pub(super) struct Found<'t> {
     pub(super) matched: Option<Matched>,
     /// The candidates that test a value that was not kept, each with a description of that value.
     pub(super) doubts: Vec<(&'t Candidate, String)>,
+    /// The matches for other readings of the path, each with the guard that would make it ambiguous. It is
+    /// empty unless the winner among them depends on a value that was not kept.
+    pub(super) rivals: Vec<(&'t RouteMatch, Option<Name>)>,
 }
 
 impl Found<'_> {
+    /// Returns true if the shape looks ambiguous, although its request was not refused for that.
+    pub(super) fn is_misread(&self, shape: &Shape) -> bool {
+        shape.status != 400
+            && !self.rivals.is_empty()
+            && self
+                .matched
+                .iter()
+                .any(|matched| matched.bypass(&Known::of(shape).view()).is_some())
+    }
+
     pub(super) fn rule(&self) -> Option<&CompiledRule> {
         self.matched.as_ref().map(|matched| &*matched.rule)
     }
@@ -39,10 +55,16 @@ pub(super) struct Known<'s> {
 
 impl Known<'_> {
     pub(super) fn of(shape: &Shape) -> Known<'_> {
+        let mut headers = HeaderMap::from_iter(shape.is_grpc.then_some((CONTENT_TYPE, CALL_TYPE)));
+        for (name, value) in [(ORIGIN, "null"), (ACCESS_CONTROL_REQUEST_METHOD, "GET")] {
+            if shape.method == "OPTIONS" && shape.may_have(true, name.as_str()) {
+                headers.insert(name, HeaderValue::from_static(value));
+            }
+        }
         Known {
             shape,
             method: shape.method.parse().unwrap_or(Method::GET),
-            headers: HeaderMap::from_iter(shape.is_grpc.then_some((CONTENT_TYPE, CALL_TYPE))),
+            headers,
         }
     }
 
@@ -114,7 +136,48 @@ pub(super) fn find<'t>(table: &'t Arc<Snapshot>, shape: &Shape) -> Found<'t> {
             request.path,
         )
     });
+    if let Some(matched) = &found.matched
+        && matched.is_on_guarded_host(request.host)
+    {
+        found.rivals = rivals(table, shape, matched, &request);
+    }
     found
+}
+
+fn rivals<'t>(
+    table: &'t Snapshot,
+    shape: &Shape,
+    matched: &Matched,
+    request: &RequestView<'_>,
+) -> Vec<(&'t RouteMatch, Option<Name>)> {
+    let mut rivals = Vec::new();
+    let mut is_doubtful = false;
+    for path in spellings(request.path)
+        .iter()
+        .filter(|path| *path != request.path)
+    {
+        let _ = table.index.walk(request.host, path, &mut |candidate| {
+            let conditions = candidate.route_match();
+            let failure = table.failure(candidate, matched.routes, request);
+            let is_settled = || {
+                accepts(&conditions.path, request.path)
+                    && accepts(&matched.route_match().path, path)
+            };
+            if matches!(failure, None | Some(Failure::Header(_) | Failure::Query(_)))
+                && !is_settled()
+                && meets(shape, candidate) != Ok(false)
+            {
+                is_doubtful |= failure.is_some();
+                rivals.push((
+                    conditions,
+                    matched.lacking_guard(&candidate.rule, request.listener),
+                ));
+            }
+            failure.map_or(ControlFlow::Break(()), |_| ControlFlow::Continue(()))
+        });
+    }
+    rivals.retain(|_| is_doubtful);
+    rivals
 }
 
 /// Tests the conditions on headers and the query. The error describes a value that was not kept.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderValue, Method};
 use itertools::Itertools as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -181,13 +181,14 @@ impl<'a> Search<'a> {
             return self.solver.spend(5);
         };
         let borders = self.borders(areas)?;
+        let has_expression = paths.iter().any(|path| path.pattern.is_some());
         for (entrance, host) in self.destinations(areas) {
             let mut witness = Witness {
                 entrance,
                 host,
                 ..request.clone()
             };
-            self.try_paths(areas, &paths, examples.clone(), &mut witness)?;
+
             for area in areas
                 .iter()
                 .filter(|area| self.changes.is_guarded(area.rule))
@@ -195,21 +196,32 @@ impl<'a> Search<'a> {
                 witness.path.clone_from(&examples[0]);
                 self.try_near_misses(area, &witness)?;
             }
-            for border in &borders {
-                let paths = [&paths[..], &[border]].concat();
-                self.try_paths(areas, &paths, self.solver.paths(&paths, &[]), &mut witness)?;
+            for border in [None].into_iter().chain(borders.iter().map(Some)) {
+                let wanted = [&paths[..], border.as_slice()].concat();
+                // The filler avoids the inner borders by itself, but an expression may have to be steered.
+                let is_inner = |inner: &&PathMatch| {
+                    has_expression
+                        && border
+                            .is_none_or(|outer| outer != *inner && accepts(outer, &inner.value))
+                };
+                self.try_paths(
+                    areas,
+                    &wanted,
+                    borders.iter().filter(is_inner).cloned().collect(),
+                    &mut witness,
+                )?;
             }
         }
         Some(())
     }
 
-    /// Judges a witness with each of `examples`. If other rules take all of them, it tries other methods,
-    /// and other paths that meet `wanted`.
+    /// Judges a witness whose path meets `wanted`, but not `avoided`. If a rule outside `areas` takes it,
+    /// other methods and paths are tried.
     fn try_paths(
         &mut self,
         areas: &[Area<'_>],
         wanted: &[&PathMatch],
-        mut examples: Vec<String>,
+        mut avoided: Vec<PathMatch>,
         witness: &mut Witness,
     ) -> Option<()> {
         let has_method = areas
@@ -221,19 +233,20 @@ impl<'a> Search<'a> {
             METHODS.to_vec()
         };
         let has_expression = wanted.iter().any(|path| path.pattern.is_some());
-        let mut avoided: Vec<PathMatch> = Vec::new();
-        while !examples.is_empty() && avoided.len() < AVOIDED_MAX {
+        for _ in 0..AVOIDED_MAX {
             let count = avoided.len();
-            for path in examples {
+            for path in self.solver.paths(wanted, &avoided.iter().collect_vec()) {
                 witness.path = path;
                 for method in &methods {
                     witness.method.clone_from(method);
-                    let winners = self.judge(witness)?;
+                    let Some(winners) = self.judge(witness)? else {
+                        break;
+                    };
                     let matches = winners.iter().flatten().map(Matched::route_match);
                     let others = matches
                         .filter(|own| areas.iter().all(|area| area.conditions != *own))
                         .collect_vec();
-                    if others.is_empty() && self.changes.places.is_empty() {
+                    if others.is_empty() {
                         return Some(());
                     }
                     if others.iter().all(|other| other.method.is_none()) {
@@ -255,13 +268,22 @@ impl<'a> Search<'a> {
             if avoided.len() == count {
                 break;
             }
-            examples = self.solver.paths(wanted, &avoided.iter().collect_vec());
         }
         Some(())
     }
 
-    /// Records the findings of one witness, and returns its rules in both tables.
-    fn judge(&mut self, witness: &Witness) -> Option<[Option<Matched>; 2]> {
+    /// Records the findings of one witness, and returns its rules in both tables, unless its path
+    /// is refused as ambiguous.
+    fn judge(&mut self, witness: &Witness) -> Option<Option<[Option<Matched>; 2]>> {
+        if witness.headers.get(CONTENT_TYPE) == Some(&CALL_TYPE) {
+            // A gRPC rule also guards the same call in other protocols.
+            let mut from_browser = witness.clone();
+            from_browser.headers.insert(
+                CONTENT_TYPE,
+                HeaderValue::from_static("application/grpc-web"),
+            );
+            self.judge(&from_browser)?;
+        }
         self.solver.spend(WITNESS_COST)?;
         let before = self.old.receive(witness);
         let after = self.new.receive(witness);
@@ -285,7 +307,12 @@ impl<'a> Search<'a> {
                 .into_iter()
                 .try_for_each(|finding| self.record(finding, witness))?;
         }
-        Some([before, after].map(|arrival| Some(arrival?.matched)))
+        let both = [before, after];
+        let is_clear = both
+            .iter()
+            .flatten()
+            .all(|arrival| arrival.matched.bypass(&arrival.request).is_none());
+        Some(is_clear.then(|| both.map(|arrival| Some(arrival?.matched))))
     }
 
     fn record(&mut self, mut finding: Finding, witness: &Witness) -> Option<()> {
@@ -423,6 +450,13 @@ impl<'a> Search<'a> {
         for path in places.flat_map(|place| place.paths.iter().chain(&place.except_paths)) {
             self.solver.spend(1)?;
             borders.insert(path.clone());
+            // A place also covers other spellings, which only patterns route alike.
+            if areas
+                .iter()
+                .any(|area| area.start != area.path().value.as_str())
+            {
+                borders.insert(path.to_ascii_uppercase());
+            }
             // A rewrite can replace the start of a path with any start of the place.
             for area in areas.iter().filter(|area| rewrites_path(area)) {
                 let start = area.start.trim_end_matches('/');
@@ -433,7 +467,13 @@ impl<'a> Search<'a> {
             }
         }
         borders.retain(|path| areas.iter().all(|area| area.may_start_with(path)));
-        Some(borders.iter().map(|path| prefix(path)).collect())
+        Some(
+            borders
+                .iter()
+                .sorted_by_key(|path| path.contains(char::is_uppercase))
+                .map(|path| prefix(path))
+                .collect(),
+        )
     }
 
     /// Returns the hosts and paths of a policy's place that no rule serves.

@@ -224,6 +224,9 @@ over_http3! {
         guards_cannot_be_walked_around
         services_serve_files
     }
+    outcomes {
+        decisions_and_findings_agree_with_real_requests
+    }
     login {
         only_navigations_are_redirected
         the_paths_are_reserved_only_if_a_policy_has_a_login

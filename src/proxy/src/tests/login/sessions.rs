@@ -294,3 +294,18 @@ fn only_admins_see_why_a_user_is_not_allowed() {
         assert!(detail.ends_with(cause), "{detail}");
     }
 }
+
+#[test]
+fn a_login_for_one_place_keeps_its_own_paths() {
+    let mut site = Site::start("{}");
+    site.configure("staff", "{}", "{appliesTo: {paths: [/admin]}}");
+    site.gateway
+        .expect(&format!("GET /home | {BROWSER}"), "200");
+    let attempt = site.begin("/admin");
+    site.issue(&attempt, "{}");
+    let cookie = super::site::jar(&site.call_back(&attempt, "code=c"));
+    for path in ["/admin", "/.raftgate/logout"] {
+        site.gateway
+            .expect(&format!("GET {path} | {BROWSER} | Cookie: {cookie}"), "200");
+    }
+}
