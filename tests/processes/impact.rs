@@ -227,8 +227,16 @@ impl Shop {
             status.contains(&format!("notice: Since revision {revision}, ")),
             "{status}"
         );
-        assert_eq!(status.matches("notice:").count(), 1, "{status}");
-        self.succeed(&format!("undo {revision} --yes")).await;
+        assert_eq!(status.matches("notice: Since").count(), 1, "{status}");
+        if self
+            .succeed(&format!("undo {revision} --yes"))
+            .await
+            .contains("loses a guard")
+        {
+            let status = self.prints("status", "have lost a guard").await;
+            assert_eq!(status.matches("have lost a guard").count(), 1, "{status}");
+            self.succeed(&format!("dismiss {}", revision + 1)).await;
+        }
         self.prints("status", "no problems").await;
         self.prints("history", &format!("Undo revision {revision}"))
             .await;
@@ -393,6 +401,9 @@ async fn ordinary_work_raises_nothing_and_shapes_can_be_switched_off() {
     }
     // This is reported after all earlier revisions have been checked.
     shop.make(MISTAKES[4]).await;
+    shop.cluster.write("unused.yaml", "{kind: Policy, name: unused, spec: {appliesTo: {paths: [/admin]}, authentication: {apiKey: {}}}}");
+    let output = shop.succeed("apply --strict -f unused.yaml").await;
+    assert!(output.contains("applies to nothing yet"), "{output}");
 
     let file = shop.cluster.nodes[0].config_file();
     std::fs::write(

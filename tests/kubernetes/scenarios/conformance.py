@@ -43,5 +43,6 @@ tests = {verdict: re.findall(rf"^    --- {verdict}: TestConformance/(\w+) ", out
 result(f"{len(tests['PASS'])} passed, {len(tests['FAIL'])} failed, {len(tests['SKIP'])} skipped")
 assert output.endswith("PASS\n"), f"failed: {tests['FAIL']}"
 assert all(it.startswith(("Mesh", "UDPRoute")) for it in tests["SKIP"]), tests["SKIP"]
+assert "Guard" not in run("kubectl", "get", "events", "-A", "-o", "jsonpath={.items[*].reason}")
 if "REPORT" in os.environ:
     shutil.copy(pathlib.Path("report.yaml"), os.environ["REPORT"])

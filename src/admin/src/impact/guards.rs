@@ -140,8 +140,16 @@ pub(crate) fn notices<'a>(
             .resources()
             .any(|key| client.sees(key.name.as_str()))
     };
-    let mut all =
+    let visible =
         reported(own.all.iter().chain(&earlier), state).filter(|finding| is_visible(finding));
+    // One example stands for all rules that have lost a policy in one revision.
+    let mut all = visible.unique_by(|finding| {
+        (
+            &finding.policy,
+            finding.revision,
+            finding.class.is_hole().then(|| finding.identity()),
+        )
+    });
     let mut notices = Vec::from_iter(
         all.by_ref()
             .take(NOTICES_MAX)

@@ -130,7 +130,7 @@ pub enum ClientCommand {
     /// Show, promote or abort the changes that were started with --trial
     #[command(subcommand)]
     Trial(super::TrialCommand),
-    /// Stop reporting the harm that a revision has done to requests, because it is intended
+    /// Stop reporting a revision's harm, holes and lost guards, because they are intended
     Dismiss {
         /// Revision that `status` names
         revision: u64,

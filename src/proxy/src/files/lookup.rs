@@ -14,7 +14,6 @@ use super::disk::{Disk, Handle, Root, blocking};
 use crate::config::LocalConfig;
 use crate::descriptors;
 use crate::model::spec::{Fallback, Files};
-use crate::table::CODINGS;
 
 /// The kernel gives up on a link with `..` if anything is renamed meanwhile.
 const RACES_MAX: usize = 8;
@@ -35,7 +34,7 @@ pub(crate) struct Lookup {
     is_directory: bool,
     /// Whether the client accepts HTML, so that it has not requested an asset.
     pub(crate) accepts_html: bool,
-    /// The entries of [`CODINGS`] that the client accepts, best first.
+    /// The entries of [`crate::table::CODINGS`] that the client accepts, best first.
     pub(crate) codings: Vec<(&'static str, &'static str)>,
 }
 
@@ -469,7 +468,7 @@ mod tests {
             let chosen = (0..rng.usize(1..5)).map(|_| format!("/{}", rng.choice(parts).unwrap()));
             let path: String = chosen.collect();
             let mut lookup = Lookup::new(Arc::clone(&config), &files, "", &path).unwrap();
-            lookup.codings = CODINGS.into();
+            lookup.codings = crate::table::CODINGS.into();
             if let Found::File(file) | Found::Directory(Some(file)) = lookup.run().await.unwrap() {
                 let mut content = [0; 6];
                 file.handle.read(&mut content, 0).unwrap();

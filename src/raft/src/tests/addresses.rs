@@ -198,6 +198,11 @@ async fn one_of_two_voters_is_moved_although_only_it_can_lead() {
 async fn a_member_that_knows_no_current_leader_still_forwards_renewals() {
     let mut cluster = Cluster::start(3).await;
     let moved = cluster.leader().await;
+    // A node can elect another leader only once it has received the list of members.
+    until("all nodes know the members", || {
+        (1..=3).all(|id| cluster.node(id).status().members.len() == 3)
+    })
+    .await;
     cluster.stop_node(moved).await;
     put_once_at(&cluster.node(moved % 3 + 1), "orders", "new").await;
     cluster.start_elsewhere(moved, moved).await;

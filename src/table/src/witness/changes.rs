@@ -157,6 +157,26 @@ impl<'t> Changes<'t> {
         changes
     }
 
+    /// Returns the changed policies that have a place, but no listener, rule or service.
+    pub(super) fn unattached(&self) -> impl Iterator<Item = &Name> {
+        let [_, table] = self.tables;
+        self.policies.iter().copied().filter(move |name| {
+            let mut rules = table
+                .routes
+                .values()
+                .chain(table.streams.all.values())
+                .flat_map(|route| &route.rules);
+            table.place_of(name).is_some()
+                && table
+                    .policy(name)
+                    .is_some_and(|policy| policy.spec.listeners.is_empty())
+                && !table
+                    .services()
+                    .any(|service| service.spec.policies.contains(name))
+                && !rules.any(|rule| references(rule).any(|(_, policy)| policy.name == **name))
+        })
+    }
+
     /// Returns true if a rule has policies of its own in either table.
     pub(super) fn is_guarded(&self, rule: &CompiledRule) -> bool {
         self.tables

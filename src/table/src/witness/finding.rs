@@ -56,6 +56,8 @@ pub struct Findings {
     pub all: Vec<Finding>,
     /// The entries of `appliesTo` that no rule serves, each with its policy.
     pub unserved: Vec<(Name, String)>,
+    /// The policies with `appliesTo` that no listener, rule or service has.
+    pub unattached: Vec<Name>,
     /// Whether the budget has run out, so that there may be more.
     pub is_incomplete: bool,
     /// The revision after which losses are known.
@@ -131,7 +133,7 @@ impl Finding {
                 "{reaches}, because {open} precedes the guarded rule of {guarded}; attach the policy to the service or the listener with `appliesTo`, or to that rule too"
             ),
             Class::OtherHost => format!(
-                "{reaches}, because {open} takes another host to a covered path; add that host to `appliesTo`, or attach the policy to the service without `hostnames`"
+                "{reaches}, because {open} takes another host to a covered path; limit that route's hosts, add them to `appliesTo`, or attach the policy to the service without `hostnames`"
             ),
             Class::Loss => format!(
                 "{request} loses a guard of {policy}: {open} takes it to {service} without that guard"

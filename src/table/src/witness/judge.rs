@@ -16,7 +16,7 @@ use crate::{CompiledRule, Matched, Snapshot};
 /// Returns a host that a pattern matches, and that no other route is likely to name.
 pub(super) fn example_host(pattern: &str) -> String {
     match pattern.strip_prefix('*') {
-        Some("") => format!("{FILLER}.invalid"),
+        Some("") => format!("{FILLER}.localhost"),
         Some(suffix) => format!("{FILLER}{suffix}"),
         None => pattern.to_owned(),
     }

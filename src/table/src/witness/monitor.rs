@@ -1,7 +1,7 @@
 //! Keeps the findings of the live table, whoever has written its revisions.
 //!
-//! Holes follow from the table alone. A loss needs the table before it, so a node knows only those
-//! since its start. A finding ends as soon as its witness passes the guard, or reaches no backend.
+//! Holes follow from the table alone. A loss needs the table before it, so a starting node finds only
+//! those of the last revisions. A finding ends as soon as its witness passes the guard, or reaches no backend.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -62,23 +62,23 @@ impl Live {
         let old = previous
             .replace(Arc::clone(&table))
             .filter(|old| old.revision <= table.revision && old.published_at().is_some());
-        match &old {
-            None => {
-                findings = Findings {
-                    since: table.revision,
-                    ..Findings::default()
-                }
-            }
-            Some(old) if old.identity() == table.identity() => {}
-            Some(old) => {
-                for (old, new) in steps(old, &table, state).iter().tuple_windows() {
-                    findings.follow(old, new, known);
-                }
-            }
+        let tables = steps(old.as_ref(), &table, state);
+        if old.is_none() {
+            findings = Findings {
+                since: tables[0].revision,
+                ..Findings::default()
+            };
         }
         if old.is_none() || has_new_listeners {
             findings.is_incomplete = false;
-            findings.follow(&Arc::new(Snapshot::empty()), &table, known);
+            findings.follow(&Arc::new(Snapshot::empty()), &tables[0], known);
+        }
+        for (old, new) in tables
+            .iter()
+            .tuple_windows()
+            .filter(|(old, new)| old.identity() != new.identity())
+        {
+            findings.follow(old, new, known);
         }
         self.guard_monitor.findings.store(Arc::new(findings));
         self.guard_findings()
@@ -86,13 +86,13 @@ impl Live {
 }
 
 /// Returns `old`, the tables of the last revisions after it, and `new`.
-fn steps(old: &Arc<Snapshot>, new: &Arc<Snapshot>, state: &State) -> Vec<Arc<Snapshot>> {
+fn steps(old: Option<&Arc<Snapshot>>, new: &Arc<Snapshot>, state: &State) -> Vec<Arc<Snapshot>> {
     let mut tables = vec![Arc::clone(new)];
     let first = new
         .revision
         .0
         .saturating_sub(STEPS_MAX)
-        .max(old.revision.0 + 1);
+        .max(old.map_or(0, |old| old.revision.0) + 1);
     let is_small = |revision: &Revision| {
         state
             .history_at(revision.next())
@@ -102,7 +102,7 @@ fn steps(old: &Arc<Snapshot>, new: &Arc<Snapshot>, state: &State) -> Vec<Arc<Sna
         .rev()
         .map(Revision)
         .take_while(is_small);
-    if old.may_have_guards() || new.may_have_guards() {
+    if old.is_none_or(|old| old.may_have_guards()) || new.may_have_guards() {
         for past in revisions.map_while(|revision| state.at(revision)) {
             let later = &tables[tables.len() - 1];
             tables.push(Arc::new(
@@ -110,7 +110,7 @@ fn steps(old: &Arc<Snapshot>, new: &Arc<Snapshot>, state: &State) -> Vec<Arc<Sna
             ));
         }
     }
-    tables.push(Arc::clone(old));
+    tables.extend(old.cloned());
     tables.reverse();
     tables
 }

@@ -76,7 +76,7 @@ pub(super) fn examine_with(
     suspects: &BTreeSet<ResourceKey>,
     budget: usize,
 ) -> Findings {
-    if !old.may_have_guards() && !new.may_have_guards() {
+    if !old.may_have_guards() && !new.may_have_guards() && !new.has_places() {
         return Findings::default();
     }
     let changes = Changes::between(old, new, suspects);
@@ -96,6 +96,7 @@ pub(super) fn examine_with(
             .iter()
             .flat_map(|policy| search.unserved(policy))
             .collect(),
+        unattached: changes.unattached().cloned().collect(),
         since: old.table.revision,
         all: search.found.into_values().collect(),
         is_incomplete: !is_complete || solver.is_incomplete(),

@@ -205,4 +205,10 @@ fn findings_last_until_their_requests_are_guarded() {
     assert_eq!(write(&[", /b +keys", ", /b", ", , /c"]), "Loss 6");
     assert_eq!(write(&[", /b +limit"]), "Loss 6");
     assert_eq!(write(&[", /b +keys"]), "Loss 9");
+    let restarted = Live::new();
+    restarted.store(live.load());
+    assert_eq!(
+        restarted.examine_guards(&state, None).all,
+        live.guard_findings().all
+    );
 }

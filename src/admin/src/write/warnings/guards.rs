@@ -127,6 +127,9 @@ pub(crate) fn warnings(findings: &Findings, scope: Option<&Scope>) -> Warnings {
         ));
     }
     warnings.add(texts(Class::is_hole));
+    warnings.notes.extend(findings.unattached.iter().map(|policy| {
+format!("Policy \"{policy}\" applies to nothing yet, because `appliesTo` only narrows it; set `listeners`, or name it in a service or route")
+}));
     warnings.add(findings.unserved.iter().map(|(policy, entry)| {
         format!("Policy \"{policy}\": no rule serves {entry} from `appliesTo`; check its spelling")
     }));

@@ -135,7 +135,10 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Place> {
     let exception = |field: &Cursor<'_>, report: &mut Report| {
         let path = field.read(prefix, report)?;
         if path.is_empty() || place.paths.iter().any(|covered| is_below(covered, &path)) {
-            field.fail(report, "excepts a whole covered path, because it includes all paths below it; name a longer path");
+            field.fail(
+                report,
+                "would leave nothing of a covered path; name a path below that one",
+            );
         } else if !place.has_path(&path) {
             report.warn(
                 field.path(),

@@ -43,6 +43,10 @@ fn declared(path: &str) -> Vec<&'static str> {
     }
 }
 
+fn plain_rule(match_type: &str, path: &str) -> Value {
+    json!({"matches": [{"path": {"type": match_type, "value": path}}], "backendRefs": [{"name": "s0"}]})
+}
+
 pub(super) struct Generator {
     pub(super) random: Rng,
     pub(super) backends: [SocketAddr; 2],
@@ -136,6 +140,13 @@ impl Generator {
                     ("listeners", 25),
                 ],
             ),
+            // Without these two, rules would rarely overlap on one backend.
+            (_, "r0") if self.chance(30) => {
+                json!({"policies": ["p0"], "rules": [plain_rule("PathPrefix", "/a")]})
+            }
+            (_, "r1" | "r2") if self.chance(30) => {
+                json!({"rules": [plain_rule("PathTemplate", "/{x}/b")]})
+            }
             (_, "site") if self.chance(85) => {
                 json!({"rules": [{"backendRefs": self.example("Route.rules", "backendRefs")}]})
             }
