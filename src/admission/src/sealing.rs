@@ -162,8 +162,11 @@ impl Sealer {
         let with_digest = |digest: &str| stored.iter().copied().find(|it| it.digest == digest);
         match secret {
             Secret::Plain(plain) => {
-                let seal = |stored| self.keyring.seal(location, plain, stored);
-                let sealed = seal(None).and_then(|new| seal(with_digest(&new.digest)));
+                let same = stored
+                    .iter()
+                    .copied()
+                    .find(|stored| self.keyring.is_same(location, plain, stored));
+                let sealed = self.keyring.seal(location, plain, same);
                 sealed.map_err(|error| at("", error.to_string()))
             }
             Secret::Kept { digest } => with_digest(digest).cloned().ok_or_else(|| {

@@ -133,6 +133,7 @@ async fn plan(
     dangling: Option<Vec<String>>,
 ) -> Result<Plan, Problem> {
     let table = shared.admin.live.load();
+    let keyring = shared.admin.live.keyring();
     let listeners = shared.admin.listeners();
     let node = shared.admin.node_listeners();
     let client = Arc::clone(&call.principal);
@@ -142,7 +143,7 @@ async fn plan(
             table: &table,
             listeners: &listeners,
         };
-        target.plan(&present, &node, &client, dangling)
+        target.plan(&present, &node, &client, &keyring, dangling)
     })
     .await
 }

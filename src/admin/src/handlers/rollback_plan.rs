@@ -1,7 +1,7 @@
 //! Reads the request of `POST /v1/rollback`, and computes its operations from the history.
 //!
 //! The documents were validated when they were first written, so they are not checked again, except
-//! against the client's scope. Secrets stay sealed.
+//! against the client's scope. Secrets move to the current key, so that none becomes unusable.
 //!
 //! If a resource has since been deleted, or deleted and recreated, its original `createdRevision`
 //! is restored. This matters because the oldest of several equally specific routes wins, and a
@@ -20,9 +20,12 @@ use crate::api::{self, field_names};
 use crate::model::access::Scope;
 use crate::model::limits::{RESTORE_LEVEL, TRANSACTION_OPERATIONS_MAX};
 use crate::model::managed::{Control, ManagedBy};
+use crate::model::schema::walk::redact;
 use crate::model::spec::FieldError;
-use crate::model::{Change, Operation, ResourceKey, Revision, State, Version};
+use crate::model::{Change, Kind, Operation, ResourceKey, Revision, State, Version};
 use crate::protocol::problem::Problem;
+use crate::secrets::Keyring;
+use crate::secrets::rotation::resealed;
 use crate::table::NodeListeners;
 use crate::table::RouteOutline;
 use crate::write::claims::Claims;
@@ -91,6 +94,7 @@ impl Target {
         present: &Present<'_>,
         node: &NodeListeners,
         client: &Principal,
+        keyring: &Keyring,
         mut dangling: Option<Vec<String>>,
     ) -> Result<Plan, Problem> {
         let state = present.state;
@@ -111,6 +115,13 @@ impl Target {
                     .extract_if(.., |it| is_managed(it, state))
                     .map(|it| it.key),
             );
+        }
+        for Change { key, before, .. } in &mut changes {
+            if let Some(before) = before {
+                before.spec = resealed(keyring, state, key, &before.spec).map_err(|error| {
+Problem::conflict(format!("nothing was changed, because a secret of {key} would be unusable: {error}; or apply that version with its secret"))
+})?;
+            }
         }
         let has_level = state.feature_level() >= RESTORE_LEVEL;
         let mut younger = Vec::new();
@@ -234,8 +245,11 @@ fn of_revision(
     let mut changed_since = Vec::new();
     for change in entry.changes.iter().sorted_by_key(|change| &change.key) {
         let stored = state.get(&change.key);
-        let is_stored = |version: &Option<Version>| {
-            stored.map(|it| &it.spec) == version.as_ref().map(|it| &it.spec)
+        let is_stored = |version: &Option<Version>| match (stored, version) {
+            (Some(stored), Some(version)) => {
+                is_same_spec(change.key.kind, &stored.spec, &version.spec)
+            }
+            _ => stored.is_none() && version.is_none(),
         };
         if is_stored(&change.after) || is_managed(change, state) {
             changes.push(change.clone());
@@ -252,6 +266,16 @@ fn of_revision(
         names(&changed_since),
         revision.0 - 1
     )))
+}
+
+/// Returns true if two specs differ at most in the key that seals their secrets.
+fn is_same_spec(kind: Kind, one: &[u8], other: &[u8]) -> bool {
+    let redacted = |spec| {
+        let mut document: Value = serde_json::from_slice(spec).unwrap_or_default();
+        redact(kind, &mut document);
+        document
+    };
+    one == other || redacted(one) == redacted(other)
 }
 
 fn check_scope(

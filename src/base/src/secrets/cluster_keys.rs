@@ -152,6 +152,12 @@ impl ClusterKeys {
         self.keyring.is_configured()
     }
 
+    /// Returns all keys of the node, including those from its configuration.
+    #[doc(hidden)]
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
     /// Returns the public information about all keys.
     pub fn keys(&self) -> Vec<ClusterKey> {
         self.current().iter().map(|(key, _)| key.clone()).collect()

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::rand::SystemRandom;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -42,9 +43,9 @@ impl SecretLocation<'_> {
 pub enum SealError {
     /// The node has no sealing key.
     #[error(
-        "this node has no key to encrypt it with. Members that run on the same machine or use \
+        "this node has no key to encrypt it with that most voters have too. Members that run on the same machine or use \
          `cluster.tls` share a key automatically, shortly after all of them are up; otherwise \
-         set `secrets.key_file` on every node (create one with raftgate secrets new-key FILE)"
+         set `secrets.key_file` to the same key on every node (create one with raftgate secrets new-key FILE)"
     )]
     NoKey,
     /// Random number generation or encryption failed.
@@ -95,6 +96,8 @@ struct KeysOfCluster {
     active: Vec<Arc<Key>>,
     /// The ID of the key to seal with if no key file is configured.
     sealing: Option<String>,
+    /// The keys that other members can open too. `None` allows all.
+    allowed: Option<Vec<String>>,
 }
 
 impl fmt::Debug for Keyring {
@@ -201,25 +204,62 @@ impl Keyring {
         has_new
     }
 
-    /// Returns the key used for sealing.
-    fn sealing(&self) -> Option<Arc<Key>> {
-        if let Some(first) = self.keys.first() {
-            return Some(Arc::clone(first));
-        }
+    /// Returns the keys that this node would seal with, best first.
+    fn candidates(&self) -> Vec<Arc<Key>> {
         let cluster = self.cluster();
-        let id = cluster.sealing.as_ref()?;
-        cluster
+        let shared = cluster
             .active
             .iter()
             .chain(&cluster.pending)
-            .find(|key| key.id == *id)
-            .cloned()
+            .find(|key| Some(&key.id) == cluster.sealing.as_ref());
+        self.keys.iter().chain(shared).cloned().collect()
+    }
+
+    /// Returns the key used for sealing.
+    fn sealing(&self) -> Option<Arc<Key>> {
+        let candidates = self.candidates();
+        let cluster = self.cluster();
+        candidates.into_iter().find(|key| {
+            cluster
+                .allowed
+                .as_ref()
+                .is_none_or(|allowed| allowed.contains(&key.id))
+        })
+    }
+
+    /// Returns the ID of the key used for sealing.
+    #[doc(hidden)]
+    pub fn sealing_id(&self) -> Option<String> {
+        Some(self.sealing()?.id.clone())
+    }
+
+    /// Returns the IDs of the keys from files, starting with `secrets.key_file`.
+    #[doc(hidden)]
+    pub fn file_ids(&self) -> Vec<String> {
+        self.keys.iter().map(|key| key.id.clone()).collect()
+    }
+
+    /// Limits sealing to the keys with these IDs.
+    #[doc(hidden)]
+    pub fn allow_sealing_with(&self, ids: Vec<String>) {
+        let before = self.sealing_id();
+        self.cluster_mut().allowed = Some(ids);
+        if self.sealing_id() != before {
+            self.added.send_replace(());
+        }
+    }
+
+    /// Returns true if `stored` is the secret `plain`, under any key of this node.
+    #[doc(hidden)]
+    pub fn is_same(&self, place: SecretLocation<'_>, plain: &str, stored: &SealedSecret) -> bool {
+        self.open(place, stored)
+            .is_ok_and(|own| verify_slices_are_equal(&own, plain.as_bytes()).is_ok())
     }
 
     /// Seals `plain` for the location `place`.
     ///
     /// Returns `stored` unchanged if it is the same secret under the current sealing key, so that a
-    /// write without changes creates no revision.
+    /// write without changes creates no revision. Under another key, the secret keeps its digest.
     ///
     /// # Errors
     ///
@@ -232,14 +272,11 @@ impl Keyring {
     ) -> Result<SealedSecret, SealError> {
         let key = self.sealing().ok_or(SealError::NoKey)?;
         let at = place.bytes();
-        let digest = key.digest(&at, plain.as_bytes());
-        if let Some(stored) = stored
-            && stored.key_id == key.id
-            && stored.digest == digest
-            && self.open(place, stored).is_ok()
-        {
-            return Ok(stored.clone());
-        }
+        let digest = match stored.filter(|stored| self.is_same(place, plain, stored)) {
+            Some(stored) if stored.key_id == key.id => return Ok(stored.clone()),
+            Some(stored) => stored.digest.clone(),
+            None => key.digest(&at, plain.as_bytes()),
+        };
         let sealed = key.seal(
             &SystemRandom::new(),
             &associated_data(&at, &digest),

@@ -20,6 +20,7 @@ mod cookie_key;
 mod file;
 mod key;
 mod keyring;
+pub mod rotation;
 mod token;
 
 pub use cluster_keys::{ClusterKey, ClusterKeys, ImportedKey};
