@@ -30,9 +30,16 @@ pub struct Certificate {
     pub key: Arc<CertifiedKey>,
     /// The document that the certificate was compiled from.
     pub(super) spec: Bytes,
+    pub(super) chain_end: i64,
 }
 
 impl Certificate {
+    /// Returns the earliest expiry in the chain, in seconds since the Unix epoch.
+    #[doc(hidden)]
+    pub fn chain_end(&self) -> i64 {
+        self.chain_end
+    }
+
     /// Returns true if the leaf is valid at `now`, in seconds since the Unix epoch.
     pub fn is_valid_at(&self, now: i64) -> bool {
         (self.not_before..=self.not_after).contains(&now)

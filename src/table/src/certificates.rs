@@ -367,6 +367,7 @@ fn compile_own(
         name: name.clone(),
         created_revision: resource.created_revision,
         revision: resource.revision,
+        chain_end: chain.end(),
         hosts: chain.hosts,
         is_default: spec.is_default,
         not_before: chain.not_before,

@@ -317,7 +317,7 @@ pub(super) fn fallback_note(table: &Snapshot, wanted: &Wanted) -> Option<String>
         Err(reason) => reason,
         Ok((_, id)) => {
             let schedule = Schedule::read(table.status(), &id)?;
-            let expiry = Timestamp::of_seconds(table.certificate_of(wanted)?.not_after);
+            let expiry = Timestamp::of_seconds(table.certificate_of(wanted)?.chain_end());
             let is_served = schedule.validity.is_some_and(|(_, end)| end == expiry);
             let served = is_served.then(|| "its certificate is served".to_owned());
             schedule.message.or(served)?
@@ -352,5 +352,5 @@ pub(super) fn validity(certificate: &Certificate) -> &'static str {
 }
 
 pub(super) fn expiry(certificate: &Certificate) -> String {
-    time(Timestamp::of_seconds(certificate.not_after))
+    time(Timestamp::of_seconds(certificate.chain_end()))
 }

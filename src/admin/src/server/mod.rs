@@ -175,7 +175,12 @@ async fn connection(
             if let Some(name) = caller {
                 client.insert(name);
             }
-            calls(stream, is_http2, client, router, activity, stopping).await;
+            let distrusted = tls.distrusted(stream.get_ref().1);
+            tokio::select! {
+                biased;
+                () = distrusted => info!("closed an admin connection whose certificate is no longer trusted"),
+                () = calls(stream, is_http2, client, router, activity, stopping) => {}
+            }
         }
         Err(error) => {
             failures.with_label_values(&["admin", error.reason()]).inc();

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::SingleCertAndKey;
+use rustls::{CommonState, ServerConfig};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -32,6 +33,7 @@ pub struct AdminFiles {
 
 struct Current {
     server: Arc<ServerConfig>,
+    trust: Arc<dyn ClientCertVerifier>,
     validity: Validity,
 }
 
@@ -80,6 +82,20 @@ impl AdminTls {
         self.renewing.renew()
     }
 
+    /// Waits until the client certificate of a new connection expires, or `client_ca` no longer trusts it.
+    #[doc(hidden)]
+    pub fn distrusted(&self, session: &CommonState) -> impl Future<Output = ()> + use<> {
+        let refuses = super::distrust(session);
+        let replaced = self.renewing.until(move |current| refuses(&*current.trust));
+        let validity = session
+            .peer_certificates()
+            .and_then(|chain| Validity::of(chain.first()?).ok());
+        let seconds = validity.map_or(u64::MAX, |validity| {
+            validity.ends_at.abs_diff(crate::clock::now().seconds())
+        });
+        async move { drop(timeout(Duration::from_secs(seconds), replaced).await) }
+    }
+
     /// Performs the handshake with a client. Also returns the client's name if the client presented
     /// a certificate that is signed by `client_ca` and contains a usable name.
     ///
@@ -112,32 +128,29 @@ impl Current {
         let provider = provider();
         let cert = Reader::new("cert", &files.cert);
         let identity = identity(&files.cert, &files.key, &provider)?;
-        let leaf = identity
-            .cert
-            .first()
-            .ok_or_else(|| cert.error(Problem::NoCertificate))?;
-        let validity = Validity::of(leaf).map_err(|problem| {
+        let validity = Validity::of_chain(&identity.cert).map_err(|problem| {
             cert.error(Problem::Unsuitable(format!("its certificate {problem}")))
         })?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions();
         let server = server.map_err(|error| cert.error(Problem::Unsuitable(error.to_string())))?;
-        let server = match &files.client_ca {
-            None => server.with_no_client_auth(),
+        let trust = match &files.client_ca {
+            None => WebPkiClientVerifier::no_client_auth(),
             Some(path) => {
                 let ca = Reader::new("client_ca", path);
                 let verifier = WebPkiClientVerifier::builder_with_provider(ca.roots()?, provider)
                     .allow_unauthenticated()
                     .build();
-                server.with_client_cert_verifier(
-                    verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?,
-                )
+                verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?
             }
         };
-        let mut server = server.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+        let mut server = server
+            .with_client_cert_verifier(Arc::clone(&trust))
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Current {
             server: Arc::new(server),
+            trust,
             validity,
         })
     }

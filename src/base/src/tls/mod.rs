@@ -14,7 +14,8 @@
 //! certificate is optional, because health probes have none and clients may use a token instead.
 //!
 //! **Renewal.** Files are re-read periodically ([`PeerTls::renew`]). Valid files are used for new
-//! connections, and invalid files are ignored. Established connections are not affected.
+//! connections, and invalid files are ignored. A connection closes if the new CAs no longer
+//! trust its certificate.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -47,7 +48,10 @@ mod tests;
 
 use std::sync::Arc;
 
+use rustls::CommonState;
 use rustls::crypto::{self, CryptoProvider};
+use rustls::pki_types::UnixTime;
+use rustls::server::danger::ClientCertVerifier;
 
 pub use self::handshake_limit::{HandshakeLimit, HandshakePermit};
 pub use admin::{AdminFiles, AdminTls};
@@ -62,4 +66,17 @@ pub use peer::{PeerFiles, PeerTls};
 /// Returns the cryptography provider.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(crypto::aws_lc_rs::default_provider())
+}
+
+/// Returns a test of whether a verifier refuses the certificate of a connection that has just begun.
+///
+/// The test keeps the time of the handshake, so that a wrong clock cannot cut a member off.
+fn distrust(session: &CommonState) -> impl Fn(&dyn ClientCertVerifier) -> bool + use<> {
+    let chain = session.peer_certificates().unwrap_or_default().to_vec();
+    let time = UnixTime::now();
+    move |verifier| {
+        chain
+            .split_first()
+            .is_some_and(|(leaf, rest)| verifier.verify_client_cert(leaf, rest, time).is_err())
+    }
 }

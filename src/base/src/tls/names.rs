@@ -189,15 +189,19 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Returns the period of the first certificate in a PEM text.
+    /// Returns the period of the chain in a PEM text.
     #[doc(hidden)]
     pub fn of_pem(text: &str) -> Option<Validity> {
-        Validity::of(
-            crate::model::pem::certificates(text.as_bytes())
-                .ok()?
-                .first()?,
-        )
-        .ok()
+        Validity::of_chain(&crate::model::pem::certificates(text.as_bytes()).ok()?).ok()
+    }
+
+    /// Returns the period of the first certificate, which ends early if one of its issuers does.
+    pub(super) fn of_chain(certificates: &[CertificateDer<'_>]) -> Result<Validity, String> {
+        let own = Validity::of(certificates.first().ok_or("is missing")?)?;
+        Ok(Validity {
+            ends_at: crate::model::spec::chain_end(certificates),
+            ..own
+        })
     }
 
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Validity, String> {

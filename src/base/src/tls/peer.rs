@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, CommonState, ServerConfig};
 use tokio::io::AsyncBufReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -48,6 +49,7 @@ pub struct PeerFiles {
 struct Current {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    trust: Arc<dyn ClientCertVerifier>,
     node_id: NodeId,
     validity: Validity,
 }
@@ -189,6 +191,13 @@ impl PeerTls {
         }
     }
 
+    /// Waits until the CAs no longer trust the peer of a new connection, in either direction.
+    #[doc(hidden)]
+    pub fn distrusted(&self, session: &CommonState) -> impl Future<Output = ()> + use<> {
+        let refuses = super::distrust(session);
+        self.renewing.until(move |current| refuses(&*current.trust))
+    }
+
     fn node_of(&self, chain: Option<&[CertificateDer<'_>]>) -> Result<NodeId, HandshakeError> {
         let leaf = chain.and_then(|chain| chain.first());
         let leaf = leaf.ok_or_else(|| {
@@ -212,20 +221,20 @@ impl Current {
         let unsuitable =
             |problem| cert.error(Problem::Unsuitable(format!("its certificate {problem}")));
         let node_id = node_of(leaf, cluster).map_err(unsuitable)?;
-        let validity = Validity::of(leaf).map_err(unsuitable)?;
+        let validity = Validity::of_chain(&[identity.cert.clone(), ca.certificates()?].concat())
+            .map_err(unsuitable)?;
         let resolver = Arc::new(SingleCertAndKey::from(identity));
         let failed = |error: rustls::Error| cert.error(Problem::Unsuitable(error.to_string()));
 
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build();
-        let verifier =
-            verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?;
+        let trust = verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(failed)?;
         let mut server = server
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(Arc::clone(&trust))
             .with_cert_resolver(resolver.clone());
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -249,6 +258,7 @@ impl Current {
         Ok(Current {
             server: Arc::new(server),
             client: Arc::new(client),
+            trust,
             node_id,
             validity,
         })

@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
+
+use tokio::sync::watch;
 
 use super::files::FileError;
 
@@ -22,7 +24,7 @@ type Build<T> = Box<dyn Fn() -> Result<T, FileError> + Send + Sync>;
 pub(super) struct Renewing<T> {
     paths: Vec<PathBuf>,
     build: Build<T>,
-    current: RwLock<Arc<T>>,
+    current: watch::Sender<Arc<T>>,
     /// The file stamps from just before the last read. Taking them first ensures that the next
     /// check detects a change made during that read.
     seen: Mutex<Vec<Option<Stamp>>>,
@@ -35,7 +37,7 @@ impl<T> Renewing<T> {
         build: impl Fn() -> Result<T, FileError> + Send + Sync + 'static,
     ) -> Result<Renewing<T>, FileError> {
         let seen = Mutex::new(stamps(&paths));
-        let current = RwLock::new(Arc::new(build()?));
+        let current = watch::Sender::new(Arc::new(build()?));
         Ok(Renewing {
             paths,
             build: Box::new(build),
@@ -46,7 +48,17 @@ impl<T> Renewing<T> {
 
     /// Returns the last value that was built successfully.
     pub(super) fn current(&self) -> Arc<T> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.borrow())
+    }
+
+    /// Waits until the value passes `test`.
+    pub(super) fn until<F: Fn(&T) -> bool>(&self, test: F) -> impl Future<Output = ()> + use<T, F> {
+        let mut current = self.current.subscribe();
+        async move {
+            if current.wait_for(|value| test(value)).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
     }
 
     /// Rebuilds the value if a file has changed, and returns true if it did so. After an error, the
@@ -60,7 +72,7 @@ impl<T> Renewing<T> {
         }
         *seen = found;
         let value = Arc::new((self.build)()?);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = value;
+        self.current.send_replace(value);
         Ok(true)
     }
 }

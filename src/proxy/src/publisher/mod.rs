@@ -400,7 +400,7 @@ impl PublisherTask {
             match (before, after) {
                 (_, Some(certificate)) => expiry
                     .with_label_values(&[certificate.name.as_str()])
-                    .set(certificate.not_after),
+                    .set(certificate.chain_end()),
                 // An error only means that the series did not exist.
                 (Some(certificate), None) => {
                     _ = expiry.remove_label_values(&[certificate.name.as_str()])

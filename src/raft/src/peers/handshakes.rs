@@ -39,7 +39,8 @@ pub(crate) fn dialer(identity: Arc<PeerTls>, metrics: &Metrics) -> Dialer {
                 let address = uri.authority().map(ToString::to_string).unwrap_or_default();
                 rejected_peers.record(&address, error.reason(), error);
             })?;
-            Ok(Connection::new(stream))
+            let distrusted = identity.distrusted(stream.get_ref().1);
+            Ok(Connection::new(stream).until(distrusted))
         }
         .boxed()
     })

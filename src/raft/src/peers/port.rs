@@ -127,7 +127,8 @@ impl Port {
         }
         if let Some(tls) = &self.tls {
             let (stream, node) = tls.accept(stream, HANDSHAKE_TIMEOUT).await?;
-            return Ok(Connection::of(node, stream));
+            let distrusted = tls.distrusted(stream.get_ref().1);
+            return Ok(Connection::of(node, stream).until(distrusted));
         }
         // After an error, the server's first read ends the connection.
         let _ = stream.peek(&mut [0]).await;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use http::Uri;
@@ -228,6 +228,8 @@ pub struct Connection {
     permit: Option<OwnedSemaphorePermit>,
     /// The check of the first incoming byte, until that has arrived.
     check: Option<Box<dyn FnOnce(u8) -> io::Result<()> + Send>>,
+    /// The wait for the peer's certificate to become untrusted.
+    distrusted: Option<MaybeDone<BoxFuture<'static, ()>>>,
 }
 
 /// The authenticated node at the other end of a connection, or `None` if the transport does not
@@ -244,11 +246,21 @@ impl Connection {
             live_guard: None,
             permit: None,
             check: None,
+            distrusted: None,
         }
     }
 
     pub(super) fn holding(mut self, permit: OwnedSemaphorePermit) -> Connection {
         self.permit = Some(permit);
+        self
+    }
+
+    /// Makes all reads fail once `distrusted` completes.
+    pub(super) fn until(
+        mut self,
+        distrusted: impl Future<Output = ()> + Send + 'static,
+    ) -> Connection {
+        self.distrusted = Some(maybe_done(distrusted.boxed()));
         self
     }
 
@@ -287,6 +299,15 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self
+            .distrusted
+            .as_mut()
+            .is_some_and(|distrusted| distrusted.poll_unpin(context).is_ready())
+        {
+            return Poll::Ready(Err(io::Error::other(
+                "its certificate is no longer trusted",
+            )));
+        }
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if let Some(&first) = buffer.filled().get(before) {

@@ -347,9 +347,14 @@ pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Alert> {
 }
 
 fn expiring(rule: Rule, name: &Name, certificate: &Certificate, days: u64) -> Option<Alert> {
-    let expiry = Timestamp::of_seconds(certificate.not_after);
+    let expiry = Timestamp::of_seconds(certificate.chain_end());
     is_near(expiry, days).then(|| {
-        let text = format!("Certificate {name} {}", expiry_phrase(expiry));
+        let subject = if certificate.chain_end() < certificate.not_after {
+            "An issuer in the chain of certificate"
+        } else {
+            "Certificate"
+        };
+        let text = format!("{subject} {name} {}", expiry_phrase(expiry));
         let alert = rule.warning(text, format!("It covers {}.", joined(&certificate.hosts)));
         let alert = alert.critical_if(expiry < now());
         alert.about(Kind::Certificate, name.as_str())

@@ -210,7 +210,7 @@ pub(crate) fn warnings(admitted: &Admitted, now: SystemTime) -> Vec<String> {
         .collect()
 }
 
-/// Returns a warning if the leaf certificate is not valid at `now`.
+/// Returns a warning if the chain is not valid at `now`.
 fn validity(chain: &Chain, now: SystemTime) -> Option<String> {
     let now = now.duration_since(UNIX_EPOCH).map_or(0, |since| {
         i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
@@ -219,6 +219,12 @@ fn validity(chain: &Chain, now: SystemTime) -> Option<String> {
         return Some(format!(
             "/certificate: expired at {}, so clients will reject it",
             date(chain.not_after)
+        ));
+    }
+    if now > chain.end() {
+        return Some(format!(
+            "/certificate: an issuer in the chain expired at {}, so clients may reject it",
+            date(chain.end())
         ));
     }
     let early = now < chain.not_before;

@@ -177,6 +177,12 @@ impl Chain {
         }
     }
 
+    /// Returns the [earliest expiry](chain_end) in the chain.
+    #[doc(hidden)]
+    pub fn end(&self) -> i64 {
+        chain_end(&self.certificates)
+    }
+
     /// Returns the reason if the TLS library cannot read the leaf, which then matches no key.
     #[doc(hidden)]
     pub fn flaw(&self) -> Option<String> {
@@ -221,6 +227,21 @@ impl Chain {
     }
 }
 
+/// Returns the Unix time at which the first certificate expires, or one of its issuers among the others.
+/// Of several versions of an issuer, the one that lasts longest counts.
+pub fn chain_end(certificates: &[CertificateDer<'_>]) -> i64 {
+    let all = Vec::from_iter(certificates.iter().filter_map(parse));
+    let end = |certificate: &X509Certificate<'_>| certificate.validity().not_after.timestamp();
+    let path = std::iter::successors(all.first(), |own| {
+        let issuers = all
+            .iter()
+            .skip(1)
+            .filter(|other| other.subject() == own.issuer());
+        issuers.max_by_key(|issuer| end(issuer))
+    });
+    path.take(all.len()).map(end).min().unwrap_or_default()
+}
+
 /// Returns true if members of every version can use the key, whose encoding is `der`. Other keys
 /// need a feature level.
 fn is_portable(key: &dyn SigningKey, der: &[u8]) -> bool {
@@ -248,7 +269,7 @@ fn is_portable(key: &dyn SigningKey, der: &[u8]) -> bool {
     }
 }
 
-fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {
+fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(der)
         .ok()
         .filter(|(rest, _)| rest.is_empty())

@@ -122,7 +122,7 @@ fn expiry(spec: &Value) -> String {
         return "automatic".to_owned();
     }
     of_chain(spec, |chain| {
-        let seconds = u64::try_from(chain.not_after).unwrap_or(0).min(LAST_SECOND);
+        let seconds = u64::try_from(chain.end()).unwrap_or(0).min(LAST_SECOND);
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
     })
 }
