@@ -240,3 +240,16 @@ groups:
         annotations:
           summary: "A token of account {{ $labels.account }} expires within 7 days"
           remedy: docs/teams.md#accounts-and-tokens
+      - alert: RaftgateCredentialExpiring
+        expr: max by (job) (raftgate_credentials_expiring) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A consumer's key or password is in use, and expires within 7 days"
+          remedy: docs/authentication.md#expiry-and-revocation
+      - alert: RaftgateEncryptionKeysDiffer
+        expr: max by (job) (raftgate_encryption_keys_differ) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node lacks an encryption key, or a change of the key has not finished"
+          remedy: docs/tls.md#change-the-encryption-key

@@ -34,6 +34,7 @@ pub(crate) mod preflight;
 pub(crate) mod recovery;
 mod reload;
 mod series;
+mod sessions;
 mod shutdown;
 mod signals;
 mod sinks;
@@ -455,7 +456,7 @@ impl Server {
             quic_key_file: Some(self.config.data_dir.join("quic-key")),
             workers: self.config.workers,
         };
-        self.proxy = Some(Proxy::start(options)?);
+        sessions::connect(&self.node, self.proxy.insert(Proxy::start(options)?));
         self.open_resources().await;
         self.phase.send_replace(Phase::Serving);
         let revision = self.live.load().revision;
@@ -498,7 +499,9 @@ fn start_controllers(
     let session_key = ControllerThread::start(node.clone(), || SessionKey);
     let slow_start = raftgate_controllers::slow_start::start(node.clone(), Arc::clone(live));
     let login_key = raftgate_controllers::login_key::start(node.clone(), Arc::clone(live));
+    let reseal = raftgate_controllers::reseal::start(node.clone(), live.keyring());
     let mut controllers = vec![
+        reseal.map_err(system("the thread that encrypts secrets again"))?,
         login_key.map_err(system("the login key thread"))?,
         slow_start.map_err(system("the slow start thread"))?,
         session_key.map_err(system("the session key thread"))?,

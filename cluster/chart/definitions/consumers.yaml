@@ -37,6 +37,9 @@ spec:
                 description: The consumer's API keys. If the list is omitted, the stored keys are kept.
                 items:
                   properties:
+                    expiresAt:
+                      description: The time from which it is rejected, such as `2030-01-31T12:00:00Z`. A date means its start in UTC.
+                      type: string
                     key:
                       description: The key, with 20 to 256 visible ASCII characters.
                       properties:
@@ -102,6 +105,9 @@ spec:
                 description: The logins for Basic authentication. If the list is omitted, the stored ones are kept.
                 items:
                   properties:
+                    expiresAt:
+                      description: The time from which it is rejected, such as `2030-01-31T12:00:00Z`. A date means its start in UTC.
+                      type: string
                     hash:
                       description: A bcrypt hash as printed by `htpasswd -nB`, instead of `password`.
                       properties:
@@ -214,9 +220,9 @@ spec:
       dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).map(k, ' ' + k).join('') +
       variables.spec.filter(k, !(k in ['enabled','groups','apiKeys','passwords','certificates','subjects'])).map(k, ' spec.' + k).join('') +
       (!('groups' in variables.spec) ? '' : variables.spec['groups'] == null ? ' spec.groups' : '') +
-      (!('apiKeys' in variables.spec) ? '' : variables.spec['apiKeys'] == null ? ' spec.apiKeys' : variables.spec['apiKeys'].map(v12, v12.filter(k, !(k in ['name','key'])).map(k, ' spec.apiKeys[].' + k).join('') +
+      (!('apiKeys' in variables.spec) ? '' : variables.spec['apiKeys'] == null ? ' spec.apiKeys' : variables.spec['apiKeys'].map(v12, v12.filter(k, !(k in ['name','key','expiresAt'])).map(k, ' spec.apiKeys[].' + k).join('') +
       (!('key' in v12) ? '' : v12['key'] == null ? ' spec.apiKeys[].key' : v12['key'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.apiKeys[].key.' + k).join('') + v12['key'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.apiKeys[].key.secretKeyRef.' + k).join(''))).join('')) +
-      (!('passwords' in variables.spec) ? '' : variables.spec['passwords'] == null ? ' spec.passwords' : variables.spec['passwords'].map(v14, v14.filter(k, !(k in ['username','password','hash'])).map(k, ' spec.passwords[].' + k).join('') +
+      (!('passwords' in variables.spec) ? '' : variables.spec['passwords'] == null ? ' spec.passwords' : variables.spec['passwords'].map(v14, v14.filter(k, !(k in ['username','password','hash','expiresAt'])).map(k, ' spec.passwords[].' + k).join('') +
       (!('password' in v14) ? '' : v14['password'] == null ? ' spec.passwords[].password' : v14['password'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.passwords[].password.' + k).join('') + v14['password'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.passwords[].password.secretKeyRef.' + k).join('')) +
       (!('hash' in v14) ? '' : v14['hash'] == null ? ' spec.passwords[].hash' : v14['hash'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.passwords[].hash.' + k).join('') + v14['hash'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.passwords[].hash.secretKeyRef.' + k).join(''))).join('')) +
       (!('certificates' in variables.spec) ? '' : variables.spec['certificates'] == null ? ' spec.certificates' : variables.spec['certificates'].map(v17, v17.filter(k, !(k in ['uri','dns','subject','sha256'])).map(k, ' spec.certificates[].' + k).join('')).join('')) +

@@ -399,7 +399,7 @@ spec:
                         description: Further parameters of the redirect to the provider, such as `prompt` and `hd`.
                         type: object
                       providerLogout:
-                        description: Whether a logout also revokes the refresh token and ends the session at the provider.
+                        description: Whether a logout also ends the session at the provider.
                         type: boolean
                       renewal:
                         description: Renews sessions with a refresh token, so that changes at the provider apply. `{}` has the defaults.
@@ -413,6 +413,9 @@ spec:
                             type: string
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
+                      revokeRefreshToken:
+                        description: Whether `providerLogout` revokes the refresh token. At some providers, that ends the user's other sessions too. Defaults to `true` if the provider has a logout page.
+                        type: boolean
                       scopes:
                         description: 'The scopes to request in addition to `openid`. Default: `["email","profile"]`.'
                         items:
@@ -1295,7 +1298,7 @@ spec:
       (!('secret' in v23) ? '' : v23['secret'] == null ? ' spec.authentication.jwt[].secret' : v23['secret'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.authentication.jwt[].secret.' + k).join('') + v23['secret'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.authentication.jwt[].secret.secretKeyRef.' + k).join('')) +
       (!('tls' in v23) ? '' : v23['tls'] == null ? ' spec.authentication.jwt[].tls' : v23['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify'])).map(k, ' spec.authentication.jwt[].tls.' + k).join('')) +
       (!('algorithms' in v23) ? '' : v23['algorithms'] == null ? ' spec.authentication.jwt[].algorithms' : '')).join('')) +
-      (!('oidc' in variables.spec['authentication']) ? '' : variables.spec['authentication']['oidc'] == null ? ' spec.authentication.oidc' : variables.spec['authentication']['oidc'].filter(k, !(k in ['issuer','clientId','clientSecret','scopes','sessionLifetime','claimHeaders','groupsClaim','groups','claims','allowUnverifiedEmail','tls','renewal','forwardAccessToken','providerLogout','backChannelLogout','emailDomains','tenants','parameters','clientAuthentication'])).map(k, ' spec.authentication.oidc.' + k).join('') +
+      (!('oidc' in variables.spec['authentication']) ? '' : variables.spec['authentication']['oidc'] == null ? ' spec.authentication.oidc' : variables.spec['authentication']['oidc'].filter(k, !(k in ['issuer','clientId','clientSecret','scopes','sessionLifetime','claimHeaders','groupsClaim','groups','claims','allowUnverifiedEmail','tls','renewal','forwardAccessToken','providerLogout','backChannelLogout','emailDomains','tenants','parameters','clientAuthentication','revokeRefreshToken'])).map(k, ' spec.authentication.oidc.' + k).join('') +
       (!('clientSecret' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['clientSecret'] == null ? ' spec.authentication.oidc.clientSecret' : variables.spec['authentication']['oidc']['clientSecret'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.authentication.oidc.clientSecret.' + k).join('') + variables.spec['authentication']['oidc']['clientSecret'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.authentication.oidc.clientSecret.secretKeyRef.' + k).join('')) +
       (!('scopes' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['scopes'] == null ? ' spec.authentication.oidc.scopes' : '') +
       (!('groups' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['groups'] == null ? ' spec.authentication.oidc.groups' : '') +

@@ -161,6 +161,7 @@ struct Shared {
     harm: std::sync::Mutex<Vec<impact::aftermath::Finding>>,
     trials: trials::controller::Figures,
     arrival: handlers::health::Arrival,
+    key_check: handlers::overview::keys::StartCheck,
     turns: Turns,
     overlaps: Overlaps,
     lacks_peer_tls: bool,
@@ -221,6 +222,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         harm: Default::default(),
         trials: Default::default(),
         arrival: handlers::health::Arrival::start(),
+        key_check: handlers::overview::keys::StartCheck::new(),
         turns: Turns::default(),
         overlaps: Overlaps::default(),
         lacks_peer_tls: options.lacks_peer_tls,
@@ -231,6 +233,9 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         runtime.spawn(impact::aftermath::run(Arc::downgrade(&shared)));
         runtime.spawn(trials::controller::run(Arc::downgrade(&shared)));
         runtime.spawn(impact::guards::run(Arc::downgrade(&shared)));
+        runtime.spawn(handlers::overview::keys::check_start(Arc::downgrade(
+            &shared,
+        )));
         runtime.spawn(losses::run(Arc::downgrade(&shared)));
         let responder = Responder {
             shared: Arc::downgrade(&shared),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::at;
-use crate::model::spec::{FieldError, HashedSecret, parse_consumer};
+use crate::model::spec::{FieldError, HashedSecret, expiries, parse_consumer};
 use crate::model::{Kind, ResourceKey, State};
 use crate::sealing::Sealer;
 
@@ -106,13 +106,23 @@ impl Sealer {
                 hash_password,
             ) {
                 Ok(secret) => {
-                    hashed["passwords"][index] =
-                        json!({"username": entry.username, "password": secret})
+                    let stored = &mut hashed["passwords"][index];
+                    stored
+                        .as_object_mut()
+                        .and_then(|fields| fields.remove("hash"));
+                    stored["password"] = secret;
                 }
                 Err(message) => errors.push(at(format!("/passwords/{index}/password"), message)),
             }
         }
         let mut warnings = parsed.warnings;
+        let known = present.as_ref().map(expiries).unwrap_or_default();
+        let past = expiries(&hashed)
+            .into_iter()
+            .filter(|expiry| expiry.1 <= raftgate_base::clock::now() && !known.contains(expiry));
+        warnings.extend(past.map(|(credential, _)| {
+            format!("the {credential} is rejected, because its `expiresAt` has passed")
+        }));
         let gone = |list: &str, name: &str| {
             present
                 .as_ref()

@@ -7,6 +7,7 @@ pub mod discovery;
 pub mod jwks;
 pub mod login_key;
 pub mod logouts;
+pub mod reseal;
 pub mod slow_start;
 
 // Other crates appear as modules, so that all paths start with `crate::`.

@@ -53,7 +53,8 @@ impl Controller for Keeper {
         loop {
             published.mark_unchanged();
             // The empty write applies a key that an earlier leader has committed.
-            if self.live.load().has_logins()
+            let exists = self.live.load().login_key().is_some();
+            if (exists || self.live.load().has_logins())
                 && changed().is_some()
                 && leader.write_status(Vec::new(), WRITE_TIMEOUT).await.is_ok()
                 && let Some(key) = changed()

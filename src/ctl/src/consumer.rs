@@ -2,7 +2,9 @@
 //!
 //! A key is generated locally and shown only once, because the cluster stores only its hash.
 
-use anyhow::{bail, ensure};
+use std::time::SystemTime;
+
+use anyhow::{anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reqwest::Method;
@@ -15,6 +17,7 @@ use super::stored::{add_if_unchanged, find, put};
 use crate::api::Transaction;
 use crate::api::WriteResult;
 use crate::apply::check_live;
+use crate::model::access::parse_lifetime;
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
@@ -22,7 +25,16 @@ const ATTEMPTS_MAX: usize = 5;
 /// Runs a command under `consumer`.
 pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::Result<()> {
     match command {
-        ConsumerCommand::Key { consumer, name } => {
+        ConsumerCommand::Key {
+            consumer,
+            name,
+            expires,
+        } => {
+            let lifetime = parse_lifetime(expires.as_deref().unwrap_or("never"))
+                .map_err(|message| anyhow!("--expires {message}"))?;
+            let end = lifetime.map(|lifetime| {
+                humantime::format_rfc3339_seconds(SystemTime::now() + lifetime).to_string()
+            });
             // The prefix lets tools recognise the key and prevents it from being parsed as an
             // option.
             let key = format!(
@@ -33,13 +45,20 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             let mut key_name = String::new();
             let (is_new, _) = change(client, consumer, "", |keys| {
                 key_name = free_name(keys, name.as_deref())?;
-                keys.push(json!({"name": key_name, "key": key}));
+                let mut entry = json!({"name": key_name, "key": key});
+                if let Some(end) = &end {
+                    entry["expiresAt"] = end.as_str().into();
+                }
+                keys.push(entry);
                 Ok(())
             })
             .await?;
+            let until = end
+                .map(|end| format!(", valid until {end}"))
+                .unwrap_or_default();
             let label = if is_new { "new consumer" } else { "consumer" };
             note(format!(
-                "key {key_name} of {label} {consumer}; it is shown only once, because the cluster \
+                "key {key_name} of {label} {consumer}{until}; it is shown only once, because the cluster \
                  stores only its hash:"
             ));
             out(key);

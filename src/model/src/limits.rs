@@ -46,11 +46,15 @@ use std::time::Duration;
 /// | 35 | a `Discovery`'s `policies`, and identities that are confined to a namespace; a policy's `limits`, `authentication.allowedHosts`, `script.serviceNames` and the `externalAuth` style `GatewayAPI` |
 /// | 36 | `http3` in a `Listener`, and in a `Discovery`'s `gateway` and `ingress` |
 /// | 37 | a policy's `appliesTo`; the guards of detached Kubernetes routes |
+/// | 38 | a credential's `expiresAt`; `oidc.revokeRefreshToken`; compressed tokens in cookies |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    38
+    39
 } else {
-    37
+    38
 };
+
+/// The feature level required for `expiresAt`, `revokeRefreshToken` and compressed tokens in cookies.
+pub const EXPIRY_LEVEL: u32 = 38;
 
 /// The feature level required for `appliesTo`, and for the guards of detached routes.
 pub const PLACE_LEVEL: u32 = 37;

@@ -47,7 +47,8 @@ use raftgate_script as script;
 use raftgate_table::{self as table, policy};
 use raftgate_upstream::{self as upstream, wire};
 
-pub use self::worker::workers::{Proxy, ProxyHandle, ProxyOptions, StartError};
+pub use self::worker::workers::{Inbox, Proxy, ProxyHandle, ProxyOptions, StartError};
+pub use exchange::policies::login::members::Members;
 pub use framing::{FramingChecker as Follower, FramingError as Flaw, Refusal};
 pub use listener::{BindError, BoundListener, ListenerOptions, bind, bind_ipv6_only};
 pub use publisher::Publisher;

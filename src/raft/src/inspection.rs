@@ -1,4 +1,5 @@
-//! Carries the admin API's queries about a member's own view, such as its traffic.
+//! Carries the admin API's queries about a member's own view, such as its traffic, and the messages
+//! between proxies.
 //!
 //! Queries and reports are opaque here. They do not pass through the log, so they need no quorum.
 
@@ -48,6 +49,7 @@ impl Node {
         let request = pb::InspectRequest {
             header: Some(self.shared().identity.header(id)),
             query,
+            is_for_proxy: false,
         };
         let mut client = self.shared().member(id).map_err(describe)?.bulk();
         let shared = self.shared();
@@ -58,6 +60,46 @@ impl Node {
         };
         let response = call(limit, client.inspect(request)).await;
         Ok(response.map_err(describe)?.report)
+    }
+
+    /// Passes the messages of other members' proxies to `inbox`. Later calls have no effect.
+    #[doc(hidden)]
+    pub fn serve_proxy_messages(&self, inbox: Box<dyn Inspector>) {
+        let _ = self.shared().proxy_inbox.set(inbox);
+    }
+
+    /// Returns the response of another member's proxy. The wait ends early if that member falls silent.
+    #[doc(hidden)]
+    pub async fn send_to_proxy(&self, id: NodeId, query: Bytes, limit: Duration) -> Option<Bytes> {
+        let shared = self.shared();
+        let request = pb::InspectRequest {
+            header: Some(shared.identity.header(id)),
+            query,
+            is_for_proxy: true,
+        };
+        let mut client = shared.member(id).ok()?.bulk();
+        let silence = async {
+            while !shared.is_silent(id) {
+                tokio::time::sleep(shared.settings.heartbeat).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = silence => None,
+            response = call(limit, client.inspect(request)) => Some(response.ok()?.report),
+        }
+    }
+
+    /// Returns the IDs of the voters.
+    #[doc(hidden)]
+    pub fn voter_ids(&self) -> Vec<NodeId> {
+        self.shared().tiers.voters()
+    }
+
+    /// Returns the IDs of all other members.
+    #[doc(hidden)]
+    pub fn other_ids(&self) -> Vec<NodeId> {
+        self.shared().other_members()
     }
 
     /// Returns the time since another member last responded, or since it was first polled.

@@ -57,6 +57,7 @@ use raftgate_base::{backoff, clock, descriptors, limits, observe, pb, secrets, t
 use raftgate_model as model;
 
 pub use self::membership::MemberChange;
+pub use self::membership::key_census::KeyCensus;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};
 pub use election::timing::Stretch;
 pub use ephemeral::{Ephemeral, Replacement, ReplacementError};

@@ -116,6 +116,7 @@ impl Node {
             .shared()
             .key_sharing
             .set(KeySharing { keys, is_encrypted });
+        self.shared().choose_sealing_key();
     }
 
     /// Returns true if nothing prevents the members from sharing a key.

@@ -136,6 +136,7 @@ pub(super) struct Shared {
     pub(super) count_sharing: Arc<OnceLock<Arc<CountSharing>>>,
     /// The receiver of the admin API's queries, once that API is running.
     pub(super) inspector: Arc<OnceLock<Box<dyn Inspector>>>,
+    pub(super) proxy_inbox: Arc<OnceLock<Box<dyn Inspector>>>,
     pub(super) closer: LogCloser,
     pub(super) leases: Leases,
     /// The reports of the controllers that run on this node.

@@ -144,6 +144,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         key_sharing: former.map_or_else(Arc::default, |it| Arc::clone(&it.key_sharing)),
         count_sharing: former.map_or_else(Arc::default, |it| Arc::clone(&it.count_sharing)),
         inspector: former.map_or_else(Arc::default, |it| Arc::clone(&it.inspector)),
+        proxy_inbox: former.map_or_else(Arc::default, |former| Arc::clone(&former.proxy_inbox)),
         closer: opened.closer,
         leases: Leases::default(),
         membership_lease: former

@@ -383,10 +383,17 @@ pub enum ConsumerCommand {
 
 impl ConsumerCommand {
     fn internal(&self) -> internal::ConsumerCommand {
-        copy_variants!(self, ConsumerCommand {
-            Key { consumer, name },
-            Revoke { consumer, name },
-        })
+        match self {
+            ConsumerCommand::Key { consumer, name } => internal::ConsumerCommand::Key {
+                consumer: consumer.clone(),
+                name: name.clone(),
+                expires: None,
+            },
+            ConsumerCommand::Revoke { consumer, name } => internal::ConsumerCommand::Revoke {
+                consumer: consumer.clone(),
+                name: name.clone(),
+            },
+        }
     }
 }
 

@@ -70,7 +70,7 @@ impl Snapshot {
                 Some(present) if *present == policy => Ok(()),
                 _ => Err("the policy is missing or differs from its resource"),
             },
-            Compiled::Consumer(consumer, _) => match self.consumers().get(&consumer.name) {
+            Compiled::Consumer(consumer, ..) => match self.consumers().get(&consumer.name) {
                 Some(present) if *present == consumer => Ok(()),
                 _ => Err("the consumer is missing or differs from its resource"),
             },

@@ -32,6 +32,7 @@ use crate::model::spec::{
     Rule, ServiceOptions, parse_consumer, parse_issuer_settings, parse_listener,
     parse_policy_settings, parse_service_settings, parse_stream_route,
 };
+use crate::model::spec::{Expiries, expiries};
 use crate::model::trial::TrialId;
 use crate::model::{Kind, Name, Resource, Revision, managed};
 use crate::observe::KnownBug;
@@ -48,7 +49,7 @@ pub(super) enum Compiled {
     /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
     Policy(Arc<Policy>, Option<Arc<PolicyOptions>>),
-    Consumer(Arc<Consumer>, FoundBy),
+    Consumer(Arc<Consumer>, FoundBy, Expiries),
     /// A listener, and the name by which routes can use it.
     Listener(Name, Arc<ListenerResource>),
     Stream(Arc<CompiledRoute>),
@@ -204,6 +205,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                             spec: parsed.spec,
                         }),
                         found_by,
+                        expiries(&document),
                     ),
                     None,
                 )

@@ -4,8 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::model::spec::{CertificateName, ConsumerSpec, TokenSubject};
-use crate::model::{Name, Revision};
+use crate::model::spec::{CertificateName, ConsumerSpec, Expiries, TokenSubject};
+use crate::model::{Name, Revision, Timestamp};
 
 /// A known client, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +43,7 @@ pub struct Consumers {
     namespaces: OrdMap<Arc<str>, Arc<Consumers>>,
     /// The namespace of each of those consumers.
     confined: OrdMap<Name, Arc<str>>,
+    expiries: OrdMap<Name, Arc<Expiries>>,
 }
 
 /// The policies that can find a consumer by its credentials.
@@ -126,7 +127,31 @@ impl Consumers {
         self.by_name.insert(consumer.name.clone(), consumer);
     }
 
+    pub(super) fn set_expiries(&mut self, consumer: &Name, expiries: Expiries) {
+        if !expiries.is_empty() {
+            self.expiries.insert(consumer.clone(), Arc::new(expiries));
+        }
+    }
+
+    /// Returns each credential that expires, with its consumer and its end.
+    #[doc(hidden)]
+    pub fn expiries(&self) -> impl Iterator<Item = (&Name, &str, Timestamp)> {
+        self.expiries.iter().flat_map(|(name, own)| {
+            own.iter()
+                .map(move |(credential, end)| (name, credential.as_str(), *end))
+        })
+    }
+
+    /// Returns true if the credential with this description is past its `expiresAt`.
+    pub(crate) fn has_expired(&self, consumer: &Name, credential: &str) -> bool {
+        self.expiries.get(consumer).is_some_and(|all| {
+            all.iter()
+                .any(|(own, end)| own == credential && *end <= raftgate_base::clock::now())
+        })
+    }
+
     pub(super) fn remove(&mut self, name: &Name) {
+        self.expiries.remove(name);
         let Some(consumer) = self.by_name.remove(name) else {
             return;
         };

@@ -87,7 +87,7 @@ async fn step(
     };
     let tokens = match (&step.code, &step.refresh_token) {
         (Some(code), _) => flow.redeem(code).await,
-        (None, Some(token)) => client.refresh(token).await,
+        (None, Some(token)) => client.refresh(&mut token.to_owned()).await,
         (None, None) => {
             let url = flow
                 .url(&login.scopes, &BTreeMap::new())

@@ -124,6 +124,7 @@ async fn proxy_readiness(shared: &Shared, parts: &Parts, obstacle: Option<&str>)
         Phase::Draining => vec!["draining: this node is stopping".to_owned()],
     };
     reasons.extend(obstacle.map(str::to_owned));
+    reasons.extend(super::overview::keys::obstacle(shared));
     let status = shared.admin.cluster.status();
     // A removed node never receives another table update, unless it joins again.
     reasons.extend(

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::header;
 
 use super::accounts::lasting_tokens;
+use super::overview::keys;
 use crate::Shared;
 use crate::model::Timestamp;
 use crate::observe::Metrics;
@@ -26,8 +27,16 @@ pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
     let rendered = shared.admin.metrics.render_sampled(|metrics| {
         sample_cluster(&shared, metrics);
         sample_proxy(&shared, &table, metrics);
+        metrics
+            .encryption_keys_differ
+            .set(keys::problem(&shared).is_some().into());
+        metrics
+            .credentials_expiring
+            .set(keys::expiring_credentials(&shared, &table).len() as i64);
         for wanted in certificates.iter().flatten().filter(|it| !it.is_skipped) {
-            let expiry = table.certificate_of(wanted).map_or(0, |it| it.not_after);
+            let expiry = table
+                .certificate_of(wanted)
+                .map_or(0, |certificate| certificate.chain_end());
             let family = &metrics.acme_certificate_expiry;
             family
                 .with_label_values(&[wanted.name.as_str()])

@@ -124,7 +124,7 @@ families! {
     /// Times that new connections had to wait because a listener had reached `connections_max`.
     connections_held_back: Counter = "raftgate_connections_held_back_total";
     /// Client connections and HTTP/2 streams closed because of a limit or a protocol error.
-    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, or the HTTP/2 error code
+    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, revoked, or the HTTP/2 error code
     /// of GOAWAY: enhance_your_calm (flood), compression_error, flow_control_error,
     /// frame_size_error, protocol_error, stream_closed, internal_error, other.
     connections_ended: CounterVec = "raftgate_connections_ended_total" ["reason"];
@@ -200,6 +200,12 @@ families! {
     script_failures: CounterVec = "raftgate_script_failures_total" ["policy"];
     /// Renewals and logouts that failed for another reason than the provider's refusal.
     login_failures: CounterVec = "raftgate_login_failures_total" ["policy"];
+    /// 1 if this node lacks an encryption key, has one that others lack, or still needs an old one.
+    encryption_keys_differ: Gauge = "raftgate_encryption_keys_differ";
+    /// Consumers' keys and passwords that are in use, and expire within 7 days.
+    credentials_expiring: Gauge = "raftgate_credentials_expiring";
+    /// Back-channel logouts that got 400.
+    provider_logouts_refused: Counter = "raftgate_provider_logouts_refused_total";
     /// Rate limit keys that this node has seen and whose bucket is not full.
     rate_limit_keys: GaugeVec = "raftgate_rate_limit_keys" ["policy"];
     /// Rate limit keys that have no requests left.

@@ -52,6 +52,7 @@ impl Planner {
 
     pub(super) async fn run(mut self) {
         let mut published = self.context.live.published();
+        let mut keys_added = self.context.live.keyring().added();
         let versions = |it: &Published| (it.revision, it.status_version);
         loop {
             let seen = versions(&published.borrow_and_update());
@@ -65,6 +66,7 @@ impl Planner {
                     self.running.remove(&id);
                 }
                 Ok(_) = published.wait_for(|it| versions(it) != seen) => {}
+                Ok(()) = keys_added.changed() => {}
                 () = tokio::time::sleep(sleep) => {}
             }
         }
@@ -74,6 +76,7 @@ impl Planner {
     async fn pass(&mut self) -> Result<Duration, WriteError> {
         let table = self.context.live.load();
         if !table.uses_acme() {
+            self.reseal().await?;
             // This pause keeps a cluster without ACME from waking the thread for each revision.
             tokio::time::sleep(Duration::from_millis(100)).await;
             return Ok(SLEEP_MAX);

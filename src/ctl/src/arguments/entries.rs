@@ -15,6 +15,9 @@ pub enum ConsumerCommand {
         /// Key name, as shown in logs [default: key-1, key-2 ...]
         #[arg(long)]
         name: Option<String>,
+        /// Time until the key expires, such as 90d [default: never]
+        #[arg(long, value_name = "DURATION")]
+        expires: Option<String>,
     },
     /// Revoke an API key
     Revoke {

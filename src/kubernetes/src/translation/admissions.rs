@@ -16,6 +16,7 @@ use super::reader::{Checked, Fault, Reader, digest};
 use crate::admission::{self, Sealer};
 use crate::model::ResourceKey;
 use crate::model::limits::DOCUMENT_BYTES_MAX;
+use crate::model::schema::Protection;
 use crate::model::secret_text::HIDDEN;
 use crate::model::spec::canonical;
 use crate::secrets::SecretLocation;
@@ -123,6 +124,15 @@ impl Admissions {
         let keyed = keyring.seal(location, &text, None).ok().map(|it| it.digest);
         let input = keyed.clone().unwrap_or_else(|| digest(&text));
         let stored = reader.state.get(&key).map(|it| &it.spec);
+        // A leader without a usable key must not break a policy that the other nodes serve.
+        if let Some(stored) = stored.filter(|_| {
+            keyed.is_none()
+                && !secrets.is_empty()
+                && key.kind.info().has_secrets(Protection::Sealed)
+        }) {
+            reader.plan_stored(&key, stored.clone());
+            return None;
+        }
         self.waiting.remove(&place(id));
         if self
             .results

@@ -162,7 +162,7 @@ impl ClientConnection {
                 [Poll::Ready(_), Poll::Ready(_)] => {
                     Some(down.error.take().or(up.error.take()).map_or(Ok(()), Err))
                 }
-                _ if self.is_stalled() => None,
+                _ if self.is_stalled() && !self.is_revoked() => None,
                 _ => return Poll::Pending,
             })
         })

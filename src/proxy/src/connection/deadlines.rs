@@ -95,12 +95,12 @@ impl ClientConnection {
     }
 
     /// Closes the connection because it exceeded a limit, and counts the reason.
-    fn end_for(&self, reason: &str) {
+    pub(super) fn end_for(&self, reason: &str) {
         self.count_end(reason);
         self.close();
     }
 
-    fn count_end(&self, reason: &str) {
+    pub(super) fn count_end(&self, reason: &str) {
         self.worker()
             .metrics
             .connections_ended

@@ -26,8 +26,10 @@ mod io;
 mod lingering_close;
 mod min_rate;
 mod pending;
+pub(super) mod revocation;
 mod streams;
 pub(super) mod tunnel;
+mod websocket;
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -44,12 +46,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use self::io::Watched;
 use self::min_rate::MinRate;
 pub(super) use self::pending::Arrival;
+use self::revocation::Standing;
 pub(super) use self::streams::STREAMS_MAX;
 use self::tunnel::Tunnel;
 use super::listener::Listener;
 pub(super) use super::message::protocol::Protocol;
 use super::tls::Secured;
 use super::worker::Worker;
+use crate::policy::Grant;
 use crate::upstream::{BodyProgress, BodyState};
 
 /// The idle time after which a connection frees its buffers. Over HTTP/1.1, they account for most
@@ -150,6 +154,9 @@ pub(super) struct ClientConnection {
     interim: RefCell<Vec<Response<()>>>,
     /// The tunnel that follows the current exchange after an upgrade.
     tunnel: RefCell<Option<Box<Tunnel>>>,
+    /// The credentials of the current exchange.
+    grants: RefCell<Box<[Grant]>>,
+    standing: Cell<Standing>,
 }
 
 impl ClientConnection {
@@ -187,6 +194,8 @@ impl ClientConnection {
             progress: RefCell::new(None),
             interim: RefCell::default(),
             tunnel: RefCell::new(None),
+            grants: RefCell::default(),
+            standing: Cell::default(),
         }
     }
 
@@ -278,6 +287,10 @@ impl ClientConnection {
         self.exchanges_ended.set(self.exchanges_ended.get() + 1);
         self.enter(Phase::Idle);
         self.progress.replace(None);
+        if !self.grants.borrow().is_empty() {
+            self.grants.take();
+            self.standing.take();
+        }
     }
 
     /// Returns true if the connection has been idle long enough to free its buffers.

@@ -2,6 +2,7 @@
 
 use super::ClientConnection;
 use super::copy::End;
+use super::websocket::{Position, Revocable};
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::upstream::Switched;
 
@@ -10,6 +11,7 @@ use crate::upstream::Switched;
 pub(crate) struct Tunnel {
     /// The connection to the backend.
     pub(crate) upstream: Switched,
+    pub(crate) is_websocket: bool,
     /// The record of the exchange, which ends when the tunnel closes.
     pub(crate) record: Box<ExchangeRecord>,
 }
@@ -23,13 +25,19 @@ impl Tunnel {
         mut client: impl End,
     ) {
         let mut bytes = 0;
+        let position = (self.is_websocket && !connection.grants.borrow().is_empty())
+            .then_some(Position::Between);
+        let mut backend = Revocable {
+            backend: &mut self.upstream,
+            connection,
+            position,
+        };
         let copied = connection
-            .copy(&mut client, &mut self.upstream, &mut |_, down| {
-                bytes += down
-            })
+            .copy(&mut client, &mut backend, &mut |_, down| bytes += down)
             .await;
         self.record.add_bytes(bytes);
         match copied {
+            _ if connection.is_revoked() => self.record.note_error("http_request_denied"),
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::debug!(%error, "tunnel ended"),
             None => self.record.note_error("connection_timeout"),

@@ -7,6 +7,7 @@ use hyper::body::Body as _;
 use super::Exchange;
 use super::respond::body::ResponseBody;
 use super::respond::{Content, Reply, error_response, show_error_page, trailers_after};
+use crate::connection::revocation::REVOKED;
 use crate::connection::tunnel::Tunnel;
 use crate::connection::{ClientConnection, Protocol};
 use crate::listener::offer::alt_svc;
@@ -52,6 +53,9 @@ impl Asked {
 impl Exchange<'_> {
     /// Records an error, and builds its response.
     pub(super) fn error_reply(&mut self, mut error: ProxyError, asked: &Asked) -> Reply {
+        if self.connection.is_revoked() {
+            error = ProxyError::unauthorized(REVOKED);
+        }
         self.record.note_error(error.error());
         self.record.note_error_detail(error.detail());
         if error.status() == StatusCode::PAYLOAD_TOO_LARGE {
@@ -170,7 +174,16 @@ impl Exchange<'_> {
                 ResponseBody::filling(body, deadline.map(Into::into), record).compressed(coding)
             }
             Content::Tunnel(upstream) => {
-                connection.set_tunnel(Tunnel { upstream, record });
+                // Over HTTP/2, which has no `Upgrade`, every tunnel is a WebSocket.
+                let is_websocket = head
+                    .headers()
+                    .get(UPGRADE)
+                    .is_none_or(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
+                connection.set_tunnel(Tunnel {
+                    upstream,
+                    is_websocket,
+                    record,
+                });
                 ResponseBody::none()
             }
         };

@@ -33,6 +33,7 @@ use crate::descriptors;
 use crate::model::hostname;
 use crate::model::spec::ListenerRole;
 use crate::table::{Live, OpenListener};
+use crate::tls::Tls;
 
 /// The pause after a failed accept. Such a failure usually means that file descriptors have run
 /// out.
@@ -149,6 +150,15 @@ impl Listener {
                 .copied()
         };
         self.drained.get().copied().or_else(removed)
+    }
+
+    /// Returns the TLS settings of the listener `name`, or else those of the first one.
+    pub(super) fn tls_of(&self, name: Option<&str>) -> Option<&Tls> {
+        self.all()
+            .find(|options| Some(options.name.as_str()) == name)
+            .unwrap_or(&self.options)
+            .tls
+            .as_ref()
     }
 
     fn all(&self) -> impl Iterator<Item = &ListenerOptions> {

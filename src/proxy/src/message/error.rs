@@ -297,6 +297,10 @@ impl ProxyError {
         ProxyError::new(StatusCode::FORBIDDEN, "http_request_denied", detail)
     }
 
+    pub(crate) fn unauthorized(detail: &'static str) -> ProxyError {
+        ProxyError::new(StatusCode::UNAUTHORIZED, "http_request_denied", detail)
+    }
+
     /// Returns 503 for a gRPC call to a service whose protocol does not support gRPC.
     pub(crate) fn no_grpc(name: &Name) -> ProxyError {
         let detail = format!("service {name} uses HTTP/1.1, which does not support gRPC");

@@ -53,13 +53,18 @@ pub(crate) fn answer(error: &ProxyError) -> (HeaderMap, Bytes) {
 /// Returns the trailers for a response that timed out after it started. The trailers may follow a
 /// partial message, which is safe because no client mistakes it for a complete one.
 pub(crate) fn late() -> HeaderMap {
-    let message = HeaderValue::from_static("the response did not end in time");
+    trailers(Code::DeadlineExceeded, "the response did not end in time")
+}
+
+/// Returns the trailers for a call whose credential has been revoked.
+pub(crate) fn unauthenticated(message: &'static str) -> HeaderMap {
+    trailers(Code::Unauthenticated, message)
+}
+
+fn trailers(code: Code, message: &'static str) -> HeaderMap {
     HeaderMap::from_iter([
-        (
-            GRPC_STATUS,
-            HeaderValue::from(Code::DeadlineExceeded as u16),
-        ),
-        (GRPC_MESSAGE, message),
+        (GRPC_STATUS, HeaderValue::from(code as u16)),
+        (GRPC_MESSAGE, HeaderValue::from_static(message)),
     ])
 }
 

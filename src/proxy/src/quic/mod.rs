@@ -221,11 +221,11 @@ fn secured(listener: &Listener, quic: &quinn::Connection) -> Option<Secured> {
     // quinn does not say whether the session was resumed, in which case the certificate may have expired.
     let tls = listener.options.tls.as_ref()?;
     let is_verified = tls.verify_again(chain).is_ok();
-    let leaf = chain.and_then(<[_]>::first).filter(|_| is_verified);
+
     (is_verified || tls.role().admits_unverified).then(|| Secured {
         protocol: Protocol::Http3,
         listener: listener.of_host(&host).map(|it| it.name.clone()),
-        client: leaf.map(SecuredClient::of),
+        client: chain.filter(|_| is_verified).and_then(SecuredClient::of),
     })
 }
 

@@ -48,6 +48,7 @@ mod rates;
 mod redirects;
 mod refusals;
 mod retries;
+mod revocations;
 mod routing;
 mod script;
 mod secure;

@@ -187,7 +187,7 @@ impl Gateway {
         }));
     }
 
-    fn apply(&mut self, body: CommandBody) {
+    pub(super) fn apply(&mut self, body: CommandBody) {
         self.state.apply(&Command {
             proposed_at: Timestamp(1),
             actor: "test".into(),

@@ -323,8 +323,7 @@ fn negotiated(session: &ServerConnection, listener: Option<String>) -> Secured {
         // A client without ALPN uses HTTP/1.1 (RFC 9112).
         _ => Protocol::Http1,
     };
-    let certificate = session.peer_certificates().and_then(|chain| chain.first());
-    let client = certificate.map(SecuredClient::of);
+    let client = session.peer_certificates().and_then(SecuredClient::of);
     Secured {
         protocol,
         listener,

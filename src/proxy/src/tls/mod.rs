@@ -54,13 +54,17 @@ pub(super) struct SecuredClient {
     pub(super) element: HeaderValue,
     /// The certificate's properties that policies can match.
     pub(super) certificate: ClientCertificate,
+    /// The chain, for verifying it again if the listener's CAs change.
+    pub(super) chain: Box<[CertificateDer<'static>]>,
 }
 
 impl SecuredClient {
-    pub(super) fn of(leaf: &CertificateDer<'_>) -> Box<SecuredClient> {
-        Box::new(SecuredClient {
+    pub(super) fn of(chain: &[CertificateDer<'static>]) -> Option<Box<SecuredClient>> {
+        let leaf = chain.first()?;
+        Some(Box::new(SecuredClient {
             element: client::element(leaf),
             certificate: client::certificate_of(leaf),
-        })
+            chain: chain.into(),
+        }))
     }
 }

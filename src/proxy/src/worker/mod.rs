@@ -16,13 +16,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::connection::ClientConnection;
 use super::exchange::admit::min_revision::RevisionWaiters;
 use super::exchange::exchange_record::counters::Counters;
-use super::exchange::policies::login::renewal::Renewals;
+use super::exchange::policies::login::{members, renewals::Renewals};
 use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
 use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
@@ -98,6 +99,8 @@ pub(super) enum Command {
     Serve(HandedOver),
     /// Accept QUIC connections on an address that already has TCP listeners.
     ListenQuic(Box<Part>),
+    /// Respond to another member's message about a session.
+    Respond(Bytes, oneshot::Sender<Option<Bytes>>),
     /// Drop the sender, which shows that all earlier commands have been followed.
     Confirm(oneshot::Sender<()>),
 }
@@ -241,6 +244,14 @@ impl Worker {
     pub(super) fn cache(&self) -> Arc<Store> {
         let current = || self.shared_cache.get(self.settings.get().cache_bytes());
         Arc::clone(self.cache.borrow_mut().get_or_insert_with(current))
+    }
+
+    /// Ends the exchanges whose credential has been revoked.
+    fn check_grants(&self) {
+        let table = self.live.load();
+        for connection in self.connections.borrow().values() {
+            connection.check_grants(&table);
+        }
     }
 
     /// Frees what scripts no longer need, and lets the cache follow a reload.
@@ -399,6 +410,7 @@ async fn run_worker(setup: Setup) {
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&worker.live.load(), worker.now());
             worker.sweep_middleware();
+            worker.check_grants();
             worker.sampler.begin_second();
             let now = crate::model::Timestamp::of(std::time::SystemTime::now());
             worker
@@ -447,6 +459,9 @@ impl ListenerSlots {
             Command::Set(address, new, roles) => {
                 if let Some(slot) = self.all.get(&address) {
                     slot.set(new.0, new.1, &roles);
+                    for connection in self.worker.connections.borrow().values() {
+                        connection.check_trust(&slot.listener());
+                    }
                 }
             }
             Command::Close(address, closed) => {
@@ -460,6 +475,12 @@ impl ListenerSlots {
                     self.accepting
                         .spawn_local(quic::accept_all(worker, slot, *part));
                 }
+            }
+            Command::Respond(message, response) => {
+                let worker = Rc::clone(&self.worker);
+                tokio::task::spawn_local(async move {
+                    response.send(members::respond(&worker, &message).await)
+                });
             }
             Command::Confirm(confirmation) => drop(confirmation),
             Command::Serve(handed) => {

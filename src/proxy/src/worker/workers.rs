@@ -6,11 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Command, DRAIN_GRACE, Setup, TICK, start_worker};
 use crate::config::LocalSettings;
+use crate::exchange::policies::login::{members::Members, renewals::Renewals};
 use crate::limits::Limits;
 use crate::listener::{BindError, BoundListener, ListenerOptions};
 use crate::membership::MembershipLease;
@@ -137,6 +139,7 @@ impl Proxy {
             ended,
             drain_timeout,
             udp,
+            renewals,
             _monitor: monitor,
         };
         handle.bind_udp();
@@ -147,6 +150,7 @@ impl Proxy {
 /// A handle to the running proxy. Dropping it stops the proxy without a drain.
 #[derive(Debug)]
 pub struct ProxyHandle {
+    renewals: Arc<Renewals>,
     live: Arc<Live>,
     draining: watch::Sender<bool>,
     workers: Arc<[mpsc::UnboundedSender<Command>]>,
@@ -157,7 +161,29 @@ pub struct ProxyHandle {
     _monitor: EndpointMonitor,
 }
 
+/// The receiver of other members' messages to the proxy.
+#[derive(Debug, Clone)]
+pub struct Inbox(Arc<[mpsc::UnboundedSender<Command>]>);
+
+impl Inbox {
+    /// Returns the response, or `None` if the proxy cannot read the message or has stopped.
+    pub async fn respond(self, message: Bytes) -> Option<Bytes> {
+        let (sender, response) = oneshot::channel();
+        fastrand::choice(self.0.iter())?
+            .send(Command::Respond(message, sender))
+            .ok()?;
+        response.await.ok()?
+    }
+}
+
 impl ProxyHandle {
+    /// Lets the proxy coordinate the renewals and logouts of sessions with `members`.
+    #[doc(hidden)]
+    pub fn share_sessions(&self, members: Box<dyn Members>) -> Inbox {
+        self.renewals.members.get_or_init(|| members);
+        Inbox(Arc::clone(&self.workers))
+    }
+
     /// Starts serving another listener, which must be bound for the same number of workers.
     pub fn listen(&mut self, mut bound: BoundListener) {
         if let Err(error) = bound.listen() {

@@ -41,12 +41,14 @@ pub(crate) struct KeyReport {
     pub(crate) keys: Vec<String>,
     /// The IDs of the keys that are confirmed to have reached all members.
     pub(crate) shared_keys: Vec<String>,
+    /// All keys of the member, unless it is too old to say.
+    pub(crate) usage: Option<pb::KeyUse>,
 }
 
 impl KeySharing {
     fn is_settled(&self) -> bool {
         let keys = self.keys.keys();
-        keys.iter().all(|key| key.is_shared) && (!keys.is_empty() || self.keys.is_configured())
+        keys.iter().all(|key| key.is_shared) && self.keys.keyring().can_seal()
     }
 
     pub(crate) fn report(&self) -> KeyReport {
@@ -62,6 +64,10 @@ impl KeySharing {
             is_configured: self.keys.is_configured(),
             keys: ids(|_| true),
             shared_keys: ids(|is_shared| is_shared),
+            usage: Some(pb::KeyUse {
+                opening: self.keys.keyring().key_ids().collect(),
+                sealing: self.keys.keyring().sealing_id().unwrap_or_default(),
+            }),
         }
     }
 }
@@ -77,6 +83,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     {
         pause = INTERVAL;
         if let Some(sharing) = shared.key_sharing.get() {
+            shared.choose_sealing_key();
             shared.share_keys(sharing).await;
             if shared.tiers.is_active() && sharing.is_settled() {
                 pause = SETTLED_INTERVAL;

@@ -15,6 +15,7 @@ pub(super) mod cluster_keys;
 pub(super) mod feature_level;
 pub(super) mod join;
 pub(super) mod joining;
+pub(crate) mod key_census;
 pub(super) mod leader_transfer;
 mod moving;
 pub(super) mod other_cluster;

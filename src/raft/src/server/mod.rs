@@ -526,10 +526,14 @@ impl Peer for PeerService {
     async fn inspect(&self, request: Request<pb::InspectRequest>) -> Reply<pb::InspectResponse> {
         let (request, sender) = split_request(request);
         // A node whose storage has failed must still report that.
-        self.shared
-            .identity
-            .admit(request.header.as_ref(), sender)?;
-        let inspector = self.shared.inspector.get();
+        let identity = &self.shared.identity;
+        let inspector = if request.is_for_proxy {
+            identity.admit_any(request.header.as_ref(), sender)?;
+            self.shared.proxy_inbox.get()
+        } else {
+            identity.admit(request.header.as_ref(), sender)?;
+            self.shared.inspector.get()
+        };
         let inspector = inspector.ok_or_else(|| refused("it is starting"))?;
         let report = inspector.report(request.query).await.map_err(refused)?;
         Ok(Response::new(pb::InspectResponse { report }))

@@ -259,6 +259,22 @@ fn api_key(method: &ApiKeyMethod, question: &Question<'_>) -> Result<Found, Cred
         .find(|key| key.key.hash() == Some(hash))
         .map_or("", |key| &key.name);
     let credential = format!("key {name}");
+    unless_expired(question, consumer, credential)
+}
+
+fn unless_expired(
+    question: &Question<'_>,
+    consumer: Arc<Consumer>,
+    credential: String,
+) -> Result<Found, CredentialError> {
+    if question
+        .matched
+        .snapshot
+        .consumers()
+        .has_expired(&consumer.name, &credential)
+    {
+        return Err(CredentialError::Wrong("the credential has expired"));
+    }
     Ok(Found::Caller(Caller::of(Some(consumer), credential)))
 }
 
@@ -318,10 +334,7 @@ async fn basic(
         .await
         .map_err(CredentialError::Unchecked)?;
     match consumer.filter(|_| is_right) {
-        Some(consumer) => Ok(Found::Caller(Caller::of(
-            Some(consumer),
-            format!("user {username}"),
-        ))),
+        Some(consumer) => unless_expired(question, consumer, format!("user {username}")),
         None => Err(CredentialError::Wrong("unknown user or wrong password")),
     }
 }
@@ -495,7 +508,9 @@ fn certificate(question: &Question<'_>) -> Result<Found, CredentialError> {
     )))
 }
 
-fn names_of(client_certificate: &ClientCertificate) -> impl Iterator<Item = CertificateName> {
+pub(super) fn names_of(
+    client_certificate: &ClientCertificate,
+) -> impl Iterator<Item = CertificateName> {
     let hash = std::iter::once(CertificateName::Sha256(
         client_certificate.sha256.as_str().into(),
     ));

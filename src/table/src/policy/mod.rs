@@ -31,6 +31,7 @@ mod confinement;
 mod connections;
 mod credentials;
 mod explanation;
+mod grants;
 mod guesses;
 mod hashes;
 mod issuer_keys;
@@ -40,6 +41,7 @@ mod preflight;
 mod rate_limits;
 mod refusal;
 mod session_claims;
+mod session_tokens;
 mod sessions;
 mod token_cache;
 mod tokens;
@@ -68,15 +70,17 @@ pub use self::connections::{Closed, Connection, section_for_requests};
 pub use self::credentials::{cookie_value, cookie_values, parameter_value};
 pub use self::explanation::{Step, explain};
 pub use self::explanation::{explain_passed, explain_with};
+pub use self::grants::Grant;
 pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet, Provider};
 pub use self::logouts::{LogoutQueue, QueuedLogout};
 use self::passwords::Passwords;
 pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
 pub use self::refusal::{Reason, Refusal};
 pub use self::session_claims::User;
+pub use self::session_tokens::SessionTokens;
 pub use self::sessions::{
     CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, LOGOUT_MARK_PREFIX, Session, SessionCookies, SessionError,
-    SessionTokens, Sessions, is_cross_origin, login_cookie, login_cookies,
+    Sessions, is_cross_origin, login_cookie, login_cookies,
 };
 pub use self::tokens::Claims;
 use self::tokens::Tokens;

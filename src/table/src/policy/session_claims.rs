@@ -29,6 +29,8 @@ const OF_TOKEN: [&str; 16] = [
     "sub",
     "typ",
 ];
+/// The number of present and former names that a session keeps for logouts.
+const NAMES_MAX: usize = 4;
 /// The maximum length of a list of names in an explanation.
 const LIST_BYTES_MAX: usize = 80;
 
@@ -48,6 +50,8 @@ pub struct User {
     pub claims: Map<String, Value>,
     /// The names of the access token's claims, which only explain a refusal.
     pub of_access_token: Vec<String>,
+    /// Whether UserInfo has failed, so that claims may be missing.
+    pub is_partial: bool,
 }
 
 fn listed<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
@@ -130,7 +134,7 @@ impl<'a> Sessions<'a> {
         self.check_domain(&user.claims)?;
         session.note = self.lacks_needed_claim(&user.claims).then(|| note(&user));
         let mut claims = user.claims;
-        let names = SUBJECT_CLAIMS.map(|name| Some((name, claims.get(name)?.as_str()?.to_owned())));
+        let names = SUBJECT_CLAIMS.map(|name| Some(claims.get(name)?.as_str()?.to_owned()));
         if denies_email(&claims) && !login.allows_unverified_email {
             if login.needs_verified_email {
                 return Err(SessionError::UnverifiedEmail);
@@ -138,13 +142,20 @@ impl<'a> Sessions<'a> {
             claims.remove("email");
         }
         claims.retain(|name, _| login.claims.contains(name));
-        let names = names
-            .into_iter()
-            .flatten()
-            .filter(|(name, _)| !claims.contains_key(*name));
-        session.names = names.map(|(_, text)| text).collect();
+        // A logout must still find the session if the provider stops sending a name.
+        let is_kept = |text: &String| {
+            SUBJECT_CLAIMS
+                .iter()
+                .any(|name| claims.get(*name).is_some_and(|own| own == text))
+        };
+        let names = names.into_iter().flatten().chain(session.user_names());
+        session.names = names
+            .filter(|text| !is_kept(text))
+            .unique()
+            .take(NAMES_MAX)
+            .collect();
         session.claims = Value::Object(claims);
-        session.named_groups = None;
+        session.named_groups.take_if(|_| !user.is_partial);
         if !login.groups.is_empty() {
             let is_kept = |group: &str| login.groups.iter().any(|kept| **kept == *group);
             retain_groups(&mut session.claims, &login.tokens.groups_claim, is_kept);

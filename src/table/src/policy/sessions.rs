@@ -1,7 +1,7 @@
 //! The cookies of logins. An encrypted cookie is the whole session, so every node accepts it and a
 //! login writes nothing.
 //!
-//! The provider's tokens are in further cookies, which open only together with their session.
+//! The provider's tokens are in further cookies, which `session_tokens` describes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::session_claims::Namers;
-use super::{Claims, Question, User, cookie_values};
+use super::session_tokens::PARTS_MAX;
+use super::{Claims, Question, SessionTokens, User, cookie_values};
 use crate::Snapshot;
 use crate::model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS, WITHOUT_SID};
 use crate::model::redirect::ClientOrigin;
@@ -32,9 +33,6 @@ pub const CROSS_ORIGIN: &str = "the request has a session, but comes from a page
 
 /// The size of a cookie's name and value that browsers accept (RFC 6265 §6.1).
 const COOKIE_BYTES_MAX: usize = 4096;
-/// The size of the value of each cookie with tokens, and the maximum number of these.
-const PART_BYTES: usize = 4000;
-const PARTS_MAX: usize = 3;
 /// The time for which the cookies outlive a session with `providerLogout`, so that a late logout still
 /// finds the provider.
 const LINGER_MILLIS: u64 = 7 * 24 * 3_600_000;
@@ -50,7 +48,7 @@ pub enum SessionError {
     )]
     TooLarge,
     /// The tokens exceed their cookies.
-    #[error("the provider's tokens exceed 8,900 bytes; remove claims from its access tokens")]
+    #[error("the provider's tokens exceed their cookies; remove claims from its access tokens")]
     TokensTooLarge,
     /// The user's address is not in an allowed domain.
     #[error("the user's email address is not in an allowed domain")]
@@ -74,7 +72,7 @@ pub struct Session {
     start: Timestamp,
     end: Timestamp,
     /// The status version of the node that created the session.
-    version: u64,
+    pub(super) version: u64,
     pub(super) claims: Value,
     /// The user's names that `claims` lacks. They are not verified, so only a logout may use them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -82,6 +80,9 @@ pub struct Session {
     /// The time at which the provider has last confirmed the claims, if that was after the login.
     #[serde(skip_serializing_if = "Option::is_none")]
     renewed: Option<Timestamp>,
+    /// The time of the last complete description, if UserInfo has failed since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    described: Option<Timestamp>,
     /// The provider's name for its own session.
     #[serde(skip_serializing_if = "Option::is_none")]
     sid: Option<String>,
@@ -107,26 +108,16 @@ impl Session {
         self.named_groups.is_some()
     }
 
+    pub(super) fn user_names(&self) -> impl Iterator<Item = String> {
+        let kept = SUBJECT_CLAIMS
+            .into_iter()
+            .filter_map(|name| self.claims[name].as_str());
+        kept.map(str::to_owned).chain(self.names.iter().cloned())
+    }
+
     fn confirmed_until(&self, validity: Duration) -> Timestamp {
         let confirmed = self.renewed.unwrap_or(self.start);
         confirmed.plus_millis(validity.as_millis() as u64)
-    }
-}
-
-/// The provider's tokens for a session. The type has no `Debug`, so that no log can show them.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub struct SessionTokens {
-    /// The refresh token.
-    pub refresh: Option<String>,
-    /// The access token, and the time until which it may be forwarded.
-    pub access: Option<(String, Timestamp)>,
-}
-
-impl SessionTokens {
-    /// Returns the access token, unless it is about to expire.
-    pub fn current_access(&self) -> Option<&str> {
-        let (token, until) = self.access.as_ref()?;
-        (clock::now() < *until).then_some(token)
     }
 }
 
@@ -259,7 +250,8 @@ impl Sessions<'_> {
         )
     }
 
-    fn tokens_context(self, session: &Session) -> Digest {
+    /// Returns the ID of a session, which its renewals keep.
+    pub fn id_of(self, session: &Session) -> Digest {
         let start = session.start.0.to_be_bytes();
         Digest::of_parts([&self.context().0[..], &start, session.subject().as_bytes()])
     }
@@ -279,6 +271,7 @@ impl Sessions<'_> {
             claims: Value::Null,
             names: Vec::new(),
             renewed: None,
+            described: None,
             sid: sid
                 .filter(|_| self.login.has_back_channel)
                 .map(str::to_owned),
@@ -290,17 +283,35 @@ impl Sessions<'_> {
     }
 
     /// Marks a session as confirmed, and replaces its claims if the provider has sent any. Its start,
-    /// end and version stay, so that a renewal neither extends it nor undoes a logout.
+    /// end and version stay, so that a renewal neither extends it nor undoes a logout. Claims that a
+    /// partial description lacks stay for `outageGrace`.
     ///
     /// # Errors
     ///
     /// Fails if the user's claims cannot be used.
     pub fn renew(self, mut session: Session, user: Option<User>) -> Result<Session, SessionError> {
-        session.renewed = Some(clock::now());
-        match user {
-            Some(user) => self.with_user(session, user),
-            None => Ok(session),
+        let confirmed = session
+            .renewed
+            .replace(clock::now())
+            .unwrap_or(session.start);
+        let Some(mut user) = user else {
+            return Ok(session);
+        };
+        session.described = user
+            .is_partial
+            .then(|| session.described.unwrap_or(confirmed));
+        let bound = self.login.renewal.map_or(0, |renewal| {
+            (renewal.interval + renewal.outage_grace).as_millis() as u64
+        });
+        if session
+            .described
+            .is_some_and(|time| clock::now() < time.plus_millis(bound))
+        {
+            for (name, value) in session.claims.as_object().into_iter().flatten() {
+                user.claims.entry(name).or_insert_with(|| value.clone());
+            }
         }
+        self.with_user(session, user)
     }
 
     /// Stores as much of the user's claims as fits into the cookie.
@@ -317,7 +328,11 @@ impl Sessions<'_> {
         Ok(session)
     }
 
-    fn seal(self, context: Digest, content: &impl Serialize) -> Result<String, SessionError> {
+    pub(super) fn seal(
+        self,
+        context: Digest,
+        content: &impl Serialize,
+    ) -> Result<String, SessionError> {
         let plain = serde_json::to_vec(content).unwrap_or_default();
         let value = self
             .table
@@ -345,25 +360,9 @@ impl Sessions<'_> {
         tokens: &SessionTokens,
     ) -> Result<SessionCookies, SessionError> {
         let login = self.login;
-        let mut pairs = vec![self.sealed(session)?];
-        let mut kept = tokens.clone();
-        kept.refresh
-            .take_if(|_| login.renewal.is_none() && !login.has_provider_logout);
-        kept.access.take_if(|_| !login.forwards_access_token);
-        if kept.refresh.is_some() || kept.access.is_some() {
-            // The dot marks the end, so that a part of earlier tokens is never appended.
-            let value = self.seal(self.tokens_context(session), &kept)? + ".";
-            if value.len() > PARTS_MAX * PART_BYTES {
-                return Err(SessionError::TokensTooLarge);
-            }
-            let parts = value.as_bytes().chunks(PART_BYTES).enumerate();
-            pairs.extend(parts.map(|(index, part)| {
-                (
-                    self.part_name(index),
-                    String::from_utf8_lossy(part).into_owned(),
-                )
-            }));
-        }
+        let own = self.sealed(session)?;
+        let parts = self.token_cookies(session, tokens, own.1.len())?;
+        let pairs = [own].into_iter().chain(parts).collect();
         Ok(SessionCookies {
             pairs,
             end: session.end.plus_millis(if login.has_provider_logout {
@@ -372,25 +371,6 @@ impl Sessions<'_> {
                 0
             }),
         })
-    }
-
-    fn part_name(self, index: usize) -> String {
-        format!("{}-{index}", self.cookie_name())
-    }
-
-    /// Returns the tokens of a request's session. Tokens that cannot be opened count as absent.
-    pub fn tokens(self, session: &Session, headers: &HeaderMap) -> SessionTokens {
-        let mut value = Vec::new();
-        let opened = (0..PARTS_MAX).find_map(|index| {
-            value.extend_from_slice(cookie_values(headers, &self.part_name(index)).next()?);
-            let whole = value.strip_suffix(b".")?;
-            self.table
-                .login_key()?
-                .open(&self.tokens_context(session).0, whole)
-        });
-        opened
-            .and_then(|plain| serde_json::from_slice(&plain).ok())
-            .unwrap_or_default()
     }
 
     /// Returns true if the provider has to confirm the session, or to replace its access token.
@@ -456,6 +436,16 @@ impl Sessions<'_> {
     }
 
     fn is_logged_out(self, session: &Session) -> bool {
+        Logout::has_ended(
+            self.table.status(),
+            self.policy,
+            self.names_of(session).iter().map(String::as_str),
+            session.version,
+        )
+    }
+
+    /// Returns the names by which a logout can end a session.
+    pub(super) fn names_of(self, session: &Session) -> Vec<String> {
         let mut at_provider = Vec::new();
         if self.login.has_back_channel {
             at_provider.push(ProviderLogout::user("sub", session.subject()));
@@ -464,10 +454,6 @@ impl Sessions<'_> {
                 None => ProviderLogout::user(WITHOUT_SID, session.subject()),
             });
         }
-        let kept = SUBJECT_CLAIMS
-            .into_iter()
-            .filter_map(|name| session.claims[name].as_str());
-        let names = kept.chain(session.names.iter().chain(&at_provider).map(String::as_str));
-        Logout::has_ended(self.table.status(), self.policy, names, session.version)
+        session.user_names().chain(at_provider).collect()
     }
 }

@@ -26,6 +26,8 @@ use crate::model::spec::{AccessRule, ClaimRule, JwtMethod, SharedSecret, Signatu
 /// The maximum token size. Longer tokens are rejected without being parsed.
 pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;
 
+/// The age up to which a logout token needs no `exp`. Hydra's have none.
+const LOGOUT_SECONDS_MAX: f64 = 300.0;
 /// The event of a logout token.
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 /// The reason for refusing a token whose key may only be too new for this node.
@@ -286,6 +288,9 @@ fn verify_with(
             validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         }
     }
+    if purpose == Purpose::Logout {
+        validation.required_spec_claims.remove("exp");
+    }
     let decoded = decode::<Value>(token, key, &validation);
     let claims = decoded.map_err(|error| {
         TokenError::Refused(match error.kind() {
@@ -338,6 +343,10 @@ fn check_logout(claims: &Value) -> Result<(), &'static str> {
         .is_some_and(|it| it <= now() as f64 + 60.0)
     {
         Err("the token has no iat, or one in the future")
+    } else if !claims["exp"].is_number()
+        && claims["iat"].as_f64() < Some(now() as f64 - LOGOUT_SECONDS_MAX)
+    {
+        Err("the token has no exp, and is older than five minutes")
     } else {
         Ok(())
     }

@@ -121,8 +121,9 @@ impl Snapshot {
                     self.guards.note_listener_guard();
                 }
             }
-            Compiled::Consumer(consumer, found_by) => {
+            Compiled::Consumer(consumer, found_by, expiries) => {
                 self.consumers.remove(&consumer.name);
+                self.consumers.set_expiries(&consumer.name, expiries);
                 self.consumers.insert(consumer, found_by);
             }
             Compiled::Listener(name, listener) => {

@@ -31,7 +31,7 @@ pub struct IssuerClient<'a> {
 }
 
 impl IssuerClient<'_> {
-    /// Sends `request` to `uri`.
+    /// Sends `request` to `uri`. A [`Duration`] among its extensions replaces the timeout.
     ///
     /// # Errors
     ///
@@ -84,7 +84,8 @@ impl IssuerClient<'_> {
         let mut client = HttpClient::new(&connector)
             .reading(RESPONSE_BYTES_MAX)
             .accepting(is_accepted);
-        client.send(request, TIMEOUT).await
+        let timeout = request.extensions().get().copied().unwrap_or(TIMEOUT);
+        client.send(request, timeout).await
     }
 
     /// Returns the TLS settings. Their `hostname` applies only to the host of the configured URL.

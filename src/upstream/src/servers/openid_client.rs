@@ -32,6 +32,11 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 /// The maximum length of a provider's description of an error.
 const DESCRIPTION_BYTES_MAX: usize = 400;
 
+/// The timeout of a renewal. Its response may have the only valid refresh token, so it is worth the wait.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of an ID token in a redirect, which must fit into nginx's 4 KiB for all headers.
+const HINT_BYTES_MAX: usize = 2800;
+
 /// The reason why a login fails.
 #[derive(Debug, Error)]
 pub enum LoginError {
@@ -182,14 +187,24 @@ impl<'a> OpenIdClient<'a> {
         methods.any(|it| *it.issuer == *issuer)
     }
 
-    /// Exchanges a refresh token for new tokens, and verifies the ID token if there is one.
+    /// Exchanges a refresh token for new tokens, and verifies the ID token if there is one. `token` is
+    /// replaced even if that fails, because the old one may be spent.
     ///
     /// # Errors
     ///
     /// Fails if the provider refuses the token, or is unreachable.
-    pub async fn refresh(self, token: &str) -> Result<Tokens, LoginError> {
-        let fields = [("grant_type", "refresh_token"), ("refresh_token", token)];
-        self.request_tokens(&fields).await
+    pub async fn refresh(self, token: &mut String) -> Result<Tokens, LoginError> {
+        let body = self
+            .token_response(&[("grant_type", "refresh_token"), ("refresh_token", token)])
+            .await?;
+        if let Some(new) = body
+            .get("refresh_token")
+            .and_then(Value::as_str)
+            .filter(|new| !new.is_empty())
+        {
+            new.clone_into(token);
+        }
+        self.verified(&body).await
     }
 
     /// Revokes a refresh token (RFC 7009), if the provider offers that.
@@ -206,6 +221,13 @@ impl<'a> OpenIdClient<'a> {
         self.post(&provider, url, &fields).await.map(drop)
     }
 
+    /// Returns true if the provider is known to have a page for logouts.
+    pub async fn has_logout_page(self) -> bool {
+        self.provider()
+            .await
+            .is_ok_and(|provider| provider.end_session_endpoint.is_some())
+    }
+
     /// Returns the URL at which a browser logs out, if the provider has one. The provider then
     /// returns the browser to `redirect_uri` with `state`.
     ///
@@ -216,12 +238,20 @@ impl<'a> OpenIdClient<'a> {
         self,
         redirect_uri: &str,
         state: &str,
+        id_token: Option<&str>,
     ) -> Result<Option<String>, LoginError> {
-        let fields = [
+        let mut fields = vec![
             ("client_id", self.id()),
             ("post_logout_redirect_uri", redirect_uri),
+            // Cognito reads only this parameter, and the others ignore it.
+            ("logout_uri", redirect_uri),
             ("state", state),
         ];
+        fields.extend(
+            id_token
+                .filter(|token| token.len() <= HINT_BYTES_MAX)
+                .map(|token| ("id_token_hint", token)),
+        );
         let endpoint = &self.provider().await?.end_session_endpoint;
         endpoint
             .as_ref()
@@ -233,12 +263,22 @@ impl<'a> OpenIdClient<'a> {
         self,
         fields: &[(&str, &str)],
     ) -> Result<Tokens, LoginError> {
+        self.verified(&self.token_response(fields).await?).await
+    }
+
+    async fn token_response(
+        self,
+        fields: &[(&str, &str)],
+    ) -> Result<Map<String, Value>, LoginError> {
         let provider = self.provider().await?;
-        let body = object(
+        object(
             &self
                 .post(&provider, &provider.token_endpoint, fields)
                 .await?,
-        )?;
+        )
+    }
+
+    async fn verified(self, body: &Map<String, Value>) -> Result<Tokens, LoginError> {
         let text = |name| {
             Some(
                 body.get(name)?
@@ -361,6 +401,9 @@ impl<'a> OpenIdClient<'a> {
         let mut fields = fields.to_vec();
         let mut request =
             Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        if fields.contains(&("grant_type", "refresh_token")) {
+            request = request.extension(REFRESH_TIMEOUT);
+        }
         let methods = provider.token_endpoint_auth_methods_supported.as_ref();
         let supports_basic =
             methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic"));

@@ -7,7 +7,7 @@ use crate::model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
 use crate::model::{EPHEMERAL_IDS, NodeId};
 
 /// The main feature of each level that has one. `docs/operations.md` has the full list.
-const FEATURES: [(u32, &str); 17] = [
+const FEATURES: [(u32, &str); 18] = [
     (7, "registration"),
     (8, "registries"),
     (9, "policies"),
@@ -25,6 +25,7 @@ const FEATURES: [(u32, &str); 17] = [
     (35, "policies from Kubernetes"),
     (36, "HTTP/3 in resources"),
     (37, "`appliesTo` and the guards of detached routes"),
+    (38, "keys that expire"),
 ];
 
 /// Returns a warning if `level` is not the highest. It says what a raise enables, and what prevents

@@ -7,6 +7,7 @@
 pub(crate) mod audit;
 mod cluster_problems;
 mod feature_level;
+pub(crate) mod keys;
 mod local_problems;
 pub(crate) mod losses;
 pub(crate) mod ports;

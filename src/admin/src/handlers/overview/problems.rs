@@ -46,6 +46,8 @@ pub(crate) enum Rule {
     CertificateExpiring,
     CertificateNotRenewed,
     TokenExpiring,
+    CredentialExpiring,
+    EncryptionKeysDiffer,
 }
 
 impl Rule {

@@ -76,6 +76,12 @@ impl NodeReport {
         });
         let mut problems = node_problems(shared);
         problems.extend(super::ports::problems(shared));
+        problems.extend(super::keys::problem(shared));
+        problems.extend(
+            super::keys::expiring_credentials(shared, &table)
+                .into_iter()
+                .take(LISTED_MAX),
+        );
         problems.extend(serving_problems(shared, &table));
         problems.extend(
             super::local_problems::of(shared.admin.settings.get(), &table)
@@ -120,6 +126,7 @@ fn process(machine: &Machine) -> Process {
 fn warnings(shared: &Shared) -> Vec<String> {
     let state = shared.admin.cluster.state();
     let mut warnings = shared.warnings.clone();
+    warnings.extend(super::keys::unused(shared));
     if shared.lacks_peer_tls && state.access().is_initialized() {
         warnings.push(
             "accounts are on, but the peer port has no TLS, so any host that reaches it can join \
@@ -164,7 +171,7 @@ fn node_problems(shared: &Shared) -> Vec<Alert> {
         if gauge.get() > 0 && is_near(expiry, CERTIFICATE_WARNING_DAYS) {
             let phrase = expiry_phrase(expiry);
             let text = format!("The {purpose} certificate of node {id} {phrase}");
-            let detail = "Replace its files; the node reloads them.";
+            let detail = "This is the earliest expiry in its chain, including the CA. Replace its files; the node reloads them.";
             problems.push(Rule::NodeCertificateExpiring.warning(text, detail));
         }
     }

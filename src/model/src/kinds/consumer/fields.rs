@@ -46,6 +46,10 @@ pub(super) fn spec() -> Type {
     ])
 }
 
+fn expires_at() -> Field {
+    Field::new("expiresAt", Type::text(64), "The time from which it is rejected, such as `2030-01-31T12:00:00Z`. A date means its start in UTC.").since(crate::limits::EXPIRY_LEVEL)
+}
+
 fn api_key() -> Type {
     Type::object([
         Field::required(
@@ -58,6 +62,7 @@ fn api_key() -> Type {
             HASHED,
             "The key, with 20 to 256 visible ASCII characters.",
         ),
+        expires_at(),
     ])
 }
 
@@ -74,6 +79,7 @@ fn password() -> Type {
             HASHED,
             "A bcrypt hash as printed by `htpasswd -nB`, instead of `password`.",
         ),
+        expires_at(),
     ])
 }
 

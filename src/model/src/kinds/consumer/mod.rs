@@ -1,5 +1,6 @@
 //! The `Consumer` kind: a caller and its credentials.
 
+pub(crate) mod expiry;
 mod fields;
 mod parse;
 pub(crate) mod spec;

@@ -77,6 +77,9 @@ fn entries<T>(
 fn api_key(cursor: &Cursor<'_>, report: &mut Report) -> Option<ApiKey> {
     let object = cursor.object(report)?;
     let name = object.read("name", Name::new, report);
+    object.optional("expiresAt", |field| {
+        field.read(super::expiry::parse, report)
+    });
     let field = object.require("key", report)?;
     let key = match field.is_string() {
         true => field.read(key, report),
@@ -112,6 +115,9 @@ fn key(text: &str) -> Result<HashedSecret, String> {
 fn password(cursor: &Cursor<'_>, report: &mut Report) -> Option<Password> {
     let object = cursor.object(report)?;
     let username = object.read("username", username, report);
+    object.optional("expiresAt", |field| {
+        field.read(super::expiry::parse, report)
+    });
     let password = match (object.get("password"), object.get("hash")) {
         (Some(_), Some(hash)) => {
             hash.fail(

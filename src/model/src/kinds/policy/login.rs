@@ -10,7 +10,7 @@ use serde_json::json;
 use super::parse::jwt::{claim_headers, safe_url, with_tls};
 use super::parse::{claimed_group, has_spaced_group};
 use crate::kinds::service::fields::tls;
-use crate::limits::{LOGIN_LEVEL, RENEWAL_LEVEL};
+use crate::limits::{EXPIRY_LEVEL, LOGIN_LEVEL, RENEWAL_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -102,6 +102,8 @@ pub struct Login {
     pub forwards_access_token: bool,
     /// Whether a browser's logout also ends the session at the provider.
     pub has_provider_logout: bool,
+    /// Whether that logout revokes the refresh token, or `None` to follow the provider's metadata.
+    pub revokes: Option<bool>,
     /// Whether the provider can end sessions.
     pub has_back_channel: bool,
     /// The only hosts to which tokens and secrets may be sent, if they are limited.
@@ -140,7 +142,7 @@ fn later_fields() -> impl Iterator<Item = Field> {
         Field::new(
             "providerLogout",
             Type::Bool,
-            "Whether a logout also revokes the refresh token and ends the session at the provider.",
+            "Whether a logout also ends the session at the provider.",
         ),
         Field::new(
             "backChannelLogout",
@@ -168,7 +170,15 @@ fn later_fields() -> impl Iterator<Item = Field> {
             "The way to send the secret. Defaults to the first of these that the provider lists.",
         ),
     ];
-    fields.into_iter().map(|field| field.since(RENEWAL_LEVEL))
+    let revoke = Field::new(
+        "revokeRefreshToken",
+        Type::Bool,
+        "Whether `providerLogout` revokes the refresh token. At some providers, that ends the user's other sessions too. Defaults to `true` if the provider has a logout page.",
+    );
+    fields
+        .into_iter()
+        .map(|field| field.since(RENEWAL_LEVEL))
+        .chain([revoke.since(EXPIRY_LEVEL)])
 }
 
 pub(super) fn field() -> Field {
@@ -231,6 +241,12 @@ pub(super) fn parse(
     let forwards_access_token = flag("forwardAccessToken");
     let has_provider_logout = flag("providerLogout");
     let has_back_channel = flag("backChannelLogout");
+    let revokes = object.get("revokeRefreshToken").and_then(|field| {
+        if !has_provider_logout {
+            field.fail(report, "needs `providerLogout: true`");
+        }
+        field.boolean(report)
+    });
     let renewal = object.optional("renewal", |field| renewal(field, report));
     if forwards_access_token && renewal == Some(None) {
         let message = "needs `renewal`, because access tokens expire; add `renewal: {}`";
@@ -293,6 +309,7 @@ pub(super) fn parse(
         renewal: renewal?,
         forwards_access_token,
         has_provider_logout,
+        revokes,
         has_back_channel,
     })
 }

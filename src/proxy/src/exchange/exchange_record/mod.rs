@@ -441,6 +441,11 @@ impl ExchangeRecord {
         self.connection.note_awaiting_backend();
     }
 
+    #[inline]
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.connection.is_revoked()
+    }
+
     /// Returns the kind of the matched route, or an empty string if no route matched.
     fn kind(&self) -> &'static str {
         self.rule.as_ref().map_or("", |rule| rule.kind().as_str())

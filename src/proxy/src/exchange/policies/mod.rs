@@ -33,8 +33,8 @@ use crate::model::client_info::X_FORWARDED_PROTO;
 use crate::model::overrides::{overrides_method, remove_where};
 use crate::model::spec::{ContentCoding, Cors, ErrorPage, FixedResponse, Place, PolicySpec};
 use crate::policy::{
-    Confinement, LimitState, Passed, Question, Reason, client_address, decide_confined, hide,
-    login_cookies,
+    Confinement, Grant, LimitState, Passed, Question, Reason, client_address, decide_confined,
+    hide, login_cookies,
 };
 use crate::table::decision::{Decision, Obstacle, Target};
 use crate::table::{AttachedPolicy, Matched, RequestView, Snapshot, is_grpc};
@@ -239,6 +239,16 @@ impl Exchange<'_> {
         response_headers.limits = limits;
         if let Some(caller) = callers.first() {
             record.note_caller(caller);
+            let sessions = login::refusals::sessions_of(routed, chain).filter_map(|sessions| {
+                Some(Grant::of_session(sessions, &sessions.open(&head.headers)?))
+            });
+            connection.set_grants(
+                callers
+                    .iter()
+                    .filter_map(Grant::of_caller)
+                    .chain(sessions)
+                    .collect(),
+            );
         }
         // No script must read such a body.
         if matches!(decision.obstacle(), Some(Obstacle::TooLarge)) {

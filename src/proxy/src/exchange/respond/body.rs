@@ -11,6 +11,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::compressed_body::CompressedBody;
 use crate::cache::fill::FillingBody;
+use crate::connection::revocation::REVOKED;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::files::body::FileBody;
 use crate::message::grpc;
@@ -46,6 +47,9 @@ pub(crate) enum BodyError {
     /// One of the rule's timeouts expired.
     #[error("the response did not end in time")]
     Deadline,
+    /// The client's credential was revoked, or has expired.
+    #[error("{REVOKED}")]
+    Revoked,
 }
 
 /// A response body. Dropping it ends the exchange.
@@ -235,7 +239,7 @@ impl ResponseBody {
     /// Fails the body with `error` on the next poll. The delay allows the headers and earlier data
     /// to be sent first, because an error closes the connection or stream immediately.
     ///
-    /// A gRPC call that times out instead ends with trailers that carry its status, if trailers can
+    /// A gRPC call that the gateway ends instead ends with trailers that carry its status, if trailers can
     /// be sent.
     fn fail(
         &mut self,
@@ -247,6 +251,7 @@ impl ResponseBody {
                 BodyError::Broken(_) => "http_response_incomplete",
                 BodyError::File(_) | BodyError::Compression(_) => "proxy_internal_error",
                 BodyError::Deadline => "http_response_timeout",
+                BodyError::Revoked => "http_request_denied",
             });
             if let Some(participant) = record.participant() {
                 participant.note(trial::Response::BROKEN);
@@ -264,11 +269,16 @@ impl ResponseBody {
         if is_open
             && matches!(
                 (&error, &self.trailers),
-                (BodyError::Deadline, Trailers::OfGrpc)
+                (BodyError::Deadline | BodyError::Revoked, Trailers::OfGrpc)
             )
         {
             self.source = Source::Nothing;
-            return Poll::Ready(Some(Ok(Frame::trailers(grpc::late()))));
+            let trailers = if matches!(error, BodyError::Revoked) {
+                grpc::unauthenticated(REVOKED)
+            } else {
+                grpc::late()
+            };
+            return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
         }
         self.source = Source::Failed(error);
         cx.waker().wake_by_ref();
@@ -303,6 +313,13 @@ impl Body for ResponseBody {
             }
         }
         ready!(this.turn.poll(cx));
+        if this
+            .record
+            .as_ref()
+            .is_some_and(|record| record.is_revoked())
+        {
+            return this.fail(BodyError::Revoked, cx);
+        }
         let polled = match &mut this.source {
             Source::Streamed(body) => body.poll_frame(cx),
             Source::Compressed(body) => Pin::new(body).poll_frame(cx),

@@ -1,8 +1,11 @@
 //! Tests the logouts that involve the provider.
 
-use super::site::{Attempt, BROWSER, Site, cookies, form};
-use crate::tests::gateway::field;
+use super::site::{Attempt, BROWSER, Site, cookies, form, jar, opaque};
+use crate::model::Kind::Service;
+use crate::policy::unverified_claims;
+use crate::tests::gateway::{field, service};
 use crate::tests::notation::{body, check};
+use crate::tests::revocations::{assert_open, assert_revoked, streaming, websocket};
 
 const EVENT: &str = "iat: 1000, events: {'http://schemas.openid.net/event/backchannel-logout': {}}";
 
@@ -197,4 +200,95 @@ fn only_a_verified_logout_is_written() {
         &send_logout(&mut site, &valid).0,
         r#"400 | "*backChannelLogout*""#,
     );
+}
+
+fn log_out(site: &Site, cookie: &str) -> String {
+    site.gateway.expect(
+        &format!("GET /.raftgate/logout?rd=/bye | Host: localhost | Cookie: {cookie}"),
+        "303",
+    )
+}
+
+#[test]
+fn the_provider_gets_an_id_token_even_if_the_session_is_unreadable() {
+    let mut site = Site::start("providerLogout: true");
+    site.set_response("/revoke", 200, "");
+    let small = site.session("jti: kept");
+    let large = site.session(&format!("picture: {}", opaque(3000)));
+    site.configure(
+        "staff",
+        "{providerLogout: true, claimHeaders: {X-Name: name}}",
+        "{}",
+    );
+    site.renew_with("jti: new", "{}");
+    for (cookie, id) in [(small, "kept"), (large, "new")] {
+        check(&site.visit(&cookie), "401");
+        let response = log_out(&site, &cookie);
+        let sent = parameters(&response);
+        assert_eq!(
+            unverified_claims(&sent["id_token_hint"]).unwrap()["jti"],
+            id
+        );
+        // Cognito returns to this URL as it is.
+        assert_eq!(sent["logout_uri"], "http://localhost/.raftgate/callback");
+        site.gateway.expect(
+            &format!("GET /.raftgate/callback | Cookie: {}", jar(&response)),
+            "303 | location: /bye",
+        );
+    }
+    site.gateway
+        .expect("GET /.raftgate/callback", r#"200 | "*logged out*""#);
+}
+
+#[test]
+fn a_provider_without_sessions_gets_a_revocation_only_on_request() {
+    let mut site = Site::start("{}");
+    site.set_response("/revoke", 200, "");
+    site.endpoints.end_session_endpoint = None;
+    for (setting, calls) in [("", 0), ("revokeRefreshToken: true", 1)] {
+        site.configure(
+            "staff",
+            &format!("{{providerLogout: true, {setting}}}"),
+            "{}",
+        );
+        log_out(&site, &site.session("{}"));
+        assert_eq!(site.calls("/revoke"), calls);
+    }
+}
+
+#[test]
+fn only_a_recent_logout_needs_no_expiry_and_each_refusal_is_counted() {
+    let mut site = Site::start("backChannelLogout: true");
+    for (age, status) in [(600, "400"), (5, "200")] {
+        let event = EVENT.replace(
+            "1000",
+            &(raftgate_base::clock::now().seconds() - age).to_string(),
+        );
+        check(
+            &send_logout(&mut site, &format!("{{exp: null, {event}}}")).0,
+            status,
+        );
+        assert!(
+            site.gateway
+                .has_metric("raftgate_provider_logouts_refused_total 1")
+        );
+    }
+}
+
+#[test]
+fn each_kind_of_logout_closes_the_websockets_of_its_sessions() {
+    let mut site = Site::start("backChannelLogout: true");
+    site.set_response("/user", 403, "{}");
+    site.gateway
+        .put(&[(Service, "s", service(&[streaming().address]))]);
+    let sessions =
+        ["sid: phone", "sid: laptop", "sid: tablet", "sub: bob"].map(|claims| site.session(claims));
+    let [mut staying, ending @ ..] = sessions
+        .each_ref()
+        .map(|cookie| websocket(&site.gateway, &format!("Cookie: {cookie}")));
+    log_out(&site, &sessions[1]);
+    send_logout(&mut site, &format!("{{sid: tablet, {EVENT}}}"));
+    site.gateway.log_out("staff", Some("bob"));
+    ending.into_iter().for_each(assert_revoked);
+    assert_open(&mut staying);
 }

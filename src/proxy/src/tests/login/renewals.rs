@@ -1,7 +1,9 @@
 //! Tests the renewal of sessions, and the token for the backend.
 
-use super::site::{BROWSER, Site, cookies, form, jar};
+use super::site::{BROWSER, Site, cookies, form, jar, opaque};
+use crate::model::CommandBody;
 use crate::model::Kind::{Route, Service};
+use crate::model::limits::EXPIRY_LEVEL;
 use crate::tests::gateway::{Backend, OK, block_until, service, status};
 use crate::tests::notation::{body, check};
 
@@ -192,7 +194,7 @@ fn a_backend_gets_only_a_current_token() {
 #[test]
 fn large_tokens_are_split_and_their_parts_deleted_later() {
     let mut site = Site::start("{renewal: {interval: 1s}, forwardAccessToken: true}");
-    let token = "t".repeat(7000);
+    let token = opaque(9000);
     site.tokens = format!("{{access_token: {token}, refresh_token: r, expires_in: 300}}");
     let cookie = site.session("{}");
     let sizes = Vec::from_iter(cookie.split("; ").map(str::len));
@@ -212,7 +214,7 @@ fn large_tokens_are_split_and_their_parts_deleted_later() {
         Vec::from_iter(set.iter().map(|it| it.ends_with('='))),
         [true, true, false, false]
     );
-    site.tokens = format!("access_token: {token}{token}");
+    site.tokens = format!("access_token: {}", opaque(14_000));
     check(&site.log_in("{}"), r#"403 | "*tokens exceed*""#);
 }
 
@@ -294,4 +296,100 @@ fn a_token_without_a_stated_lifetime_ends_with_its_own_expiry() {
     check(&visit_until_renewal(&site, &cookie), "503");
     site.set_response("/token", 403, "<html>");
     check(&visit_until_renewal(&site, &cookie), "503");
+}
+
+fn sent_token(site: &Site) -> String {
+    form(&body(&site.request_for("/token")))["refresh_token"].clone()
+}
+
+#[test]
+fn claims_outlast_a_failure_of_user_info_for_a_bounded_time() {
+    let mut site = Site::start(RENEWAL);
+    site.set_response(
+        "/user",
+        200,
+        r#"{"sub": "ada", "email": "ada@example.com", "groups": ["staff"]}"#,
+    );
+    let mut cookie = site.session("email: null");
+    site.set_response("/user", 429, "{}");
+    site.renew_with("email: null", "{}");
+    for (grace, groups) in [
+        ("1m", "x-consumer-groups: staff"),
+        ("1s", "-x-consumer-groups"),
+    ] {
+        site.configure(
+            "staff",
+            &format!("renewal: {{interval: 1s, outageGrace: {grace}}}"),
+            "{}",
+        );
+        cookie = jar(&visit_until_renewal(&site, &cookie));
+        check(&site.application.seen().pop().unwrap().bytes, groups);
+    }
+    site.gateway.log_out("staff", Some("ada@example.com"));
+    check(&site.visit(&cookie), "401");
+}
+
+#[test]
+fn a_spent_token_is_not_sent_again_if_the_browser_or_the_provider_is_late() {
+    let site = Site::start(RENEWAL);
+    let first = site.session("{}");
+    site.renew_with("{}", "refresh_token: second");
+    let stalled = site.responses.lock().unwrap();
+    check(&visit_until_renewal(&site, &first), "200 | -set-cookie");
+    drop(stalled);
+    let mut second = String::new();
+    block_until("the late result", || {
+        second = jar(&site.visit(&first));
+        !second.is_empty()
+    });
+    site.renew_with("{}", "refresh_token: third");
+    check(&visit_until_renewal(&site, &second), "200");
+    assert_eq!(sent_token(&site), "second");
+    check(&visit_until_renewal(&site, &first), "200");
+    assert_eq!(sent_token(&site), "third");
+}
+
+#[test]
+fn tokens_stay_readable_when_the_feature_level_is_raised() {
+    let mut site = Site::at_level(FORWARDING, EXPIRY_LEVEL - 1);
+    site.tokens = format!("{{refresh_token: {}}}", "r".repeat(2000));
+    let plain = site.session("{}");
+    site.gateway
+        .apply(CommandBody::RaiseFeatureLevel(EXPIRY_LEVEL));
+    assert!(site.session("{}").len() < 1000 && plain.len() > 2000);
+    check(&site.forwarded(&plain), "authorization: Bearer access");
+}
+
+#[test]
+fn tokens_of_2800_bytes_fit_into_4_kib_of_headers() {
+    let mut site = Site::start("{renewal: {}, forwardAccessToken: true, providerLogout: true}");
+    let id_claims = format!("picture: {}", opaque(900));
+    for access in [
+        opaque(2000),
+        site.token(None, &format!("padding: {}", opaque(1300))),
+    ] {
+        site.tokens = format!(
+            "{{access_token: {access}, refresh_token: {}}}",
+            opaque(2800 - access.len())
+        );
+        let response = site.log_in(&id_claims);
+        assert!(response.len() < 3900, "{}", response.len());
+        check(
+            &site.forwarded(&jar(&response)),
+            &format!("authorization: Bearer {access}"),
+        );
+    }
+}
+
+#[test]
+fn a_token_that_dex_has_replaced_is_explained() {
+    let site = Site::start(RENEWAL);
+    let cookie = site.session("{}");
+    site.set_response("/token", 400, r#"{"error": "invalid_request", "error_description": "has already been claimed by another client."}"#);
+    check(&visit_until_renewal(&site, &cookie), "401");
+    assert!(
+        site.gateway.metrics.failing_logins()[0]
+            .1
+            .contains("remove `renewal`")
+    );
 }

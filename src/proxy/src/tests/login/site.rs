@@ -12,7 +12,9 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use crate::ListenerOptions;
+use crate::model::CommandBody;
 use crate::model::Kind::{Policy, Route, Service};
+use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::policy::{KeySet, Provider};
 use crate::tests::gateway::{Backend, Gateway, OK, field, service};
 use crate::tests::node::{sealed, yaml};
@@ -33,7 +35,7 @@ pub(super) struct Site {
     pub(super) tokens: String,
     provider: Backend,
     /// The status and the body of the provider's response, by path.
-    responses: Arc<Mutex<BTreeMap<String, (u16, String)>>>,
+    pub(super) responses: Arc<Mutex<BTreeMap<String, (u16, String)>>>,
 }
 
 /// A login that has reached the provider.
@@ -46,6 +48,10 @@ pub(super) struct Attempt {
 impl Site {
     /// Starts a site whose policy `staff` has these further `oidc` settings. `/open` is public.
     pub(super) fn start(settings: &str) -> Site {
+        Site::at_level(settings, FEATURE_LEVEL_MAX)
+    }
+
+    pub(super) fn at_level(settings: &str, level: u32) -> Site {
         let responses = Arc::new(Mutex::new(BTreeMap::<String, (u16, String)>::new()));
         let shared = Arc::clone(&responses);
         let provider = Backend::with(move |_, request, stream| {
@@ -80,6 +86,7 @@ impl Site {
             provider,
             responses,
         };
+        site.gateway.apply(CommandBody::RaiseFeatureLevel(level));
         site.set_response("/user", 200, r#"{"sub": "ada"}"#);
         site.gateway.set_login_key("the first key");
         site.configure("staff", settings, "{}");
@@ -257,4 +264,10 @@ pub(super) fn jar(response: &str) -> String {
     let mut cookies = cookies(response);
     cookies.retain(|cookie| !cookie.ends_with('='));
     cookies.join("; ")
+}
+
+/// Returns a token that cannot be compressed.
+pub(super) fn opaque(length: usize) -> String {
+    let mut random = fastrand::Rng::with_seed(length as u64);
+    (0..length).map(|_| random.alphanumeric()).collect()
 }

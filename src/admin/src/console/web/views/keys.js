@@ -14,7 +14,7 @@ import { loaded, partial } from '../parts/states.js';
 /** @import { Kind } from '../core/calls.js' */
 /** @import { Result } from '../core/store.js' */
 
-/** @typedef {{ name: string, key?: string }} Key */
+/** @typedef {{ name: string, key?: string, expiresAt?: string }} Key */
 /** @typedef {{ revision: number, spec: { apiKeys?: Key[] } }} Stored */
 
 /** The key that was just generated, and the name of the key whose revocation awaits confirmation. */
@@ -57,10 +57,10 @@ function generation(consumer, stored, taken) {
   const free = Array.from({ length: taken.length + 1 }, (_, index) => `key-${index + 1}`).find((name) => !taken.includes(`key ${name}`)) ?? '';
   const onsubmit = withFields((fields) => {
     const [name, key] = [fields.name || free, newKey()];
-    write(consumer, stored, { apiKeys: [...keys, { name, key }], message: `Add key ${name} to ${consumer}`, generated: key });
+    write(consumer, stored, { apiKeys: [...keys, { name, key, expiresAt: fields.expiresAt || undefined }], message: `Add key ${name} to ${consumer}`, generated: key });
   });
   const submit = button('Generate a key', { type: 'submit', icon: 'key', disabled: isWriting() });
-  return h('form.card-footer.ends', { key: stored.revision, onsubmit }, field('Name of a new key', { name: 'name', placeholder: free }), submit);
+  return h('form.card-footer.ends', { key: stored.revision, onsubmit }, field('Name of a new key', { name: 'name', placeholder: free }), field('Expires on (optional)', { name: 'expiresAt', type: 'date' }), submit);
 }
 
 /**
@@ -85,6 +85,7 @@ export function keysCard(kind, consumer, isOwn) {
     const rows = table('Credentials', credentials, (credential) => credential, [
       { heading: 'Credential', class: 'name', cell: (credential) => keys.get(credential) ?? credential },
       { heading: 'Last used', cell: (credential) => lastUse(uses.get(credential)?.lastUsedAt) },
+      { heading: 'Expires', class: 'wide', cell: (credential) => stored.spec.apiKeys?.find(({ name }) => name === keys.get(credential))?.expiresAt ?? '–' },
       { heading: 'Requests', class: 'number wide', cell: (credential) => count(uses.get(credential)?.requests ?? 0) },
       { heading: 'Action', class: 'number', cell: action },
     ]);

@@ -58,6 +58,7 @@ pub(super) async fn respond(
     };
     result.map_err(|reason| {
         static LOGGED: LazyLock<LogThrottle<String>> = LazyLock::new(LogThrottle::default);
+        connection.worker().metrics.provider_logouts_refused.inc();
         if let Some(times) = LOGGED.note(reason.clone(), Instant::now()) {
             tracing::warn!(reason, times, "a back-channel logout failed");
         }

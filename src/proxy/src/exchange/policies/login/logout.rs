@@ -2,26 +2,47 @@
 //!
 //! The provider returns the browser to the callback, so that a client needs no further registered URL.
 
+use std::rc::Rc;
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, StatusCode, request};
+use http::{HeaderMap, HeaderValue, StatusCode, request};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use super::members;
 use super::{
     ATTEMPTS_MAX, LOGOUT_PATH, all_sessions, begin, client, deletion, parameter, with_cookies,
 };
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
+use crate::model::Digest;
 use crate::model::login::CALLBACK_PATH;
 use crate::model::redirect::ClientOrigin;
-use crate::policy::{LOGOUT_MARK_PREFIX, Sessions, is_cross_origin, login_cookies};
+use crate::policy::{
+    LOGOUT_MARK_PREFIX, SessionTokens, Sessions, cookie_values, is_cross_origin, login_cookie,
+    login_cookies,
+};
 use crate::upstream::LoginError;
 use crate::worker::Worker;
 
 /// The start of a logout's `state`, which no login's has. The rest is the encoded path to return to.
 const STATE_PREFIX: &str = "logout.";
+/// The cookie that keeps that `state`, because Cognito does not return it.
+const STATE_COOKIE: &str = "__Host-raftgate-login-return";
+const STATE_SECONDS: u64 = 600;
+/// The maximum wait for a new ID token.
+const HINT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the ID and the tokens of a request's session, even if a change of the policy has ended it.
+fn session_of(sessions: Sessions<'_>, headers: &HeaderMap) -> Option<(Digest, SessionTokens)> {
+    let readable = sessions
+        .decrypt(headers)
+        .map(|session| (sessions.id_of(&session), sessions.tokens(&session, headers)));
+    readable.or_else(|| sessions.any_tokens(headers))
+}
 
 fn is_local_path(path: &str) -> bool {
     path.strip_prefix('/')
@@ -39,7 +60,7 @@ pub(super) fn other_user_url(sessions: Sessions<'_>, target: &str) -> Option<Str
 
 /// Deletes the browser's cookies, and ends its session at the provider if the policy says so.
 pub(super) async fn respond(
-    worker: &Worker,
+    worker: &Rc<Worker>,
     head: &request::Parts,
     host: &str,
 ) -> Result<Reply, ProxyError> {
@@ -56,10 +77,17 @@ pub(super) async fn respond(
     let redirect_uri = ClientOrigin::of(&head.headers, false).text() + CALLBACK_PATH;
     let state =
         STATE_PREFIX.to_owned() + &URL_SAFE_NO_PAD.encode(target.as_deref().unwrap_or_default());
-    for sessions in all_sessions(&table, host).filter(|it| it.login.has_provider_logout) {
+    let mut state_cookie = None;
+    for sessions in all_sessions(&table, host) {
         let is_switch = switch.as_ref() == Some(&sessions.id());
-        let session = sessions.decrypt(&head.headers);
-        if session.is_none() && !is_switch {
+        let (id, tokens) = session_of(sessions, &head.headers).unzip();
+        if let Some(id) = id {
+            members::log_out(worker, id);
+        }
+        let has_cookie = cookie_values(&head.headers, &sessions.cookie_name())
+            .next()
+            .is_some();
+        if !(sessions.login.has_provider_logout && (has_cookie || is_switch)) {
             continue;
         }
         let report = |problem, error: LoginError| {
@@ -71,15 +99,37 @@ pub(super) async fn respond(
         let Some(client) = client(&worker.live, &worker.checks, sessions.login) else {
             continue;
         };
-        if let Some(token) = session.and_then(|it| sessions.tokens(&it, &head.headers).refresh)
+        let mut tokens = tokens.unwrap_or_default();
+        let has_page = client.has_logout_page().await;
+        if let Some(token) = tokens
+            .refresh
+            .as_mut()
+            .filter(|_| has_page && tokens.id.is_none())
+            && let Ok(Ok(new)) = tokio::time::timeout(HINT_TIMEOUT, client.refresh(token)).await
+        {
+            tokens.id = new.id_token;
+        }
+        // Google has no such page, and revokes the tokens of all the user's devices together.
+        if let Some(token) = tokens
+            .refresh
+            .filter(|_| sessions.login.revokes.unwrap_or(has_page))
             && let Err(error) = client.revoke(&token).await
         {
             report("a refresh token was not revoked", error);
         }
-        match client.logout_url(&redirect_uri, &state).await {
+        match client
+            .logout_url(&redirect_uri, &state, tokens.id.as_deref())
+            .await
+        {
             // A browser can follow only one redirect, so the policy that it switches comes first.
             Ok(_) if switch.is_some() && !is_switch => {}
-            Ok(Some(url)) => reply = Reply::redirect(StatusCode::SEE_OTHER, url)?,
+            Ok(Some(url)) => {
+                reply = Reply::redirect(StatusCode::SEE_OTHER, url)?;
+                state_cookie =
+                    target
+                        .as_ref()
+                        .and(login_cookie(STATE_COOKIE, &state, STATE_SECONDS));
+            }
             Ok(None) if is_switch => {
                 let mut parameters = sessions.login.parameters.clone();
                 let prompt = parameters.entry("prompt".to_owned()).or_default();
@@ -100,21 +150,30 @@ pub(super) async fn respond(
         .filter_map(|(name, _)| deletion(name));
     let marks =
         all_sessions(&table, host).filter_map(|it| it.logout_mark(&it.decrypt(&head.headers)?));
-    Ok(with_cookies(reply, deletions.chain(marks)))
+    Ok(with_cookies(
+        reply,
+        deletions.chain(marks).chain(state_cookie),
+    ))
 }
 
 /// Responds to a callback with this `state`, if it is the provider's return from a logout.
-pub(super) fn after_provider(state: &str) -> Option<Result<Reply, ProxyError>> {
+pub(super) fn after_provider(
+    head: &request::Parts,
+    state: &str,
+) -> Option<Result<Reply, ProxyError>> {
+    let kept =
+        cookie_values(&head.headers, STATE_COOKIE).find_map(|value| str::from_utf8(value).ok());
+    let state = kept.filter(|_| state.is_empty()).unwrap_or(state);
     let target = URL_SAFE_NO_PAD
         .decode(state.strip_prefix(STATE_PREFIX)?)
         .ok()?;
     let target = String::from_utf8(target).ok().filter(|it| !it.is_empty());
-    Some(last_reply(target).map(|reply| with_cookies(reply, [])))
+    Some(last_reply(target).map(|reply| with_cookies(reply, kept.and(deletion(STATE_COOKIE)))))
 }
 
 /// Returns the redirect to `target`. The default is a page, because a redirect to the application
 /// could log the user in again.
-fn last_reply(target: Option<String>) -> Result<Reply, ProxyError> {
+pub(super) fn last_reply(target: Option<String>) -> Result<Reply, ProxyError> {
     match target {
         Some(path) if is_local_path(&path) => Reply::redirect(StatusCode::SEE_OTHER, path),
         Some(_) => Err(ProxyError::of_login(

@@ -6,8 +6,11 @@
 
 mod back_channel;
 mod logout;
+pub(crate) mod members;
+mod refresh;
 pub(super) mod refusals;
 pub(crate) mod renewal;
+pub(crate) mod renewals;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -159,7 +162,7 @@ pub(crate) async fn respond(
         };
     }
     let state = parameter(head, "state").unwrap_or_default();
-    if let Some(reply) = logout::after_provider(&state) {
+    if let Some(reply) = logout::after_provider(head, &state) {
         return reply;
     }
     let table = table_with_key(worker).await;
@@ -225,6 +228,13 @@ fn return_to_session(
     host: &str,
 ) -> Result<Reply, ProxyError> {
     let session = all_sessions(table, host).find_map(|it| it.open(&head.headers));
+    // Cognito returns from a logout without any parameter.
+    if session.is_none()
+        && head.uri.query().is_none()
+        && table.logins().any(|(_, login)| login.has_provider_logout)
+    {
+        return logout::last_reply(None);
+    }
     let session = session.ok_or_else(|| {
         ProxyError::of_login(StatusCode::BAD_REQUEST, "this login has ended or expired, or the browser blocks cookies; open the application's address again")
     })?;
@@ -295,6 +305,8 @@ fn session_tokens(login: &Login, tokens: &Tokens) -> SessionTokens {
     SessionTokens {
         refresh: tokens.refresh_token.clone(),
         access: tokens.access_token.clone().map(|token| (token, until)),
+        id: tokens.id_token.clone(),
+        serial: 0,
     }
 }
 
@@ -311,20 +323,23 @@ async fn user_of(
         .iter()
         .map(String::as_str)
         .chain(SUBJECT_CLAIMS);
+    let mut is_partial = false;
     let is_needed = sessions.lacks_needed_claim(&tokens.claims);
     if (is_needed || !wanted.all(|name| tokens.claims.contains_key(name)))
         && let Some(error) = client.complete(tokens).await?
     {
+        is_partial = true;
         if is_needed && error.is_temporary() {
             return Err(error);
         }
         static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
         if let Some(times) = LOGGED.note(policy.clone(), Instant::now()) {
-            tracing::warn!(%policy, %error, cause = error.cause(), times, "UserInfo cannot be used, so sessions have only the claims of the ID token");
+            tracing::warn!(%policy, %error, cause = error.cause(), times, "UserInfo cannot be used, so sessions get only the claims of the ID token");
         }
     }
     let of_access_token = tokens.access_token.as_deref().and_then(unverified_claims);
     Ok(User {
+        is_partial,
         claims: std::mem::take(&mut tokens.claims),
         of_access_token: of_access_token
             .into_iter()

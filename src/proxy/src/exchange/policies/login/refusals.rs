@@ -25,7 +25,7 @@ pub(in crate::exchange) struct Refused<'a> {
 }
 
 /// Returns the sessions of each policy of `chain` that has a login.
-pub(super) fn sessions_of<'a>(
+pub(in crate::exchange) fn sessions_of<'a>(
     routed: Routed<'a>,
     chain: &'a [AttachedPolicy],
 ) -> impl Iterator<Item = Sessions<'a>> {

@@ -1,0 +1,75 @@
+//! Ends the exchanges and connections whose credential is no longer valid.
+//!
+//! Once a second, the worker checks each exchange that has a credential, and moves a revoked one to its
+//! next [`Standing`].
+
+use super::ClientConnection;
+use crate::listener::Listener;
+use crate::policy::Grant;
+use crate::table::Snapshot;
+
+/// The reason that a client gets.
+pub(crate) const REVOKED: &str = "the credential is no longer valid";
+
+/// The state of an exchange's credentials.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Standing {
+    #[default]
+    Valid,
+    /// An ordinary request may still finish.
+    Noticed,
+    /// The exchange tells its client. If it has not ended by the next check, it is closed.
+    Revoked,
+}
+
+impl ClientConnection {
+    /// Sets the credentials of the current exchange and its tunnel.
+    pub(crate) fn set_grants(&self, grants: Box<[Grant]>) {
+        self.grants.replace(grants);
+    }
+
+    /// Returns true if the current exchange must end.
+    #[inline]
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.standing.get() == Standing::Revoked
+    }
+
+    pub(crate) fn check_grants(&self, table: &Snapshot) {
+        let is_revoked = |grant: &Grant| {
+            let client = self.secured().and_then(|secured| secured.client.as_ref());
+            grant.is_revoked(table, client.map(|client| &client.certificate))
+                || grant
+                    .session()
+                    .is_some_and(|id| self.worker().renewals.is_logged_out(id))
+        };
+        match self.standing.get() {
+            Standing::Valid if self.grants.borrow().iter().any(is_revoked) => {
+                self.standing.set(Standing::Noticed)
+            }
+            Standing::Valid => {}
+            Standing::Noticed => {
+                self.count_end("revoked");
+                self.standing.set(Standing::Revoked);
+                // This ends the wait for a response, without blaming the backend.
+                self.is_stalled.set(true);
+                self.wake();
+            }
+            Standing::Revoked => self.close(),
+        }
+    }
+
+    /// Closes the connection if the new settings of its address no longer trust its client certificate.
+    pub(crate) fn check_trust(&self, new: &Listener) {
+        if let Some(secured) = self
+            .secured()
+            .filter(|_| self.is_socket() && self.listener().address == new.address)
+            && let Some(client) = &secured.client
+            && let Some(tls) = new.tls_of(secured.listener.as_deref())
+            && self.drained_since().is_none()
+            && self.listener().tls_of(secured.listener.as_deref()) != Some(tls)
+            && tls.verify_again(Some(&client.chain)).is_err()
+        {
+            self.end_for("revoked");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Compares the encryption keys of the members, so that no node seals what the others cannot open.
+
+use std::collections::BTreeMap;
+
+use crate::Node;
+use crate::model::NodeId;
+use crate::pb::peer::KeyUse;
+use crate::shared::Shared;
+
+/// The keys that the members have last reported.
+#[derive(Debug, Default)]
+pub struct KeyCensus {
+    members: BTreeMap<NodeId, Keys>,
+    voters: Vec<NodeId>,
+}
+
+#[derive(Debug)]
+enum Keys {
+    /// The member has not responded since this node started.
+    Unheard,
+    /// The member's version reports no keys.
+    Untold,
+    Told(KeyUse),
+}
+
+impl Keys {
+    fn has(&self, key: &str) -> Option<bool> {
+        match self {
+            Keys::Told(keys) => Some(keys.opening.iter().any(|own| own == key)),
+            Keys::Unheard | Keys::Untold => None,
+        }
+    }
+}
+
+impl KeyCensus {
+    fn is_majority(&self, test: impl Fn(&Keys) -> bool) -> bool {
+        let passing = self
+            .voters
+            .iter()
+            .filter(|id| self.members.get(id).is_some_and(&test));
+        2 * passing.count() > self.voters.len()
+    }
+
+    /// Returns whether a majority of the voters has a key, or `None` if that depends on unknown reports.
+    pub fn majority_has(&self, key: &str) -> Option<bool> {
+        let certainly = self.is_majority(|keys| keys.has(key) == Some(true));
+        (certainly == self.is_majority(|keys| keys.has(key) != Some(false))).then_some(certainly)
+    }
+
+    /// Returns the members that are known to lack a key.
+    pub fn lacking(&self, key: &str) -> Vec<NodeId> {
+        self.members
+            .iter()
+            .filter(|(_, keys)| keys.has(key) == Some(false))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Returns the members that are not known to seal with a key.
+    pub fn not_sealing_with(&self, key: &str) -> Vec<NodeId> {
+        let others = self
+            .members
+            .iter()
+            .filter(|(_, keys)| !matches!(keys, Keys::Told(keys) if keys.sealing == key));
+        others.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns those of a node's keys that a majority of the voters has. If any of them is lacked by no
+    /// member, only such keys are returned.
+    fn usable(&self, mut own: Vec<String>) -> Vec<String> {
+        own.retain(|key| {
+            self.is_majority(|keys| keys.has(key).unwrap_or(matches!(keys, Keys::Untold)))
+        });
+        if own.iter().any(|key| self.lacking(key).is_empty()) {
+            own.retain(|key| self.lacking(key).is_empty());
+        }
+        own
+    }
+}
+
+impl Shared {
+    fn key_census(&self) -> KeyCensus {
+        let told = |usage: Option<KeyUse>| usage.map_or(Keys::Untold, Keys::Told);
+        let others = self.other_members().into_iter().map(|id| {
+            (
+                id,
+                self.member_reports
+                    .report(id)
+                    .map_or(Keys::Unheard, |report| told(report.keys.usage.clone())),
+            )
+        });
+        let own = told(
+            self.key_sharing
+                .get()
+                .and_then(|sharing| sharing.report().usage),
+        );
+        KeyCensus {
+            members: others.chain([(self.node_id(), own)]).collect(),
+            voters: self.tiers.voters().to_vec(),
+        }
+    }
+
+    /// Limits a node with key files to the keys that others have. The cluster's own key needs no limit,
+    /// because it is used only after all members have received it.
+    pub(crate) fn choose_sealing_key(&self) {
+        let Some(sharing) = self
+            .key_sharing
+            .get()
+            .filter(|sharing| sharing.keys.is_configured())
+        else {
+            return;
+        };
+        let keyring = sharing.keys.keyring();
+        let census = self.key_census();
+        // One misconfigured member must not bring a retired key back into use.
+        let first = keyring.file_ids().into_iter().next();
+        let adopted = first.filter(|key| {
+            census.is_majority(|keys| matches!(keys, Keys::Told(keys) if keys.sealing == *key))
+        });
+        keyring.allow_sealing_with(adopted.map_or_else(
+            || census.usable(keyring.key_ids().collect()),
+            |key| vec![key],
+        ));
+    }
+}
+
+impl Node {
+    /// Returns the encryption keys of all members.
+    #[doc(hidden)]
+    pub fn key_census(&self) -> KeyCensus {
+        self.shared().key_census()
+    }
+}
