@@ -56,7 +56,7 @@ export async function startOidcProvider({ client, secret, consoleUrl, plainUrl }
   const clients = [{ ...common, ...logouts, client_id: 'wiki', redirect_uris: client.redirectUris }, { ...common, client_id: 'console', redirect_uris: [consoleUrl] }];
   const claimsOf = (sub) => ({ sub, preferred_username: sub, email: `${sub}@example.com`, email_verified: sub !== 'carol', groups: staff.has(sub) ? ['staff'] : [] });
   const state = await startProvider(clients, true, (own) => ({
-    findAccount: (_, sub) => (disabled.has(sub) ? undefined : { accountId: sub, claims: () => claimsOf(sub) }),
+    findAccount: ({ oidc }, sub) => (disabled.has(sub) ? undefined : { accountId: sub, claims: (use) => (own.omits && use === 'id_token' && oidc.client?.clientId === 'wiki' ? { sub } : claimsOf(sub)) }),
     claims: { openid: ['sub'], email: ['email', 'email_verified'], profile: ['groups', 'preferred_username'] },
     features: { backchannelLogout: { enabled: true }, revocation: { enabled: true } },
     issueRefreshToken: () => true,
@@ -72,5 +72,11 @@ export async function startOidcProvider({ client, secret, consoleUrl, plainUrl }
     disable: (name) => disabled.add(name),
     setStaff: (name, isMember) => (isMember ? staff.add(name) : staff.delete(name)),
     revokeUsedTokens: () => (state.rotates = true),
+    omitClaims: () => (state.omits = true),
+    // Passes the next response for `path` to `action`, which returns true if it has responded itself.
+    interceptOnce(path, action) {
+      const { handle } = state;
+      state.handle = (request, response) => (request.url === path && ((state.handle = handle), action(response))) || handle(request, response);
+    },
   };
 }

@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use axum::Router;
+use futures_util::future::join_all;
 use http::HeaderMap;
 use raftgate_testing::wait::until;
 use reqwest::{Client, Method, Response, Url};
 use serde_json::{Value, json};
 
 use crate::certificates::builder;
-use crate::harness::{Backend, Cluster, Provider, route};
+use crate::harness::{Backend, Cluster, Provider, WAIT_TIMEOUT, eventually, route};
 
 struct Site {
     cluster: Cluster,
@@ -331,5 +332,65 @@ async fn logins_and_logouts_work_across_the_groups_of_a_trial() {
     assert_eq!(site.cluster.command(2, logout).await.0, Some(0));
     for _ in 0..10 {
         assert_eq!(site.pages("cookie", &session).await, ["401"; 3]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_share_a_renewal_and_a_browsers_logout() {
+    let mut site = Site::start().await;
+    let ephemeral = site.cluster.prepare_ephemeral("");
+    site.cluster.nodes[ephemeral].start();
+    site.cluster.wait_ready(ephemeral).await;
+    let backend = Backend::endless().await;
+    site.cluster
+        .put(0, "/v1/services/s", &backend.service())
+        .await;
+    let login = json!({"issuer": site.provider.issuer(), "clientId": "wiki", "renewal": {"interval": "1s"}});
+    site.cluster
+        .put(
+            0,
+            "/v1/policies/staff?wait=live",
+            &json!({"listeners": ["*"], "authentication": {"oidc": login}}),
+        )
+        .await;
+    let get = async |site: &Site, node, path, cookie: &str| {
+        site.request(node, Method::GET, path)
+            .header("cookie", cookie)
+            .send()
+            .await
+            .unwrap()
+    };
+
+    let leaving = cookies(&site.log_in("bob").await);
+    let streams = join_all((0..4).map(|node| get(&site, node, "/", &leaving))).await;
+    get(&site, ephemeral, "/.raftgate/logout", &leaving).await;
+    for stream in streams {
+        assert!(
+            tokio::time::timeout(WAIT_TIMEOUT, stream.text())
+                .await
+                .unwrap()
+                .is_err()
+        );
+    }
+
+    // The provider accepts each refresh token once. The voters die one by one.
+    let mut cookie = cookies(&site.log_in("ada").await);
+    for first in 0..4 {
+        cookie = eventually("a renewal", async || {
+            let responses = join_all(
+                (first..4)
+                    .cycle()
+                    .take(20)
+                    .map(|node| get(&site, node, "/", &cookie)),
+            )
+            .await;
+            assert!(
+                responses.iter().all(|response| response.status() == 200),
+                "{responses:?}"
+            );
+            Some(cookies(&get(&site, ephemeral, "/", &cookie).await)).filter(|new| !new.is_empty())
+        })
+        .await;
+        site.cluster.nodes[first].kill();
     }
 }

@@ -56,6 +56,7 @@ mod registration;
 mod registries;
 mod responses;
 mod restores;
+mod rotations;
 mod schemas;
 mod script_views;
 mod secret_sources;

@@ -13,7 +13,7 @@ use crate::certificates::{Authority, builder, replace, settings};
 use crate::harness::{Cluster, Node, eventually, route, start_and_fail};
 
 impl Cluster {
-    fn tls_dir(&self, index: usize) -> PathBuf {
+    pub(crate) fn tls_dir(&self, index: usize) -> PathBuf {
         self.nodes[index].dir.join("tls")
     }
 
@@ -43,7 +43,7 @@ impl Cluster {
     /// Applies `change` to a node's TLS files, and waits until the node uses them for both peer
     /// connections and the admin API. The first node must detect the change by itself, whereas the
     /// others are sent SIGHUP.
-    async fn renew(&self, index: usize, change: impl FnOnce(PathBuf)) {
+    pub(crate) async fn renew(&self, index: usize, change: impl FnOnce(PathBuf)) {
         let node = &self.nodes[index];
         let reloads = |section: &str| {
             let log = node.log();
@@ -150,7 +150,7 @@ async fn a_running_tls_cluster_rotates_its_ca() {
         "the old CA is no longer trusted"
     );
 
-    // Existing connections stay open, so restart each node to exercise the new certificates.
+    // The nodes also start with the new files.
     for index in 0..3 {
         assert_eq!(cluster.nodes[index].stop(), Some(0));
         cluster.nodes[index].start();

@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use crate::harness::{Backend, Cluster, route};
 use crate::secrets::{file_contains, files};
 
-const OLD: &str = "an old secret with at least 32 bytes";
+pub(crate) const OLD: &str = "an old secret with at least 32 bytes";
 const NEW: [u8; 33] = [0xfb; 33];
 const POLICY: &str = "/v1/policies/tokens?wait=live";
 
-fn token(algorithm: &str, key: &[u8]) -> String {
+pub(crate) fn token(algorithm: &str, key: &[u8]) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let claims = json!({"iss": "shop", "aud": "orders", "exp": now.as_secs() + 600});
     let parts = [json!({"alg": algorithm, "kid": "any"}), claims];
@@ -32,7 +32,7 @@ fn token(algorithm: &str, key: &[u8]) -> String {
     format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
-fn issuer(secret: impl Into<Value>) -> Value {
+pub(crate) fn issuer(secret: impl Into<Value>) -> Value {
     json!({"issuer": "shop", "audiences": ["orders"], "secret": secret.into()})
 }
 

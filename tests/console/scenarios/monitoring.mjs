@@ -49,6 +49,8 @@ const CASES = {
   RegistryFailing: [['raftgate_discovery_errors_total', '3+0x20', '3+4x20']],
   CertificateExpiring: [['raftgate_certificate_expiry_seconds{certificate="a"}', FAR, SOON]],
   CertificateNotRenewed: [['raftgate_acme_certificate_expiry_seconds{certificate="a"}', FAR, '0+0x20']],
+  CredentialExpiring: [['raftgate_credentials_expiring', '0+0x20', '1+0x20']],
+  EncryptionKeysDiffer: [['raftgate_encryption_keys_differ', '0+0x20', '1+0x20']],
   TokenExpiring: [['raftgate_token_expiry_timestamp_seconds{account="a"}', FAR, SOON]],
 };
 const tests = rules.flatMap(({ alert }) =>

@@ -154,16 +154,48 @@ async function cross(page, nodeOf) {
   assert.ok(allowed.every((it) => it.headers['cache-control'] === 'no-store' && it.headers['set-cookie'].length === 2));
   return { others: new Set(responses.map((it) => it.status).filter((it) => it !== 200)), allowed: allowed.length, calls: new Set(allowed.map((it) => it.json().headers.authorization)).size };
 }
-assert.deepEqual(await cross(ada, (index) => ids[index % 3]), { others: new Set(), allowed: 20, calls: 3 });
+assert.deepEqual(await cross(ada, (index) => ids[index % 3]), { others: new Set(), allowed: 20, calls: 1 });
 await provider.revokeUsedTokens();
 assert.deepEqual(await cross(await logIn('ada'), () => 2), { others: new Set(), allowed: 20, calls: 1 });
-// A race between nodes may cost a 401, after which a page logs in without a prompt.
 ada = await logIn('ada');
-const race = await cross(ada, (index) => ids[index % 3]);
-console.log(`  with revoked tokens on three nodes, ${race.allowed} of 20 requests passed`);
-assert.ok(race.allowed > 0 && [...race.others].every((it) => it === 401));
+assert.deepEqual(await cross(ada, (index) => 1 + (index % 4)), { others: new Set(), allowed: 20, calls: 1 });
+// The browser has missed those responses, so it still has the spent token.
+await setTimeout(1000 * Number(process.env.PAUSE_SECONDS ?? 3));
 await ada.goto(`${site}/wiki`);
 assert.equal((await seenBy(ada))['x-user'], 'ada');
+
+// A logout reaches the provider, with an ID token, although a new claim has ended the session.
+configure({ claimHeaders: { 'X-User': 'preferred_username', 'X-Name': 'name' } });
+const hinted = ada.waitForRequest((it) => it.url().includes('id_token_hint=eyJ'));
+await ada.goto(`${site}/.raftgate/logout`);
+await hinted;
+await confirmLogout(ada);
+await ada.goto(`${site}/wiki`);
+await isAtLogin(ada);
+
+if (provider.interceptOnce) {
+  configure({ renewal: { interval: '2s' } });
+  ada = await logIn('ada');
+  provider.interceptOnce('/token', (response) => {
+    const end = response.end.bind(response);
+    response.end = (...parts) => setTimeout(7000).then(() => end(...parts));
+  });
+  for (const renewal of ['the slow renewal', 'the next one']) {
+    const before = await cookieOf(ada);
+    await until(renewal, async () => (await statusIn(ada)) === 200 && (await cookieOf(ada)) !== before);
+  }
+
+  // Without a claim that the policy needs, only UserInfo has the address and the groups.
+  provider.omitClaims();
+  apply([{ ...recipe, spec: { authentication: { oidc: { issuer: provider.issuer, clientId: 'wiki', clientSecret: secret, renewal: { interval: '2s' } } } } }]);
+  ada = await logIn('ada');
+  let hasFailed = false;
+  provider.interceptOnce('/me', (response) => (hasFailed = Boolean(response.writeHead(429).end())));
+  await until('UserInfo has failed', async () => (await ada.reload(), hasFailed));
+  assert.equal((await seenBy(ada))['x-consumer-groups'], 'staff');
+  succeeds('logout staff --subject ada@example.com --wait');
+  assert.equal(await statusIn(ada), 401);
+}
 
 // No token is in a log.
 const logs = ids.flatMap((id) => [`node${id}.log`, `access${id}.log`]).map((name) => readFileSync(name, 'utf8')).join('\n');

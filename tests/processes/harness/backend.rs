@@ -12,6 +12,14 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
+    /// Starts a backend whose responses never end.
+    pub(crate) async fn endless() -> Backend {
+        let body = async || {
+            axum::body::Body::from_stream(futures_util::stream::pending::<std::io::Result<String>>())
+        };
+        Backend::serve("127.0.0.1:0", Router::new().fallback(body)).await
+    }
+
     /// Starts a backend that responds to every request with `name`.
     pub(crate) async fn start(name: &'static str) -> Backend {
         Backend::start_at("127.0.0.1:0", name).await

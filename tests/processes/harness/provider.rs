@@ -1,6 +1,6 @@
 //! An OpenID provider at which the code of a login is the user's name and the login's nonce.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -20,6 +20,8 @@ struct Shared {
     key: Ed25519KeyPair,
     /// The statuses of the next responses of UserInfo.
     failures: Mutex<VecDeque<u16>>,
+    /// The refresh tokens that have not been used yet.
+    unspent: Mutex<BTreeSet<String>>,
 }
 
 pub(crate) struct Provider {
@@ -63,14 +65,30 @@ async fn keys(State(shared): State<Arc<Shared>>) -> Json<Value> {
     Json(json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "1", "x": key}]}))
 }
 
-async fn token(State(shared): State<Arc<Shared>>, form: String) -> Json<Value> {
+async fn token(State(shared): State<Arc<Shared>>, form: String) -> (StatusCode, Json<Value>) {
     let code = form
         .split('&')
-        .find_map(|it| it.strip_prefix("code="))
+        .find_map(|field| {
+            field
+                .strip_prefix("code=")
+                .or(field.strip_prefix("refresh_token="))
+        })
         .unwrap();
     let (user, nonce) = code.split_once('.').unwrap();
     let id_token = shared.sign("JWT", json!({"sub": format!("id-{user}"), "nonce": nonce}));
-    Json(json!({"id_token": id_token, "access_token": user}))
+    let mut unspent = shared.unspent.lock().unwrap();
+    if form.contains("refresh_token=") && !unspent.remove(code) {
+        return (
+            StatusCode::BAD_REQUEST,
+            Json(json!({"error": "invalid_grant"})),
+        );
+    }
+    let next = format!("{code}x");
+    unspent.insert(next.clone());
+    (
+        StatusCode::OK,
+        Json(json!({"id_token": id_token, "access_token": user, "refresh_token": next})),
+    )
 }
 
 /// Describes a user as a new realm of Keycloak does, whose addresses are not verified.
@@ -100,6 +118,7 @@ impl Provider {
             issuer: OnceLock::new(),
             key: Ed25519KeyPair::generate().unwrap(),
             failures: Mutex::default(),
+            unspent: Mutex::default(),
         });
         let router = Router::new()
             .route("/.well-known/openid-configuration", get(metadata))

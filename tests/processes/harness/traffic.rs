@@ -61,7 +61,7 @@ impl Traffic {
         )
     }
 
-    fn repeat(
+    pub(crate) fn repeat(
         request: impl Fn(&Client) -> RequestBuilder + Send + 'static,
         pause: Duration,
         check: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
