@@ -22,7 +22,7 @@ impl Pki {
     /// Creates a CA in a new temporary directory.
     pub fn new() -> Pki {
         let directory = tempfile::tempdir().unwrap();
-        let issued = Authority::create(30).unwrap();
+        let issued = Authority::create(365).unwrap();
         write(directory.path(), "ca", &issued);
         Pki {
             authority: Authority::load(&issued.certificate, &issued.key).unwrap(),
