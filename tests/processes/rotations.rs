@@ -454,3 +454,45 @@ async fn an_intermediate_that_expires_first_is_reported() {
         .status_with("An issuer in the chain of certificate a expires in 3 days")
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ephemeral_node_follows_the_key_and_seals_nothing_with_a_retired_one() {
+    let mut cluster = Cluster::prepare();
+    let proxy = cluster.prepare_ephemeral("");
+    for index in 0..=proxy {
+        cluster.set_keys(index, &[2, 1]);
+        cluster.nodes[index].start();
+    }
+    cluster.wait_ready(proxy).await;
+    cluster.status_with("no secret needs").await;
+    let spec = new_certificate("a.test").spec;
+    cluster.nodes[proxy].kill();
+    cluster.set_keys(proxy, &[9, 1]);
+    cluster.nodes[proxy].start();
+    cluster.wait_ready(proxy).await;
+    let (code, body) = cluster
+        .call(proxy, Method::PUT, "/v1/certificates/a", &spec)
+        .await
+        .unwrap();
+    assert!(
+        code == 422 && body.to_string().contains("most voters"),
+        "{body}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_warns_if_it_revives_an_expired_key() {
+    let cluster = Cluster::start_single("").await;
+    for end in ["2999-01-01", "2020-01-01"] {
+        cluster.put(0, "/v1/consumers/ada", &json!({"apiKeys": [{"name": "a", "key": "a-long-key-of-the-consumer", "expiresAt": end}]})).await;
+    }
+    let (code, output) = cluster.command(0, "undo 2 --strict").await;
+    assert!(
+        code == Some(1) && output.contains("brings back credentials"),
+        "{output}"
+    );
+    let (_, output) = cluster
+        .command(0, "consumer key ada --expires 2999-01-31")
+        .await;
+    assert!(output.contains("valid until 2999-01-31"), "{output}");
+}

@@ -18,6 +18,7 @@ use crate::api::Transaction;
 use crate::api::WriteResult;
 use crate::apply::check_live;
 use crate::model::access::parse_lifetime;
+use crate::model::spec::parse_expiry;
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
@@ -30,11 +31,19 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             name,
             expires,
         } => {
-            let lifetime = parse_lifetime(expires.as_deref().unwrap_or("never"))
-                .map_err(|message| anyhow!("--expires {message}"))?;
-            let end = lifetime.map(|lifetime| {
-                humantime::format_rfc3339_seconds(SystemTime::now() + lifetime).to_string()
-            });
+            let date = expires.clone().filter(|text| parse_expiry(text).is_ok());
+            let lifetime = parse_lifetime(
+                expires
+                    .as_deref()
+                    .filter(|_| date.is_none())
+                    .unwrap_or("never"),
+            )
+            .map_err(|message| anyhow!("--expires {message}"))?;
+            let end = lifetime
+                .map(|lifetime| {
+                    humantime::format_rfc3339_seconds(SystemTime::now() + lifetime).to_string()
+                })
+                .or(date);
             // The prefix lets tools recognise the key and prevents it from being parsed as an
             // option.
             let key = format!(

@@ -119,7 +119,7 @@ impl Target {
         for Change { key, before, .. } in &mut changes {
             if let Some(before) = before {
                 before.spec = resealed(keyring, state, key, &before.spec).map_err(|error| {
-Problem::conflict(format!("nothing was changed, because a secret of {key} would be unusable: {error}; or apply that version with its secret"))
+Problem::conflict(format!("a secret of {key} would be unusable: {error}; or apply that version with its secret"))
 })?;
             }
         }

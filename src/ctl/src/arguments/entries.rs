@@ -15,7 +15,7 @@ pub enum ConsumerCommand {
         /// Key name, as shown in logs [default: key-1, key-2 ...]
         #[arg(long)]
         name: Option<String>,
-        /// Time until the key expires, such as 90d [default: never]
+        /// Time until the key expires, such as 90d, or its date [default: never]
         #[arg(long, value_name = "DURATION")]
         expires: Option<String>,
     },

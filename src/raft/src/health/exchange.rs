@@ -45,6 +45,7 @@ impl Uplink {
         let sent = Instant::now();
         let exchanged = shared.exchange_status(raft, voter, false).await;
         log(voter, exchanged.as_ref().err());
+        shared.choose_sealing_key();
         shared
             .member_reports
             .set_voter(exchanged.is_ok().then_some(voter));

@@ -96,7 +96,7 @@ pub(crate) fn problem(shared: &Shared) -> Option<Alert> {
     let node = shared.admin.cluster.node()?;
     if let secrets @ [_, ..] = &lacking(shared)[..] {
         let (keys, names) = describe(secrets);
-        return Some(Rule::EncryptionKeysDiffer.critical(format!("Node {} lacks the encryption key {keys}", node.node_id()), format!("It cannot decrypt {names}. Add the key's file to `secrets.previous_key_files`, or upload those secrets again.")));
+        return Some(Rule::EncryptionKeysDiffer.critical(format!("Node {} lacks the encryption key {keys}", node.node_id()), format!("It cannot decrypt {names}. Give it the others' `secrets.key_file`, add an older key to `secrets.previous_key_files`, or upload those secrets again.")));
     }
     let key = shared.admin.live.keyring().file_ids().into_iter().next()?;
     let census = node.key_census();
@@ -141,7 +141,7 @@ pub(super) fn unused(shared: &Shared) -> Option<String> {
             .not_sealing_with(key)
             .is_empty()
         && problem(shared).is_none();
-    is_done.then(|| format!("no secret needs `secrets.previous_key_files` ({}); older backups, and replaced secrets in the history, may still do", previous.join(", ")))
+    is_done.then(|| format!("no secret needs `secrets.previous_key_files` ({}); older backups, and replaced secrets in the history, may still need it", previous.join(", ")))
 }
 
 /// Returns the keys and passwords that expire within a week, and that this node has accepted in the last one.
@@ -150,7 +150,13 @@ pub(crate) fn expiring_credentials(shared: &Shared, table: &Snapshot) -> Vec<Ale
         .consumers()
         .expiries()
         .filter(|(.., end)| is_near(*end, CREDENTIAL_WARNING_DAYS));
-    let used = near.filter(|(consumer, credential, _)| {
+    let enabled = near.filter(|(name, ..)| {
+        table
+            .consumers()
+            .get(name)
+            .is_some_and(|consumer| consumer.spec.enabled)
+    });
+    let used = enabled.filter(|(consumer, credential, _)| {
         let mut uses = shared.admin.metrics.uses_of(consumer).into_iter();
         uses.any(|(own, _, last)| {
             *own == **credential && last.plus_millis(CREDENTIAL_WARNING_DAYS * DAY_MILLIS) > now()

@@ -9,9 +9,9 @@ use serde_json::Value;
 use super::Warnings;
 use super::write_warnings::{dangling_warning, served_certificate};
 use crate::listeners::Listener;
-use crate::model::spec::{Chain, parse_certificate_resource};
+use crate::model::spec::{Chain, parse_certificate_resource, parse_expiry};
 use crate::model::{Kind, Name, Operation, ResourceKey, State, Timestamp};
-use crate::protocol::render::time;
+use crate::protocol::render::{now, time};
 use crate::table::Snapshot;
 
 /// The lists of a consumer's credentials: each with its name in messages, the field that labels an
@@ -158,8 +158,8 @@ impl Present<'_> {
         spec: &[u8],
         past: &[&Bytes],
     ) -> Option<String> {
-        let mut added = credentials(spec);
-        let present = self.state.get(key).map(|it| credentials(&it.spec));
+        let mut added = credentials(spec, now());
+        let present = self.state.get(key).map(|it| credentials(&it.spec, now()));
         added.retain(|identity, _| present.as_ref().is_none_or(|it| !it.contains_key(identity)));
         let mut revived = Vec::new();
         for earlier in past.iter().rev() {
@@ -167,7 +167,7 @@ impl Present<'_> {
                 break;
             }
             revived.extend(
-                credentials(earlier)
+                credentials(earlier, Timestamp(0))
                     .keys()
                     .filter_map(|it| added.remove(it)),
             );
@@ -186,8 +186,8 @@ fn chain(spec: &Bytes) -> Option<Chain> {
     Chain::read(spec["certificate"].as_str()?).ok()
 }
 
-/// Returns the working credentials of a stored consumer, each with its description.
-fn credentials(spec: &[u8]) -> BTreeMap<String, String> {
+/// Returns the credentials of a stored consumer that work at a time, each with its description.
+fn credentials(spec: &[u8], at: Timestamp) -> BTreeMap<String, String> {
     let spec: Value = serde_json::from_slice(spec).unwrap_or_default();
     let mut found = BTreeMap::new();
     if spec["enabled"] == false {
@@ -195,6 +195,12 @@ fn credentials(spec: &[u8]) -> BTreeMap<String, String> {
     }
     for (list, noun, label, secret) in CREDENTIALS {
         for entry in spec[list].as_array().into_iter().flatten() {
+            if entry["expiresAt"]
+                .as_str()
+                .is_some_and(|text| parse_expiry(text).is_ok_and(|end| end < at))
+            {
+                continue;
+            }
             let part = |field| entry.get(field).unwrap_or(entry);
             found.insert(
                 format!("{list} {}", part(secret)),

@@ -10,11 +10,16 @@ use crate::kinds::columns::elements;
 /// A consumer's credentials that expire, each described as in logs: `key NAME` or `user NAME`.
 pub type Expiries = Vec<(String, Timestamp)>;
 
-pub(super) fn parse(text: &str) -> Result<Timestamp, &'static str> {
+/// Parses a date or a time.
+///
+/// # Errors
+///
+/// Returns a description of the valid forms.
+pub fn parse(text: &str) -> Result<Timestamp, &'static str> {
     let text = text.trim();
     let time = OffsetDateTime::parse(text, &Rfc3339)
         .or_else(|_| OffsetDateTime::parse(&format!("{text}T00:00:00Z"), &Rfc3339));
-    time.map(|time| Timestamp::of_seconds(time.unix_timestamp().max(0))).map_err(|_| "must be a date such as 2030-01-31, or a time with its zone such as 2030-01-31T12:00:00Z")
+    time.map(|time| Timestamp::of_seconds(time.unix_timestamp().max(0))).map_err(|_| "must be a date such as 2030-01-31, or a time with its seconds and zone, such as 2030-01-31T12:00:00Z")
 }
 
 /// Returns the expiries in the valid spec of a consumer.
