@@ -456,7 +456,7 @@ async fn an_intermediate_that_expires_first_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_ephemeral_node_follows_the_key_and_seals_nothing_with_a_retired_one() {
+async fn an_ephemeral_node_follows_the_key_and_no_node_seals_with_a_retired_one() {
     let mut cluster = Cluster::prepare();
     let proxy = cluster.prepare_ephemeral("");
     for index in 0..=proxy {
@@ -466,12 +466,13 @@ async fn an_ephemeral_node_follows_the_key_and_seals_nothing_with_a_retired_one(
     cluster.wait_ready(proxy).await;
     cluster.status_with("no secret needs").await;
     let spec = new_certificate("a.test").spec;
-    cluster.nodes[proxy].kill();
-    cluster.set_keys(proxy, &[9, 1]);
-    cluster.nodes[proxy].start();
-    cluster.wait_ready(proxy).await;
+    cluster.nodes[2].kill();
+    cluster.set_keys(2, &[9, 1]);
+    cluster.nodes[2].start();
+    cluster.wait_ready(2).await;
+    cluster.status_with("is missing on node 3").await;
     let (code, body) = cluster
-        .call(proxy, Method::PUT, "/v1/certificates/a", &spec)
+        .call(2, Method::PUT, "/v1/certificates/a", &spec)
         .await
         .unwrap();
     assert!(

@@ -68,8 +68,11 @@ impl KeyCensus {
     /// Returns those of a node's keys that a majority of the voters has. If any of them is lacked by no
     /// member, only such keys are returned.
     fn usable(&self, mut own: Vec<String>) -> Vec<String> {
-        // The others have moved on, so all of this node's keys are wrong or retired.
-        if self.is_majority(|keys| matches!(keys, Keys::Told(keys) if !keys.sealing.is_empty() && !own.contains(&keys.sealing))) { return Vec::new(); }
+        // If the others may have moved on, all of this node's keys are wrong or retired.
+        let has_moved_on = |keys: &Keys| matches!(keys, Keys::Told(keys) if !keys.sealing.is_empty() && !own.contains(&keys.sealing));
+        if self.is_majority(|keys| has_moved_on(keys) || matches!(keys, Keys::Unheard)) {
+            return Vec::new();
+        }
         own.retain(|key| {
             self.is_majority(|keys| keys.has(key).unwrap_or(matches!(keys, Keys::Untold)))
         });
