@@ -169,10 +169,10 @@ mod tests {
             (json!({"paths": ["admin"]}), "must start with"),
             (json!({"paths": ["/a, /b"]}), "one path"),
             (json!({"paths": ["/a?b"]}), "must not contain"),
-            (json!({"exceptPaths": ["/"]}), "longer path"),
+            (json!({"exceptPaths": ["/"]}), "name a path below"),
             (
                 json!({"paths": ["/a/b"], "exceptPaths": ["/a"]}),
-                "longer path",
+                "name a path below",
             ),
             (json!({"hostnames": ["https://a.test"]}), ""),
         ] {
