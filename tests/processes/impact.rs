@@ -60,15 +60,15 @@ const TCP_MISTAKE: (&str, &str, &str) = (
 );
 
 /// A shop under traffic, which includes a scanner and a client with a wrong key.
-struct Shop {
-    cluster: Cluster,
+pub(crate) struct Shop {
+    pub(crate) cluster: Cluster,
     _backend: Backend,
     traffic: JoinSet<()>,
 }
 
 impl Shop {
     /// Starts the traffic, with this pause after each request.
-    async fn start(cluster: Cluster, pause: Duration) -> Shop {
+    pub(crate) async fn start(cluster: Cluster, pause: Duration) -> Shop {
         let backend = Backend::start("shop").await;
         for name in ["site", "api", "next"] {
             cluster
@@ -167,19 +167,19 @@ impl Shop {
         .await;
     }
 
-    async fn run(&self, command: &str) -> (Option<i32>, String) {
+    pub(crate) async fn run(&self, command: &str) -> (Option<i32>, String) {
         let command = command.replace("-f ", &format!("-f {}/", self.cluster.path().display()));
         self.cluster.command(0, &command).await
     }
 
-    async fn succeed(&self, command: &str) -> String {
+    pub(crate) async fn succeed(&self, command: &str) -> String {
         let (code, output) = self.run(command).await;
         assert_eq!(code, Some(0), "{command}: {output}");
         output
     }
 
     /// Waits until a command prints `part`, and returns its output.
-    async fn prints(&self, command: &str, part: &str) -> String {
+    pub(crate) async fn prints(&self, command: &str, part: &str) -> String {
         let deadline = Deadline::after(Duration::from_secs(60));
         loop {
             let (_, output) = self.run(command).await;
@@ -209,7 +209,7 @@ impl Shop {
         Some(body["impact"].clone())
     }
 
-    async fn revision(&self) -> u64 {
+    pub(crate) async fn revision(&self) -> u64 {
         self.cluster.table(0).await.unwrap().0
     }
 
@@ -269,7 +269,7 @@ impl Shop {
     }
 }
 
-const BRISK: Duration = Duration::from_millis(20);
+pub(crate) const BRISK: Duration = Duration::from_millis(20);
 /// The port of the TCP listener. Each node has an address of its own.
 const TCP_PORT: u16 = 5432;
 
@@ -601,8 +601,8 @@ async fn a_mistake_is_still_reported_without_a_quorum() {
     shop.cluster.nodes[1..]
         .iter_mut()
         .for_each(|node| node.kill());
-    let status = shop.prints("status", "has no quorum").await;
-    assert!(status.contains(MISTAKES[2].2), "{status}");
+    shop.prints("status", "has no quorum").await;
+    shop.prints("status", MISTAKES[2].2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,7 +15,8 @@
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `responder` | this node's reports for the queries of members |
 //! | `handlers` | one module per group of calls |
-//! | `impact` | the predicted and the real effect of a change on requests |
+//! | `judge` | the real effect of each revision on requests |
+//! | `impact` | the predicted effect of a change on requests |
 //! | `trials` | tries a change on a share of the requests, and promotes or aborts it |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
 //! | `members` | queries to all members |
@@ -33,6 +34,7 @@ mod cluster;
 mod console;
 mod handlers;
 mod impact;
+mod judge;
 mod listeners;
 mod members;
 mod protocol;
@@ -157,8 +159,7 @@ struct Shared {
     members: Members,
     counts: CountCache,
     losses: Losses,
-    /// The revisions that have harmed this node's requests.
-    harm: std::sync::Mutex<Vec<impact::aftermath::Finding>>,
+    watch: std::sync::Mutex<judge::watch::Watch>,
     trials: trials::controller::Figures,
     arrival: handlers::health::Arrival,
     key_check: handlers::overview::keys::StartCheck,
@@ -219,7 +220,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
 
         counts: CountCache::default(),
         losses: Losses::default(),
-        harm: Default::default(),
+        watch: Default::default(),
         trials: Default::default(),
         arrival: handlers::health::Arrival::start(),
         key_check: handlers::overview::keys::StartCheck::new(),
@@ -230,7 +231,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         machine: observe::Machine::new(options.data_dir),
     });
     if let Ok(runtime) = Handle::try_current() {
-        runtime.spawn(impact::aftermath::run(Arc::downgrade(&shared)));
+        runtime.spawn(judge::run(Arc::downgrade(&shared)));
         runtime.spawn(trials::controller::run(Arc::downgrade(&shared)));
         runtime.spawn(impact::guards::run(Arc::downgrade(&shared)));
         runtime.spawn(handlers::overview::keys::check_start(Arc::downgrade(

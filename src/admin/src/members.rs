@@ -14,8 +14,8 @@ use tokio::sync::OnceCell;
 
 use crate::api::MissingNode;
 use crate::cluster::Cluster;
-use crate::model::NodeId;
 use crate::model::trial::TrialId;
+use crate::model::{NodeId, Revision};
 use crate::observe::{Range, RouteFilter, TailFilter};
 use crate::protocol::render::text;
 
@@ -58,6 +58,14 @@ pub(crate) enum Query {
     Trial(Order),
     /// Requests the leader's figures of a trial.
     TrialProgress(TrialId),
+    /// Requests the revisions after which the member has had more bad outcomes.
+    Suspects,
+    /// Requests the suspects that have affected the same requests as this revision.
+    Rivals(Revision),
+    /// Requests the outcomes around these revisions.
+    Evidence(BTreeSet<Revision>),
+    /// Requests the revision that the member holds, if any.
+    Held,
 }
 
 /// The leader's query about one trial.
@@ -136,7 +144,16 @@ impl Members {
 
     /// Sends a query whose reports must not be reused.
     pub(crate) async fn unshared<T: DeserializeOwned>(&self, query: &Query) -> Reports<T> {
-        Reports::parse(&self.send(query, &[]).await)
+        self.unshared_except(query, &[]).await
+    }
+
+    /// Like [`Members::unshared`], but does not query the `skipped` members.
+    pub(crate) async fn unshared_except<T: DeserializeOwned>(
+        &self,
+        query: &Query,
+        skipped: &[NodeId],
+    ) -> Reports<T> {
+        Reports::parse(&self.send(query, skipped).await)
     }
 
     /// Returns the report of the member `id`, which may be this node, `own_id`.

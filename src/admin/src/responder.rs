@@ -11,6 +11,7 @@ use crate::Shared;
 use crate::handlers::endpoints;
 use crate::handlers::overview::ports;
 use crate::handlers::overview::report::NodeReport;
+use crate::judge;
 use crate::members::Query;
 use crate::model::Name;
 use crate::protocol::render::{now, text};
@@ -42,6 +43,17 @@ pub(crate) fn report(shared: &Weak<Shared>, query: Query) -> Result<Bytes, Strin
         Query::Roots => text(&Vec::from_iter(shared.admin.settings.get().roots.keys())),
         Query::Trial(order) => text(&order.follow(shared)),
         Query::TrialProgress(id) => text(&shared.trials.of(id)),
+        Query::Suspects => text(&judge::suspects(shared)),
+        Query::Evidence(revisions) => {
+            let watch = judge::watch(shared).ok_or("its file has `shapes = false`")?;
+            text(&watch.evidence(&revisions, &shared.admin.live.load(), Instant::now()))
+        }
+        Query::Rivals(revision) => text(
+            &judge::watch(shared)
+                .map(|watch| watch.rivals(revision))
+                .unwrap_or_default(),
+        ),
+        Query::Held => text(&shared.admin.live.held()),
         Query::AuditGap => text(&shared.audit.gap()),
         Query::PollTail(id, filter) => {
             let polled = metrics.tails.poll_with_options(id, filter, Instant::now());

@@ -63,3 +63,30 @@ pub struct Dismissal {
     #[schemars(range(min = 0, max = 1))]
     pub expected_share: Option<f64>,
 }
+
+/// What has happened to the requests that a revision affects, compared with the time before it.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RevisionVerdict {
+    /// The revision.
+    pub revision: Revision,
+    /// The result so far: `harm`, `harmless`, `quiet` for too few requests, `ended` for harm that is over,
+    /// `accepted` for dismissed harm, or `unjudged`.
+    pub result: String,
+    /// The result in words.
+    pub summary: String,
+    /// The number of affected requests in the sample that have succeeded.
+    pub requests: u64,
+    /// Whether there has been an affected request in the last ten seconds.
+    pub has_traffic: bool,
+    /// The largest kinds of harm.
+    pub harm: Vec<String>,
+    /// The effects that are not harm, or that the revision does not explain.
+    pub notes: Vec<String>,
+    /// Whether there is harm that the client can end with an undo.
+    pub can_undo: bool,
+    /// The reason why the harm must not be undone without a person's decision, if there is one.
+    pub caution: Option<String>,
+    /// The members whose requests are not included.
+    pub missing: Vec<MissingNode>,
+}

@@ -114,11 +114,11 @@ pub struct Alert {
     pub text: String,
     /// The cause or effect.
     pub detail: String,
-    /// The revision that changed the resource shortly before the problem began, if there is one.
+    /// The revision that has caused the problem, if it is known and can be undone.
     pub revision: Option<Revision>,
     /// Whether a later change seems to have ended the problem, which the figures do not show yet.
     pub recovering: bool,
-    /// The revision for `POST /v1/dismissals`, if the notice is about a guard.
+    /// The revision for `POST /v1/dismissals`, if the notice is about a guard or advises no undo.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dismissal: Option<Revision>,
 }

@@ -12,6 +12,7 @@ use super::listeners::NodeListeners;
 use super::namespaces::IssuerResults;
 use super::snapshot::Snapshot;
 use super::trial::Trials;
+use crate::model::managed::ManagedBy;
 use crate::model::{Endpoints, Published, Revision, State};
 use crate::secrets::Keyring;
 use crate::witness::Monitor;
@@ -46,6 +47,7 @@ pub struct Live {
     local_endpoints: watch::Sender<Option<Endpoints>>,
     listeners: watch::Sender<(Option<Revision>, Arc<NodeListeners>)>,
     trials: Trials,
+    harmful_objects: watch::Sender<Vec<(ManagedBy, String)>>,
     pub(crate) guard_monitor: Monitor,
     issuer_results: IssuerResults,
     held: OnceLock<Revision>,
@@ -72,6 +74,7 @@ impl Live {
             local_endpoints: watch::Sender::new(None),
             listeners: watch::Sender::default(),
             trials: Trials::default(),
+            harmful_objects: watch::Sender::default(),
             guard_monitor: Monitor::default(),
             issuer_results: IssuerResults::default(),
             held: OnceLock::new(),
@@ -89,6 +92,12 @@ impl Live {
     #[doc(hidden)]
     pub fn listeners(&self) -> &watch::Sender<(Option<Revision>, Arc<NodeListeners>)> {
         &self.listeners
+    }
+
+    /// Returns the channel for the Kubernetes objects whose change does harm, each with a description.
+    #[doc(hidden)]
+    pub fn harmful_objects(&self) -> &watch::Sender<Vec<(ManagedBy, String)>> {
+        &self.harmful_objects
     }
 
     /// Returns the trials that this node takes part in.

@@ -39,6 +39,11 @@ async fn a_node_that_holds_a_revision_serves_it_and_says_so() {
             .await
             .contains("does not serve this revision yet")
     );
+    assert!(
+        shop.run(0, "rollback 5 --wait --timeout 2s", 1)
+            .await
+            .contains("it holds revision 3")
+    );
     shop.cluster.nodes[0].kill();
     start_with(&mut shop.cluster, 0, "");
     shop.cluster.wait_agreement(&[0], 5).await;

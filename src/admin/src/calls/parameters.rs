@@ -51,6 +51,11 @@ pub(super) const TOKEN_ID: Parameter = path(
 pub(super) const TRIAL_ID: Parameter =
     path("id", Values::Pattern("^[0-9a-f]{8}$"), "The trial's ID.");
 pub(super) const MEMBER_ID: Parameter = path("id", Values::AtLeast(1), "The member's ID.");
+pub(super) const JUDGED_REVISION: Parameter = path(
+    "revision",
+    Values::Pattern("^[0-9]+$"),
+    "A revision such as `7`.",
+);
 pub(super) const REVISIONS: Parameter = path(
     "revision",
     Values::Pattern(r"^[0-9]+(\.\.[0-9]+)?$"),

@@ -219,6 +219,17 @@ fn history() -> Vec<Entry> {
             .returns::<api::RevisionOrDifference>(200, "The changes.")
             .fails(&[404, 410]),
         group
+            .call(
+                Method::GET,
+                "/v1/revisions/{revision}/verdict",
+                crate::judge::report::get,
+                "getRevisionVerdict",
+                "Judge a revision by the outcomes of its requests on all nodes",
+            )
+            .accepts(&[super::parameters::JUDGED_REVISION, CONSISTENCY])
+            .returns::<api::RevisionVerdict>(200, "The verdict so far.")
+            .fails(&[404]),
+        group
             .needing(Right::Write)
             .call(
                 Method::POST,

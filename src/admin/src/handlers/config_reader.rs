@@ -92,6 +92,16 @@ impl DesiredConfig {
         self.named.get(key) == Some(true)
     }
 
+    /// Returns true if the configuration wants this resource to stay as it is, or to stay absent.
+    pub(crate) fn keeps(&self, key: &ResourceKey) -> bool {
+        !self.changes(key)
+            && (self.names(key)
+                || self
+                    .pruned
+                    .as_ref()
+                    .is_some_and(|pruned| pruned.contains(key)))
+    }
+
     /// Returns true if unlisted resources are deleted.
     pub(crate) fn is_pruning(&self) -> bool {
         self.pruned.is_some()

@@ -135,6 +135,7 @@ pub(crate) async fn put(
         desired.pending.operations(),
         is_whole,
     );
+    let reverted = trials::reverted::find(&base, |key| desired.keeps(key));
     let write = apply_config(
         &shared,
         &mut pace,
@@ -147,6 +148,13 @@ pub(crate) async fn put(
     let result = options
         .write_checked(write, of_guards, &mut all_warnings)
         .await?;
+    let aborted = trials::reverted::abort(
+        &shared,
+        pace.step(Duration::ZERO),
+        reverted,
+        options.dry_run,
+    );
+    all_warnings.notes.extend(aborted.await?);
     all_warnings.append(std::mem::take(&mut desired.warnings));
     // The results may come from an earlier call with the same idempotency key. Resources deleted by
     // that call appear neither in the document nor among the pending operations.

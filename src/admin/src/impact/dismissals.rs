@@ -8,7 +8,6 @@ use axum::response::Response;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use super::aftermath::Finding;
 use crate::Shared;
 use crate::api;
 use crate::handlers::invalidations::{current_state, read};
@@ -41,13 +40,11 @@ fn id(revision: Revision) -> String {
 }
 
 /// Returns true if the revision is dismissed, and its harm is not clearly larger than was expected.
-pub(super) fn is_dismissed(state: &State, finding: &Finding) -> bool {
+pub(crate) fn is_dismissed(state: &State, revision: Revision, share: f64, samples: f64) -> bool {
     // A share of few requests is imprecise.
-    let tolerance = 0.05 + 1.5 / finding.requests.samples.max(1.0).sqrt();
-    let dismissed = Dismissed::read(state.status(), &id(finding.revision));
-    dismissed.is_some_and(|dismissed| {
-        finding.share().min(1.0) <= 1.25 * dismissed.expected_share + tolerance
-    })
+    let tolerance = 0.05 + 1.5 / samples.max(1.0).sqrt();
+    let dismissed = Dismissed::read(state.status(), &id(revision));
+    dismissed.is_some_and(|dismissed| share.min(1.0) <= 1.25 * dismissed.expected_share + tolerance)
 }
 
 /// Returns true if a person has dismissed the revision itself, and not only confirmed its predicted harm.

@@ -217,7 +217,7 @@ fn summary(assessment: &Assessment, client: &Principal) -> api::Impact {
             .fold(0.0, |sum, line| sum + line.before.requests)
     };
     let subject = |lines: &[&Line]| {
-        let of_host = |host: &str| assessment.hosts.get(host).map(|[before, _]| *before);
+        let of_host = |host: &str| assessment.hosts.get(host).copied();
         subject(
             sum(lines),
             lines,

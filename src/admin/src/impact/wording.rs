@@ -12,7 +12,7 @@ use crate::table::impact::{Effect, Line, RouteId};
 const HOSTS_MAX: usize = 2;
 
 /// Formats a share, as in `0.4%` or `31%`.
-pub(super) fn percent(share: f64) -> String {
+pub(crate) fn percent(share: f64) -> String {
     match share.min(1.0) * 100.0 {
         ..0.05 => "under 0.1%".to_owned(),
         percent @ ..9.95 => format!("{percent:.1}%"),
@@ -64,7 +64,7 @@ fn is_stream(line: &Line) -> bool {
 }
 
 /// Names a resource, unless it is outside the client's scope.
-fn named(kind: Kind, name: &str, client: &Principal) -> String {
+pub(crate) fn named(kind: Kind, name: &str, client: &Principal) -> String {
     match client
         .scope
         .as_ref()
@@ -145,26 +145,5 @@ pub(super) fn predicted(line: &Line, client: &Principal) -> String {
             format!("unknown: {cause} tests something that is not kept")
         }
         Effect::Unknown(_, value) => format!("unknown: {cause} tests {value}"),
-    }
-}
-
-/// Describes an effect that requests have had, as in `get 403 from Policy office`.
-pub(super) fn observed(line: &Line, client: &Principal) -> String {
-    let cause = line
-        .effect
-        .cause()
-        .map(|(kind, name)| named(kind, name, client));
-    let refusal = match is_stream(line) {
-        true => "are closed".to_owned(),
-        false => format!("get {}", line.example.status),
-    };
-    match (&line.effect, cause) {
-        (Effect::Moved { .. }, Some(cause)) => {
-            format!("go to {cause} instead of {}", former_route(line, client))
-        }
-        (Effect::Fails(..), Some(cause)) => format!("{refusal} because of {cause}"),
-        (_, Some(cause)) if is_stream(line) => format!("{refusal} by {cause}"),
-        (_, Some(cause)) => format!("{refusal} from {cause}"),
-        (_, None) => format!("{refusal}, because no route matches any more"),
     }
 }

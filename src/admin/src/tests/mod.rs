@@ -12,6 +12,7 @@ mod departures;
 mod discoveries;
 mod guards;
 mod invalid_input;
+mod judge;
 mod machines;
 mod openapi;
 mod overview;

@@ -126,6 +126,7 @@ async fn every_described_response_of_every_call_occurs() {
         "DELETE /v1/cluster/members/4",
         "GET /v1/revisions",
         "GET /v1/revisions/1",
+        "GET /v1/revisions/1/verdict",
         "GET /v1/revisions/0..7",
         "GET /v1/backup",
         "GET /v1/certificate-states",

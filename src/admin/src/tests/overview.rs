@@ -40,7 +40,7 @@ async fn two_teams() -> (Teams, String) {
 }
 
 #[tokio::test]
-async fn a_failing_route_names_the_last_related_change() {
+async fn a_failing_route_names_no_revision_without_evidence() {
     let (teams, _) = two_teams().await;
     let expired = TestCertificate::with(&["a.example"], |parameters| {
         parameters.not_after = rcgen::date_time_ymd(2001, 2, 3)
@@ -55,9 +55,9 @@ async fn a_failing_route_names_the_last_related_change() {
             "Certificate old has expired"
         ]
     );
-    let detail = "Began after revision 3 changed Service s.";
+    let detail = "No revision is known to have caused this.";
     assert_eq!(status["problems"][1]["detail"], detail);
-    assert_eq!(status["problems"][1]["revision"], 3);
+    assert_eq!(status["problems"][1]["revision"], Value::Null);
     assert_eq!(status["counts"]["Service"], 2);
 }
 
@@ -66,7 +66,7 @@ async fn status_and_traffic_show_only_the_scope() {
     let (teams, shop) = two_teams().await;
     let status = teams.ok(&shop, "GET /v1/status", &json!({})).await;
     assert_eq!(column(&status["problems"], "resource"), ["Route/shop-web"]);
-    let detail = "Began after a change of a resource outside your scope.";
+    let detail = "No revision is known to have caused this.";
     assert_eq!(status["problems"][0]["detail"], detail);
     assert_eq!(status["problems"][0]["revision"], Value::Null);
     assert_eq!(status["counts"]["Route"], 1);

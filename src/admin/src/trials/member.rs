@@ -10,6 +10,7 @@ use crate::members::Order;
 use crate::model::trial::Tally;
 use crate::protocol::render::now;
 use crate::table::Snapshot;
+use crate::upstream::Exclusion;
 
 /// The time for which a trial waits for a new issuer. After that, its requests show the failure.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,6 +74,35 @@ impl Order {
         })
     }
 
+    /// Describes a new endpoint that this node no longer uses. The service's other endpoints hide that from the counts.
+    fn hidden_failure(&self, shared: &Shared) -> Option<String> {
+        let current = shared.admin.live.load();
+        let tried = current
+            .trial_tables()
+            .iter()
+            .find(|tried| tried.trial.id == self.trial)?;
+        let registry = &shared.admin.endpoints;
+        let excluded = registry.excluded(&tried.table);
+        tried.services().find_map(|service| {
+            let name = &service.id.name;
+            let former = current
+                .service(name)
+                .map(|former| registry.endpoints(former))
+                .unwrap_or_default();
+            let mut own = excluded.iter().filter(|(service, ..)| service == name);
+            let has_others = own.clone().count() < registry.endpoints(service).len();
+            let (_, id, report) = own.find(|(_, id, report)| {
+                has_others
+                    && report.exclusion != Exclusion::Unchecked
+                    && former.iter().all(|endpoint| endpoint.id != *id)
+            })?;
+            Some(format!(
+                "the new endpoint {id} of Service {name} is {}",
+                report.exclusion.as_str()
+            ))
+        })
+    }
+
     fn take_part(&self, shared: &Shared) -> MemberState {
         let now = Instant::now();
         let trials = shared.admin.live.trials();
@@ -83,6 +113,7 @@ impl Order {
             Ok(_) if now < trial.ordered_at + KEYS_TIMEOUT && self.lacks_keys(shared) => {
                 MemberState::Compiling
             }
+            Ok(_) if let Some(reason) = self.hidden_failure(shared) => MemberState::Failed(reason),
             Ok(Some((time, tally))) => {
                 if let Some((share, reported)) = self.grant {
                     trial.grant(share, reported, now);

@@ -15,5 +15,6 @@ pub(crate) mod calls;
 mod conclusion;
 pub(crate) mod controller;
 pub(crate) mod member;
+pub(crate) mod reverted;
 mod run;
 pub(crate) mod start;

@@ -67,6 +67,7 @@ pub(crate) fn settings(call: &Call) -> Result<Option<Settings>, Problem> {
     }
     if let Some(text) = parameters.get("slowAfter") {
         settings.slow_after = Settings::parse_slow_after(text).map_err(invalid("slowAfter"))?;
+        settings.compares_speed = false;
     }
     // A request that hangs counts only once it is slow.
     if 5 * settings.slow_after > settings.duration {
@@ -161,6 +162,26 @@ pub(crate) async fn start(
     if operations.is_empty() {
         return Ok(result);
     }
+    let is_same = |running: &Running| {
+        let own = state
+            .trial_operations(&running.record)
+            .into_iter()
+            .flatten();
+        running.record.settings == *settings
+            && own
+                .sorted_by_key(|operation| operation.key())
+                .eq(operations.iter().sorted_by_key(|operation| operation.key()))
+    };
+    if let Some(running) = Running::all(state.status())
+        .map(|(_, running)| running)
+        .find(is_same)
+    {
+        let note = format!(
+            "trial {} already tries this change, so no other was started",
+            running.record.id
+        );
+        return Ok(started(of_running(&running.record, None)).with_warnings(vec![note]));
+    }
     let mut preconditions = transaction.preconditions;
     preconditions.extend(unchanged(&state, &operations));
     let keys = operations.iter().map(|operation| operation.key());
@@ -186,13 +207,22 @@ pub(crate) async fn start(
         term: shared.admin.cluster.status().term,
         preconditions,
     };
+    let has_cache = || {
+        state
+            .resources_after(Kind::Policy, None)
+            .any(|policy| memchr::memmem::find(&policy.spec, br#""cache":{"#).is_some())
+    };
+    let keeps_cache = operations.iter().any(|operation| {
+        operation.key().kind == Kind::Service && state.get(operation.key()).is_some()
+    }) && has_cache();
+    let warning = keeps_cache.then(|| "a promotion keeps the cached responses of a service's old version; if they must not mix with new ones, run `raftgate cache purge` then".to_owned());
     let chunk = Chunk {
         upload: running.record.upload(),
         sequence: 0,
         operations,
     };
     store(shared, call, chunk, &running).await?;
-    Ok(started(of_running(&running.record, None)))
+    Ok(started(of_running(&running.record, None)).with_warnings(Vec::from_iter(warning)))
 }
 
 /// Derives the ID from the idempotency key, so that a repeated request finds its trial.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Shared;
+use crate::members::Query;
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::protocol::call::Call;
 use crate::raft::MemberLive;
@@ -28,6 +29,9 @@ pub(super) async fn await_with_instances(
     let deadline = call.deadline;
     let cluster = &shared.admin.cluster;
     let mut members = cluster.wait_live(revision, deadline).await;
+    if !members.iter().all(MemberLive::is_settled) {
+        name_held_revisions(shared, &mut members).await;
+    }
     let mut changed = changed_services(shared, revision);
     changed.retain(|(service, _)| call.principal.sees(service.as_str()));
     if changed.is_empty() {
@@ -66,6 +70,34 @@ pub(super) async fn await_with_instances(
         }
     }
     (members, warnings)
+}
+
+/// Gives the reason for each member that will not serve the write until it restarts.
+async fn name_held_revisions(shared: &Shared, members: &mut [MemberLive]) {
+    let is_silent = |member: &MemberLive| {
+        member
+            .reason
+            .as_ref()
+            .is_some_and(|reason| reason.starts_with("no response"))
+    };
+    let skipped = Vec::from_iter(
+        members
+            .iter()
+            .filter(|member| member.live || is_silent(member))
+            .map(|member| member.id),
+    );
+    for (id, held) in shared
+        .members
+        .unshared_except::<Revision>(&Query::Held, &skipped)
+        .await
+        .received
+    {
+        if let Some(member) = members.iter_mut().find(|member| member.id == id) {
+            member.reason = Some(format!(
+                "it holds revision {held}; restart it without --hold-revision"
+            ));
+        }
+    }
 }
 
 /// Returns the `(service, registry)` pairs in which `revision` changed the service, the registry or

@@ -233,6 +233,15 @@ pub(crate) async fn transact(
         &content.operations,
         true,
     );
+    let reverted = {
+        let state = shared.admin.cluster.state();
+        trials::reverted::find(&state, |key| {
+            content.operations.iter().any(|operation| {
+                operation.key() == key
+                    && operation.spec() == state.get(key).map(|stored| &stored.spec)
+            })
+        })
+    };
     let transaction = Transaction {
         preconditions,
         operations: content.operations,
@@ -242,6 +251,9 @@ pub(crate) async fn transact(
     let result = options
         .write_checked(write, of_guards, &mut warnings)
         .await?;
+    warnings
+        .notes
+        .extend(trials::reverted::abort(shared, call, reverted, options.dry_run).await?);
     Ok((result, warnings))
 }
 

@@ -5,20 +5,39 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
+use super::outcome::{Outcome, Outcomes};
+
 /// The number of routes that one worker tells apart. It adds as many again if they have bad responses.
 pub const ROUTES_MAX: usize = 50;
+/// The number of cohorts that one worker tells apart. Further ones are merged by route.
+const COHORTS_MAX: usize = 50;
+/// The number of sets into which the clients with a cookie are divided.
+const CLIENT_SETS: u32 = 16;
+
+/// The place of a request in a trial's counts.
+#[derive(Debug)]
+pub struct Seat {
+    /// The group.
+    pub group: Group,
+    /// The route's name.
+    pub route: String,
+    /// The method, the host and the masked path.
+    pub cohort: String,
+    /// The random number in the client's cookie.
+    pub client: Option<u32>,
+}
 
 /// A group of requests. Its number is its index in the pairs of counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
     /// The requests that get the change.
     Trial = 0,
-    /// Equally many requests that get the current revision.
+    /// The requests that get the current revision.
     Control = 1,
 }
 
 /// The result of a request: the status of an error or a redirect, or one of the constants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Response(pub u16);
 
@@ -31,6 +50,10 @@ impl Response {
     pub const MISSING: Response = Response(2);
     /// A panic, or a body that broke off.
     pub const BROKEN: Response = Response(3);
+    /// A connection that has ended before its first request.
+    pub const UNCONNECTED: Response = Response(4);
+    /// A request whose port is no longer open.
+    pub const REFUSED: Response = Response(5);
 
     /// Classifies a response by its status.
     pub fn of(status: u16, is_late: bool) -> Response {
@@ -116,9 +139,98 @@ pub struct Tally {
     pub groups: [Counts; 2],
     /// The same for each route, if there is room for it.
     pub routes: BTreeMap<String, [Counts; 2]>,
+    /// The outcomes of each cohort. A key is the route's name, a space, and the cohort.
+    #[serde(default)]
+    pub cohorts: BTreeMap<String, [Outcomes; 2]>,
+    /// The part of these counts for each set of clients with a cookie.
+    #[serde(default)]
+    pub clients: BTreeMap<u32, Tally>,
 }
 
 impl Tally {
+    /// Counts a request in all lists. It no longer counts as `earlier`.
+    pub fn note_outcome(&mut self, seat: &Seat, earlier: Option<Outcome>, now: Outcome) {
+        let keys = [
+            (format!("{} {}", seat.route, seat.cohort), COHORTS_MAX),
+            (format!("{} ", seat.route), 2 * COHORTS_MAX),
+        ];
+        let key = keys
+            .into_iter()
+            .find(|(key, room)| self.cohorts.len() < *room || self.cohorts.contains_key(key));
+        let count = |tally: &mut Tally| {
+            tally.note(
+                seat.group,
+                &seat.route,
+                earlier.map(|outcome| outcome.response),
+                now.response,
+            );
+            if let Some((key, _)) = &key {
+                let outcomes =
+                    &mut tally.cohorts.entry(key.clone()).or_default()[seat.group as usize];
+                earlier
+                    .into_iter()
+                    .for_each(|outcome| outcomes.add(outcome, -1));
+                outcomes.add(now, 1);
+            }
+        };
+        count(self);
+        if let Some(client) = seat.client {
+            count(self.clients.entry(client % CLIENT_SETS).or_default());
+        }
+    }
+
+    /// Returns the counts without each set of clients in turn. A verdict must hold for all of them, so that
+    /// one cookie cannot decide it.
+    pub fn without_each_client(&self) -> impl Iterator<Item = Tally> {
+        // Nor can a client hide the trial's failures behind its own.
+        let failures = |client: &&Tally| {
+            client.groups[Group::Control as usize].sum(|response| response != Response::GOOD)
+        };
+        let loudest = self.clients.values().max_by_key(failures).filter(|client| {
+            2 * failures(client)
+                > self.groups[Group::Control as usize].sum(|response| response != Response::GOOD)
+        });
+        let clients = [None].into_iter().chain(self.clients.values().map(Some));
+        clients.map(move |client| {
+            let mut rest = Tally {
+                groups: self.groups.clone(),
+                routes: self.routes.clone(),
+                cohorts: self.cohorts.clone(),
+                clients: BTreeMap::new(),
+            };
+            client
+                .into_iter()
+                .for_each(|client| rest.remove(client, Group::Trial));
+            loudest
+                .into_iter()
+                .for_each(|client| rest.remove(client, Group::Control));
+            rest
+        })
+    }
+
+    fn remove(&mut self, part: &Tally, group: Group) {
+        let index = group as usize;
+        let routes = self
+            .routes
+            .iter_mut()
+            .filter_map(|(route, own)| Some((own, part.routes.get(route)?)));
+        for (own, other) in routes.chain([(&mut self.groups, &part.groups)]) {
+            other[index]
+                .iter()
+                .for_each(|(response, count)| own[index].add(response, -count.cast_signed()));
+        }
+        for (cohort, own) in &mut self.cohorts {
+            for (outcome, count) in part
+                .cohorts
+                .get(cohort)
+                .into_iter()
+                .flat_map(|other| other[index].iter())
+            {
+                own[index].add(outcome, -count.cast_signed());
+            }
+        }
+    }
+
     /// Counts a request. It no longer counts as `earlier`, if it had a result before.
     pub fn note(&mut self, group: Group, route: &str, earlier: Option<Response>, now: Response) {
         let count = |groups: &mut [Counts; 2]| {
@@ -144,6 +256,15 @@ impl AddAssign<&Tally> for Tally {
                 .for_each(|(own, other)| *own += other);
         };
         add(&mut self.groups, &other.groups);
+        for (cohort, groups) in &other.cohorts {
+            let own = self.cohorts.entry(cohort.clone()).or_default();
+            own.iter_mut()
+                .zip(groups)
+                .for_each(|(own, other)| *own += other);
+        }
+        for (set, tally) in &other.clients {
+            *self.clients.entry(*set).or_default() += tally;
+        }
         for (route, groups) in &other.routes {
             add(self.routes.entry(route.clone()).or_default(), groups);
         }

@@ -6,6 +6,7 @@
 //! in the log while the trial runs.
 
 mod counts;
+mod outcome;
 mod rule;
 mod settings;
 #[cfg(test)]
@@ -18,7 +19,8 @@ use bytes::Bytes;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
-pub use self::counts::{Class, Counts, Group, ROUTES_MAX, Response, Tally};
+pub use self::counts::{Class, Counts, Group, ROUTES_MAX, Response, Seat, Tally};
+pub use self::outcome::{Media, Norm, Outcome, Outcomes, Sender, Share, Symptom};
 pub use self::rule::{Finding, Judged, SUCCESSES_MIN};
 pub use self::settings::{Expectation, Settings, parse_share, percentage};
 use crate::access::Credential;
@@ -27,6 +29,8 @@ use crate::{
     Timestamp, UploadId,
 };
 
+/// The start of the name of the cookie that keeps a browser in its group.
+pub const COOKIE_PREFIX: &str = "raftgate-trial-";
 /// The maximum number of running trials.
 pub const TRIALS_MAX: usize = 8;
 /// The maximum number of running trials of all teams together. Each team may have one.

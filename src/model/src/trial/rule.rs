@@ -7,12 +7,18 @@
 //!
 //! Each route is also compared alone, because the repair of one could hide the failure of another. The
 //! last comparison happens only once, so it requires fewer deviations.
+//!
+//! Cookies and sessions make the groups unequal. The control group is then scaled to the trial's size.
+//! The symptoms that no status shows are compared cohort by cohort.
 
 use super::counts::{Class, Counts, Response, Tally};
+use super::outcome::{Norm, Outcome, Share, Symptom};
 use super::settings::{Expectation, Settings};
 
 /// The number of successes that a trial needs for a verdict.
 pub const SUCCESSES_MIN: u64 = 50;
+/// The number of requests that a comparison of shares needs.
+const SYMPTOMS_MIN: f64 = 10.0;
 const DEVIATIONS: f64 = 4.0;
 /// The deviations for one route, of which a trial may have many.
 const ROUTE_DEVIATIONS: f64 = 5.0;
@@ -55,6 +61,8 @@ pub struct Finding {
     pub response: Response,
     /// An expectation that would allow the response.
     pub suggestion: Option<Expectation>,
+    /// The symptom with an example, if the status does not show it.
+    pub symptom: Option<(Symptom, Outcome)>,
 }
 
 impl Settings {
@@ -113,16 +121,84 @@ impl Settings {
     }
 
     fn class_beyond(&self, [trial, control]: &[Judged; 2], deviations: f64) -> Option<Class> {
+        let sizes = [trial, control].map(|group| group.requests as f64);
+        let is_unequal = control.requests > 0
+            && (sizes[0] - sizes[1]).abs() > 2.0 * (sizes[0] + sizes[1]).sqrt();
+        let scale = if is_unequal { sizes[0] / sizes[1] } else { 1.0 };
         CLASSES.into_iter().find(|class| {
             let up_to = |group: &Judged| group.bad[..=*class as usize].iter().sum::<u64>() as f64;
             let (own, other) = (up_to(trial), up_to(control));
-            own - other > deviations * (own + other).sqrt()
-                && own - other > self.tolerance * trial.requests as f64
+            let excess = own - scale * other;
+            let variance = own + scale * scale * other;
+            excess > deviations * variance.sqrt() && excess > self.tolerance * trial.requests as f64
         })
     }
 
     /// Returns the response that makes the trial or one of its routes worse, if there is one.
     pub fn failure(&self, tally: &Tally, is_final: bool) -> Option<Finding> {
+        let find = |rest: Tally| {
+            self.failure_of_status(&rest, is_final)
+                .or_else(|| self.failure_of_cohorts(&rest))
+        };
+        let findings: Option<Vec<Finding>> = tally.without_each_client().map(find).collect();
+        findings?.into_iter().next()
+    }
+
+    /// Returns true if the trial has clearly fewer bad responses, so that a few requests suffice.
+    pub fn is_repair(&self, groups: &[Judged; 2]) -> bool {
+        let [trial, control] = groups.map(|group| Share {
+            part: (group.all_bad() - group.bad[Class::Slow as usize]) as f64,
+            all: group.requests as f64,
+        });
+        groups[0].successes as f64 >= SYMPTOMS_MIN
+            && trial.value() < 0.5
+            && control.deviations_above(trial) > DEVIATIONS
+    }
+
+    fn failure_of_cohorts(&self, tally: &Tally) -> Option<Finding> {
+        let symptoms = [
+            Symptom::OtherMedia,
+            Symptom::Unshared,
+            Symptom::Slow,
+            Symptom::Retried,
+        ];
+        let mut symptoms = symptoms
+            .into_iter()
+            .filter(|symptom| self.compares_speed || *symptom != Symptom::Slow);
+        symptoms.find_map(|symptom| {
+            // A cohort that fails without the change has no norm.
+            let cohorts = tally
+                .cohorts
+                .iter()
+                .filter(|(_, [_, control])| control.share(Outcome::is_success).value() >= 0.5);
+            let cohorts = Vec::from_iter(cohorts.map(|(key, groups)| {
+                let norm = Norm::of(&groups[1]);
+                (
+                    key,
+                    groups.each_ref().map(|group| norm.share(group, symptom)),
+                    norm.example(&groups[0], symptom),
+                )
+            }));
+            let is_worse = |[own, other]: [Share; 2], deviations| {
+                own.part >= SYMPTOMS_MIN
+                    && own.value() - other.value() > self.tolerance
+                    && own.deviations_above(other) > deviations
+            };
+            let sums = [0, 1].map(|group| cohorts.iter().map(|(_, shares, _)| shares[group]).sum());
+            let worse = cohorts.iter().filter(|(_, shares, _)| {
+                is_worse(sums, DEVIATIONS) || is_worse(*shares, ROUTE_DEVIATIONS)
+            });
+            let (key, _, example) = worse.max_by_key(|(_, [own, _], _)| own.part as u64)?;
+            Some(Finding {
+                route: key.split(' ').next().map(str::to_owned),
+                response: Response::GOOD,
+                suggestion: None,
+                symptom: Some((symptom, (*example)?)),
+            })
+        })
+    }
+
+    fn failure_of_status(&self, tally: &Tally, is_final: bool) -> Option<Finding> {
         let groups = tally.groups.each_ref().map(|it| self.judge(it));
         let class = match is_final {
             true => self.doubtful_class(&groups),
@@ -188,6 +264,7 @@ impl Settings {
             route: route.map(|(_, route)| route.clone()),
             response,
             suggestion,
+            symptom: None,
         })
     }
 }

@@ -21,6 +21,9 @@ pub struct Settings {
     pub tolerance: f64,
     /// The time after which a request without response headers is slow.
     pub slow_after: Duration,
+    /// Whether a request is also slow if it takes much longer than those of the control group.
+    #[serde(default)]
+    pub compares_speed: bool,
     /// Whether a trial with too few requests is promoted.
     pub promotes_if_quiet: bool,
 }
@@ -32,6 +35,7 @@ impl Default for Settings {
             expected: Vec::new(),
             tolerance: 0.005,
             slow_after: Duration::from_secs(1),
+            compares_speed: true,
             promotes_if_quiet: false,
         }
     }

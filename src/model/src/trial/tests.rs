@@ -371,3 +371,130 @@ fn a_busy_team_does_not_push_out_the_verdicts_of_another() {
     let kept = Vec::from_iter(Ended::all(state.status()).map(|(_, it)| it.record.id.0));
     assert_eq!((kept.len(), &kept[..3]), (ENDED_MAX, &[0, 1, 7][..]));
 }
+
+/// Counts requests, each line with its group, outcome, number of requests, and number of cookies.
+fn tally_of(lines: &[(Group, super::Outcome, u32, u32)]) -> Tally {
+    let mut tally = Tally::default();
+    for &(group, outcome, count, clients) in lines {
+        for number in 0..count {
+            let seat = Seat {
+                group,
+                route: "r".into(),
+                cohort: "GET /".into(),
+                client: number.checked_rem(clients),
+            };
+            tally.note_outcome(&seat, None, outcome);
+        }
+    }
+    tally
+}
+
+#[test]
+fn successes_are_compared_with_the_control_group() {
+    use super::Outcome;
+    let good = Outcome {
+        media: Some(Media::Data),
+        ..Outcome::default()
+    };
+    let taking = |millis| Outcome {
+        delay: Outcome::delay_of(Duration::from_millis(millis)),
+        ..good
+    };
+    for (trial, control, expected) in [
+        (taking(500), taking(5), Some(Symptom::Slow)),
+        (taking(150), taking(5), None),
+        (taking(900), taking(400), None),
+        (
+            taking(500),
+            Outcome {
+                response: Response(502),
+                ..good
+            },
+            None,
+        ),
+        (
+            Outcome {
+                is_retried: true,
+                ..good
+            },
+            good,
+            Some(Symptom::Retried),
+        ),
+        (
+            Outcome {
+                is_unshared: true,
+                ..good
+            },
+            good,
+            Some(Symptom::Unshared),
+        ),
+        (
+            Outcome {
+                media: Some(Media::Html),
+                ..good
+            },
+            good,
+            Some(Symptom::OtherMedia),
+        ),
+    ] {
+        let tally = tally_of(&[
+            (Group::Trial, trial, 20, 0),
+            (Group::Control, control, 20, 0),
+        ]);
+        let found = |compares_speed| {
+            Some(
+                Settings {
+                    compares_speed,
+                    ..Settings::default()
+                }
+                .failure(&tally, false)?
+                .symptom?
+                .0,
+            )
+        };
+        assert_eq!(found(true), expected, "{trial:?}");
+        assert_eq!(
+            found(false),
+            expected.filter(|symptom| *symptom != Symptom::Slow)
+        );
+    }
+}
+
+#[test]
+fn one_cookie_decides_nothing_and_unequal_groups_are_compared_by_share() {
+    use Group::*;
+    let good = super::Outcome::default();
+    let bad = super::Outcome {
+        response: Response(500),
+        ..good
+    };
+    for (lines, fails) in [
+        (vec![(Trial, bad, 500, 1)], false),
+        (vec![(Trial, bad, 50, 5)], true),
+        (vec![(Trial, bad, 50, 0), (Control, bad, 500, 1)], true),
+        (
+            vec![
+                (Trial, good, 900, 0),
+                (Trial, bad, 100, 0),
+                (Control, bad, 10, 0),
+            ],
+            false,
+        ),
+        (
+            vec![
+                (Trial, bad, 50, 0),
+                (Control, good, 5000, 0),
+                (Control, bad, 60, 0),
+            ],
+            true,
+        ),
+    ] {
+        let mut tally = tally_of(&lines);
+        tally += &tally_of(&[(Trial, good, 100, 0), (Control, good, 100, 0)]);
+        assert_eq!(
+            Settings::default().failure(&tally, true).is_some(),
+            fails,
+            "{lines:?}"
+        );
+    }
+}

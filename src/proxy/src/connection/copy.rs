@@ -143,10 +143,18 @@ impl ClientConnection {
     ) -> Option<io::Result<()>> {
         let mut up = Direction::default();
         let mut down = Direction::default();
+        let mut is_backend_mute = true;
         self.worker().note_rest(self.worker().now());
         poll_fn(|cx| {
             down.is_sender_reset = up.is_receiver_reset();
             let polled_down = down.poll(cx, backend, client);
+            is_backend_mute &= down.written == 0;
+            if !up.has_read_all
+                && (matches!(polled_down, Poll::Ready(Err(_)))
+                    || (down.has_read_all && is_backend_mute))
+            {
+                self.has_backend_failed.set(true);
+            }
             up.is_sender_reset = down.is_receiver_reset();
             let polled = [polled_down, up.poll(cx, client, backend)];
             if up.written + down.written > 0 {

@@ -25,6 +25,7 @@ mod huffman;
 mod io;
 mod lingering_close;
 mod min_rate;
+mod peer;
 mod pending;
 pub(super) mod revocation;
 mod streams;
@@ -45,6 +46,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::io::Watched;
 use self::min_rate::MinRate;
+use self::peer::Peer;
 pub(super) use self::pending::Arrival;
 use self::revocation::Standing;
 pub(super) use self::streams::STREAMS_MAX;
@@ -73,43 +75,6 @@ enum Phase {
     Ending,
 }
 
-/// The client information shared by all exchanges on a connection.
-#[derive(Debug)]
-struct Peer {
-    worker: Rc<Worker>,
-    listener: Rc<Listener>,
-    address: IpAddr,
-    is_trusted: bool,
-    forwarded_for: HeaderValue,
-    /// The TLS session details, or `None` for cleartext.
-    secured: Option<Secured>,
-    /// Whether the client has been counted as a browser that was offered HTTP/3.
-    is_offered: Cell<bool>,
-}
-
-impl Peer {
-    fn new(
-        worker: &Rc<Worker>,
-        listener: &Rc<Listener>,
-        address: IpAddr,
-        secured: Option<Secured>,
-    ) -> Option<Rc<Peer>> {
-        let forwarded_for = HeaderValue::try_from(address.to_string()).ok()?;
-        let is_trusted = listener.options.trusts(address);
-        let worker = Rc::clone(worker);
-        let listener = Rc::clone(listener);
-        Some(Rc::new(Peer {
-            worker,
-            listener,
-            address,
-            is_trusted,
-            forwarded_for,
-            secured,
-            is_offered: Cell::new(false),
-        }))
-    }
-}
-
 /// The state shared between a connection (or HTTP/2 stream), its exchanges and the worker's tick.
 #[derive(Debug)]
 pub(super) struct ClientConnection {
@@ -128,6 +93,8 @@ pub(super) struct ClientConnection {
     /// The milliseconds that replace the listener's `stream_idle_timeout` for this exchange.
     idle_millis: Cell<Option<NonZeroU32>>,
     is_stalled: Cell<bool>,
+    /// Whether the backend has reset a tunnel, or has closed it first and without a byte.
+    has_backend_failed: Cell<bool>,
     /// Whether the connection has been idle long enough to free its buffers.
     should_rest: Cell<bool>,
     /// Whether all responses have been fully written and no further request has started (HTTP/1.1
@@ -181,6 +148,7 @@ impl ClientConnection {
             abandoned: Cell::new(0),
             idle_millis: Cell::new(None),
             is_stalled: Cell::new(false),
+            has_backend_failed: Cell::new(false),
             should_rest: Cell::new(false),
             is_flushed: Cell::new(true),
             unfinished: Cell::new(None),
@@ -274,7 +242,19 @@ impl ClientConnection {
         self.is_stalled.get()
     }
 
+    /// Tells the judge whether the connection has got as far as its first request.
+    #[cold]
+    fn note_use(&self, is_used: bool) {
+        self.peer.is_new.set(false);
+        let host = self.secured().map_or("", |secured| &secured.server_name);
+        self.worker()
+            .note_connection(self.listener(), host, is_used);
+    }
+
     pub(super) fn begin_exchange(&self) {
+        if self.peer.is_new.get() {
+            self.note_use(true);
+        }
         self.enter(Phase::Exchange);
         self.idle_millis.set(None);
         self.has_response_started.set(false);
@@ -503,6 +483,7 @@ pub(super) async fn serve<I>(
     let Some(peer) = Peer::new(&worker, &listener, address, secured) else {
         return;
     };
+    peer.is_new.set(true);
     // Assume HTTP/1.1 until the protocol is known, so that the first bytes start the header
     // timeout.
     let connection = Rc::new(ClientConnection::new(peer, Protocol::Http1, None));
@@ -522,6 +503,11 @@ pub(super) async fn serve<I>(
         Protocol::Http2 => Box::pin(http2::serve(&connection, io)).await,
         // ALPN does not offer it over TCP.
         Protocol::Http3 => {}
+    }
+    // A balancer's health check sends nothing, and a drain closes the spare connections of browsers.
+    let has_tried = connection.secured().is_some() || connection.messages_begun.get() > 0;
+    if connection.peer.is_new.get() && has_tried && !connection.is_ending() {
+        connection.note_use(false);
     }
 }
 

@@ -45,6 +45,7 @@ impl Arrival {
     ) -> Option<Arrival> {
         // This names the listener, so that the connection drains when that is removed.
         let secured = Secured {
+            server_name: Box::default(),
             protocol: Protocol::Http1,
             listener: Some(options.name.clone()),
             client: None,

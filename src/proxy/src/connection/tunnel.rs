@@ -36,6 +36,9 @@ impl Tunnel {
             .copy(&mut client, &mut backend, &mut |_, down| bytes += down)
             .await;
         self.record.add_bytes(bytes);
+        if connection.has_backend_failed.get() && !connection.is_revoked() {
+            self.record.note_broken();
+        }
         match copied {
             _ if connection.is_revoked() => self.record.note_error("http_request_denied"),
             Some(Ok(())) => {}

@@ -1,20 +1,91 @@
 //! Chooses between the current table and those of trials, for the matching phase.
+//!
+//! A page and its files must come from one version. A client that loads a page therefore gets a cookie with
+//! its random number and the share at that time, so it changes its table only with another page.
 
 use std::sync::Arc;
 use std::time::Instant;
 
+use http::header::{ACCEPT, CACHE_CONTROL, COOKIE, SET_COOKIE};
+use http::{HeaderMap, HeaderValue};
+
 use super::exchange_record::ExchangeRecord;
 use super::prepare::session::Session;
 use crate::connection::ClientConnection;
-use crate::model::trial::Group;
+use crate::model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
 use crate::table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
-use crate::worker::trials::Part;
+
+use super::policies::login::renewal::OF_CDNS;
+use crate::table::impact::Cohort;
 
 /// The rule of a request, or the table that has none for it.
 type Found = Result<Matched, Arc<Snapshot>>;
 
 fn rule_of(found: &Found) -> Option<&CompiledRule> {
     found.as_ref().ok().map(|matched| &*matched.rule)
+}
+
+/// A client's random number, and the percentage in each group when it was last drawn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Ticket {
+    number: u32,
+    share: u8,
+}
+
+impl Ticket {
+    fn of_cookie(headers: &HeaderMap, trial: TrialId) -> Option<Ticket> {
+        let cookies = headers
+            .get_all(COOKIE)
+            .iter()
+            .flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
+        cookies.flat_map(str::from_utf8).find_map(|cookie| {
+            let (id, value) = cookie.trim().strip_prefix(COOKIE_PREFIX)?.split_once('=')?;
+            let (number, share) = value.split_once('.').filter(|_| id.parse() == Ok(trial))?;
+            Some(Ticket {
+                number: number.parse().ok()?,
+                share: share.parse().ok()?,
+            })
+        })
+    }
+
+    fn cookie(self, trial: TrialId) -> Option<HeaderValue> {
+        let Ticket { number, share } = self;
+        HeaderValue::try_from(format!(
+            "{COOKIE_PREFIX}{trial}={number}.{share}; Path=/; Max-Age=3600; HttpOnly; SameSite=Lax"
+        ))
+        .ok()
+    }
+
+    /// Returns the group. The groups grow from opposite ends, so no client leaves one.
+    fn group(self) -> Option<Group> {
+        let position = (self.number % 100) as u8;
+        if position < self.share {
+            Some(Group::Trial)
+        } else {
+            (99 - position < self.share).then_some(Group::Control)
+        }
+    }
+}
+
+fn loads_page(headers: &HeaderMap) -> bool {
+    match headers.get("sec-fetch-mode") {
+        Some(mode) => mode == "navigate",
+        None => headers
+            .get(ACCEPT)
+            .is_some_and(|types| types.as_bytes().starts_with(b"text/html")),
+    }
+}
+
+/// Adds the cookies of trials to a response, which shared caches must then not store.
+#[cold]
+pub(super) fn set_cookies(cookies: &[HeaderValue], headers: &mut HeaderMap) {
+    for cookie in cookies {
+        headers.append(SET_COOKIE, cookie.clone());
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        for name in OF_CDNS {
+            headers.remove(name);
+        }
+    }
 }
 
 /// Matches a request in `table` or in one of its trials. It takes part in at most one of them.
@@ -36,32 +107,57 @@ pub(super) fn find_among_trials(
         Session::of(connection, request.headers, matched, settings)?.backend()
     };
     for tried in table.trial_tables() {
-        let share = u64::from(tried.trial.share_at(now));
-        let group = match worker.random() % 100 {
-            _ if share == 0 => continue,
-            draw if draw < share => Some(Group::Trial),
-            draw if draw < 2 * share => Some(Group::Control),
-            _ if has_sessions || tried.has_sessions() => None,
-            _ => continue,
+        let share = tried.trial.share_at(now);
+        if share == 0 {
+            continue;
+        }
+        let is_page = loads_page(request.headers);
+        let sent = Ticket::of_cookie(request.headers, tried.trial.id);
+        let ticket = Ticket {
+            number: sent.map_or_else(|| worker.random() as u32, |sent| sent.number),
+            share: sent.filter(|_| !is_page).map_or(share, |sent| sent.share),
         };
+        if ticket.group().is_none() && !is_page && !has_sessions && !tried.has_sessions() {
+            continue;
+        }
         let candidate = Arc::clone(&tried.table).answer_among(routes, request);
         let rules = [rule_of(&current), rule_of(&candidate)];
         if !tried.affects(table, rules, request.listener) {
             continue;
         }
+        let part = record.trial.get_or_insert_default();
+        if is_page && sent != Some(ticket) {
+            part.cookies.extend(ticket.cookie(tried.trial.id));
+        }
         // Moving a session to the other table would end it.
-        let (is_tried, counted) = match (has_session(&current), has_session(&candidate), group) {
-            (Some(_), None, _) => return current,
-            (None, Some(_), _) => (true, None),
-            (_, _, Some(group)) => (group == Group::Trial, Some(group)),
+        let group = match (
+            has_session(&current),
+            has_session(&candidate),
+            ticket.group(),
+        ) {
+            (Some(_), None, _) => Group::Control,
+            (None, Some(_), _) => Group::Trial,
+            (_, _, Some(group)) => group,
             (_, _, None) => continue,
         };
-        let route = rules[1].or(rules[0]).map(|rule| rule.route.clone());
-        let join = |(group, route)| worker.trials.join(&tried.trial, group, route, now);
-        record.trial = Some(Box::new(Part {
-            served_by: is_tried.then_some(tried.trial.id),
-            participant: counted.zip(route).map(join),
-        }));
+        let seat = Seat {
+            group,
+            route: rules[1]
+                .or(rules[0])
+                .map(|rule| rule.route.to_string())
+                .unwrap_or_default(),
+            cohort: Cohort::of_request(
+                request.listener,
+                request.host,
+                request.method.as_str(),
+                request.path,
+            )
+            .to_string(),
+            client: sent.map(|sent| sent.number / 100),
+        };
+        let is_tried = group == Group::Trial;
+        part.served_by = is_tried.then_some(tried.trial.id);
+        part.participant = Some(worker.trials.join(&tried.trial, seat));
         return if is_tried { candidate } else { current };
     }
     current

@@ -8,7 +8,7 @@ use super::draw::find_among_trials;
 use crate::message::error::ProxyError;
 use crate::observe::KnownBug;
 use crate::table::decision::Facts;
-use crate::table::impact::{Shape, Transport};
+use crate::table::impact::{Cohort, Draw, Observation, Shape, Transport};
 use crate::table::{Matched, RequestView, Snapshot};
 use crate::worker::sampler::PendingShape;
 
@@ -66,15 +66,19 @@ impl Exchange<'_> {
         | Err(table)) = &found;
         self.record.note_rule(table.revision, matched);
         let rule = matched.map(|matched| &*matched.rule);
-        if let Some(draw) =
+        let draw =
             connection
                 .worker()
                 .sampler
-                .draw(rule, request.host, request.method, request.path)
-            && table.trial().is_none()
-        {
-            let shape = self.shape(table, head, admitted, matched);
-            self.record.shape = Some(PendingShape::new(shape, draw, matched));
+                .draw(rule, request.host, request.method, request.path);
+        if draw.is_some() || self.record.trial.is_some() {
+            self.watch(
+                table,
+                head,
+                admitted,
+                matched,
+                draw.filter(|_| table.trial().is_none()),
+            );
         }
         let matched = found.map_err(|table| {
             connection.worker().metrics.route_misses.inc();
@@ -85,7 +89,69 @@ impl Exchange<'_> {
         Ok(matched)
     }
 
+    /// Has the request's shape and outcome recorded.
     #[cold]
+    fn watch(
+        &mut self,
+        table: &Snapshot,
+        head: &request::Parts,
+        admitted: &Admitted<'_>,
+        matched: Option<&Matched>,
+        draw: Option<Draw>,
+    ) {
+        if let Some(draw) = draw.filter(|draw| draw.weight > 0 || draw.is_rare) {
+            let shape = self.shape(table, head, admitted, matched);
+            self.record.shape = Some(PendingShape::new(shape, draw, matched));
+        }
+        let request = admitted.view(head);
+        let observation = draw.map(|draw| {
+            let cohort = Cohort::of_request(
+                request.listener,
+                request.host,
+                request.method.as_str(),
+                request.path,
+            );
+            let rule = matched.map(|matched| (matched.rule.kind(), &*matched.rule));
+            Observation::new(table, cohort, rule, draw.weight, self.record.started())
+        });
+        let participant = self
+            .record
+            .trial
+            .as_mut()
+            .and_then(|part| part.participant.take());
+        self.record.watched = Some(self.connection.worker().sampler.watch(
+            &request,
+            observation,
+            participant,
+        ));
+    }
+
+    /// Has the outcome of a request recorded that its listener ends before any rule.
+    #[cold]
+    pub(super) fn watch_unrouted(&mut self, head: &request::Parts, admitted: &Admitted<'_>) {
+        let worker = self.connection.worker();
+        let request = admitted.view(head);
+        if let Some(draw) = worker
+            .sampler
+            .draw(None, request.host, request.method, request.path)
+        {
+            let cohort = Cohort::of_request(
+                request.listener,
+                request.host,
+                request.method.as_str(),
+                request.path,
+            );
+            let observation = Observation::new(
+                &worker.live.load(),
+                cohort,
+                None,
+                draw.weight,
+                self.record.started(),
+            );
+            self.record.watched = Some(worker.sampler.watch(&request, Some(observation), None));
+        }
+    }
+
     fn shape(
         &self,
         table: &Snapshot,

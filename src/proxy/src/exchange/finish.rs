@@ -156,8 +156,8 @@ impl Exchange<'_> {
             Protocol::Http1 => {}
         }
         record.note_status(head.status());
-        if let Some(participant) = record.participant() {
-            participant.note_headers(head.status().as_u16(), head.headers());
+        if record.watched.is_some() {
+            record.note_headers(&mut head);
         }
         let body = match content {
             Content::Whole(bytes) => ResponseBody::whole(bytes, record),

@@ -161,7 +161,8 @@ impl Exchange<'_> {
             }
             request.describe_client(connection, &admitted);
             if before_routes::applies(&request.head, &admitted) {
-                Box::pin(self.before_routes(&mut request, &admitted)).await?;
+                let passed = Box::pin(self.before_routes(&mut request, &admitted)).await;
+                passed.inspect_err(|_| self.watch_unrouted(&request.head, &admitted))?;
             }
 
             // Match.

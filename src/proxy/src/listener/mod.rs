@@ -418,6 +418,7 @@ async fn serve(
         ends = match tokio::time::timeout(listener.options.header_read_timeout, reading).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => {
+                worker.note_connection(&listener, "", false);
                 worker
                     .metrics
                     .connections_refused

@@ -223,6 +223,7 @@ fn secured(listener: &Listener, quic: &quinn::Connection) -> Option<Secured> {
     let is_verified = tls.verify_again(chain).is_ok();
 
     (is_verified || tls.role().admits_unverified).then(|| Secured {
+        server_name: Box::default(),
         protocol: Protocol::Http3,
         listener: listener.of_host(&host).map(|it| it.name.clone()),
         client: chain.filter(|_| is_verified).and_then(SecuredClient::of),

@@ -10,10 +10,11 @@ use http::{Method, StatusCode};
 
 use super::Client;
 use crate::model::spec::StreamMode;
+use crate::model::trial::{Response, Sender};
 use crate::model::{Kind, Name, Revision};
 use crate::observe::{AccessEntry, Completed, Counter, Pair};
 use crate::policy::{Closed, Section};
-use crate::table::impact::Shape;
+use crate::table::impact::{Cohort, Observation, Shape};
 use crate::table::{CompiledRule, Matched};
 use crate::worker::Worker;
 use crate::worker::sampler::PendingShape;
@@ -68,6 +69,7 @@ pub(super) struct StreamRecord {
     pub(super) service: Option<Name>,
     pub(super) ending: Ending,
     shape: Option<Box<PendingShape>>,
+    observation: Option<Box<Observation>>,
 }
 
 impl StreamRecord {
@@ -87,6 +89,7 @@ impl StreamRecord {
             service: None,
             ending: Ending::Drained,
             shape: None,
+            observation: None,
         }
     }
 
@@ -111,6 +114,25 @@ impl StreamRecord {
             self.worker
                 .sampler
                 .draw(rule, &client.host, &Method::CONNECT, client.listener.name());
+        self.observation = draw.map(|draw| {
+            let kind = if self.mode == StreamMode::Tcp {
+                Kind::TCP_ROUTE
+            } else {
+                Kind::TLS_ROUTE
+            };
+            let cohort = Cohort::of_stream(client.listener.name(), &client.host);
+            let observation = Observation::new(
+                &self.worker.live.load(),
+                cohort,
+                rule.map(|rule| (kind, rule)),
+                draw.weight,
+                self.started,
+            );
+            Box::new(Observation {
+                revision: self.revision,
+                ..observation
+            })
+        });
         self.shape = draw.map(|draw| {
             let shape = Shape::of_connection(self.revision, client.listener, &client.host, matched);
             PendingShape::new(shape, draw, matched)
@@ -125,6 +147,16 @@ impl StreamRecord {
             Some(Ending::Refused(_)) => StatusCode::FORBIDDEN,
             Some(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
+        if let Some(mut observation) = self.observation.take() {
+            observation.way.service = self.service.as_ref().map(Name::to_string);
+            observation.outcome.response = Response::of(status.as_u16(), false);
+            observation.outcome.sender = failure.map_or(Sender::Backend, |_| Sender::Gateway);
+            if let Some(Ending::Refused(refusal)) = failure {
+                observation.way.policy = Some(refusal.policy.to_string());
+                observation.outcome.sender = Sender::Policy;
+            }
+            self.worker.sampler.observe(*observation);
+        }
         if let Some(mut shape) = self.shape.take() {
             if let Some(Ending::Refused(refusal)) = failure {
                 shape.note_policy(&refusal.policy);

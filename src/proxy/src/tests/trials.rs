@@ -274,7 +274,7 @@ pub(super) fn the_groups_have_separate_cached_responses_and_a_purge_reaches_both
 }
 
 #[test]
-pub(super) fn a_session_keeps_its_table_and_is_counted_once() {
+pub(super) fn a_session_keeps_its_table_and_all_its_requests_count() {
     let (old, new) = (responding("old", ""), responding("new", ""));
     let route = json!({"rules": [{"backendRefs": [{"name": "s"}], "sessionPersistence": {}}]});
     let mut tried = Tried::start(
@@ -293,7 +293,7 @@ pub(super) fn a_session_keeps_its_table_and_is_counted_once() {
         assert_eq!(count(&tried.send(30, "/", &header), version), 30);
         header
     });
-    tried.groups(40);
+    tried.groups(100);
     tried.change(|state| apply(state, CommandBody::Discard(ID.upload(None))));
     assert_eq!(count(&tried.send(30, "/", &of_trial), "old"), 30);
 }
@@ -483,4 +483,58 @@ pub(super) fn a_change_that_does_not_compile_fails_the_trial() {
             .starts_with("Route \"r\" does not compile")
     );
     assert!(tried.gateway.live.load().trial_tables().is_empty());
+}
+
+#[test]
+fn a_client_that_loads_a_page_stays_in_its_group_and_still_uses_the_cache() {
+    let [old, new] = ["old", "new"].map(|body| responding(body, ""));
+    let cache = json!({"listeners": ["*"], "cache": {"defaultTtl": "1h"}});
+    let tried = Tried::start(
+        &[
+            (Service, "s", service(&[old.address])),
+            (Route, "r", route_to("s")),
+            (Policy, "p", cache),
+        ],
+        &[(Service, "s", service(&[new.address]))],
+    );
+    let pages = tried.send(40, "/", "Accept: text/html\r\n");
+    for version in ["old", "new"] {
+        let page = pages.iter().find(|page| page.ends_with(version)).unwrap();
+        assert_eq!(field(page, "cache-control"), Some("no-store"));
+        let (cookie, _) = field(page, "set-cookie").unwrap().split_once(';').unwrap();
+        let files = tried.send(20, "/app.js", &format!("Cookie: {cookie}\r\n"));
+        assert!(count(&files, version) == 20 && !files.concat().contains("set-cookie"));
+    }
+    assert_eq!([old.seen().len(), new.seen().len()], [2, 2]);
+    // The group has grown since this client's page.
+    let outside = "Cookie: raftgate-trial-00000007=20.10\r\n";
+    assert_eq!(count(&tried.send(1, "/app.js", outside), "old"), 1);
+    let page = tried
+        .send(1, "/", &format!("{outside}Accept: text/html\r\n"))
+        .concat();
+    assert!(page.ends_with("new") && page.contains("=20.50;"), "{page}");
+}
+
+#[test]
+fn a_websocket_that_its_backend_drops_is_broken() {
+    let old = responding("old", "");
+    let new = Backend::with(|_, _, stream| {
+        drop(stream.write_all(b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"));
+        false
+    });
+    let tried = Tried::start(
+        &[
+            (Service, "s", service(&[old.address])),
+            (Route, "r", route_to("s")),
+        ],
+        &[(Service, "s", service(&[new.address]))],
+    );
+    tried.trial.grant(50, u64::MAX, Instant::now());
+    let mut client = tried.gateway.connect();
+    client.send("GET / HTTP/1.1\r\nHost: a.example\r\nCookie: raftgate-trial-00000007=0.50\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n");
+    assert!(status(&client.response()) == 101 && client.is_closed());
+    drop(client);
+    block_until("the broken WebSocket", || {
+        are_all(&tried.groups(1)[0], Response::BROKEN)
+    });
 }

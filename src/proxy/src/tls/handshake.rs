@@ -122,19 +122,31 @@ pub(crate) async fn serve(
     };
     let failures = &worker.metrics.tls_handshake_failures;
     let sharing = Rc::clone(&listener);
+    let mut server_name = String::new();
     let (stream, secured) = match arrival
-        .in_time(Box::pin(run_handshake(&worker, &sharing, stream, ends)))
+        .in_time(Box::pin(run_handshake(
+            &worker,
+            &sharing,
+            stream,
+            ends,
+            &mut server_name,
+        )))
         .await
     {
         // The stream stays boxed, because each future that it passes through would keep its size.
         Some(Ok(Opened::Https(stream, secured))) => (stream, secured),
         Some(Ok(Opened::Stream(mut io, client))) => {
             drop(arrival);
+            worker.note_connection(&listener, &server_name, true);
             return Box::pin(stream::serve(&worker, &listener, &mut *io, client)).await;
         }
         Some(Ok(Opened::Done)) => return,
         Some(Err((failure, stream))) => {
             failures.with_label_values(&[failure.reason()]).inc();
+            // A balancer's health check closes before its ClientHello.
+            if !server_name.is_empty() || !matches!(failure, Failure::Closed(_)) {
+                worker.note_connection(&listener, &server_name, false);
+            }
             tracing::debug!(listener = listener.options.name, client = %address, error = &failure as &dyn std::error::Error, "TLS handshake failed");
             let refusal = matches!(failure, Failure::PlainHttp).then_some(PLAIN_HTTP);
             if let Some(stream) = stream {
@@ -144,7 +156,7 @@ pub(crate) async fn serve(
         }
         None => return failures.with_label_values(&["timeout"]).inc(),
     };
-    drop(arrival);
+    drop((arrival, server_name));
     connection::serve(worker, listener, stream, address, Some(secured)).await;
 }
 
@@ -154,6 +166,7 @@ async fn run_handshake<'a>(
     listener: &'a Listener,
     mut stream: TcpStream,
     ends: Ends,
+    server_name: &mut String,
 ) -> Result<Opened<'a>, Failed> {
     match first_byte(&mut stream).await {
         Ok(HANDSHAKE_RECORD) => {}
@@ -171,6 +184,7 @@ async fn run_handshake<'a>(
         .server_name()
         .map(str::to_ascii_lowercase);
     let host = name.as_deref().unwrap_or_default();
+    host.clone_into(server_name);
     if only_protocol(&start) == Some(ALPN_ACME)
         && let Some(text) = worker.live.load().alpn_challenge(host)
         && let Some(config) = challenge_config(host, text)
@@ -325,6 +339,7 @@ fn negotiated(session: &ServerConnection, listener: Option<String>) -> Secured {
     };
     let client = session.peer_certificates().and_then(SecuredClient::of);
     Secured {
+        server_name: session.server_name().unwrap_or_default().into(),
         protocol,
         listener,
         client,

@@ -38,6 +38,8 @@ pub use settings::{Tls, TlsError};
 /// The result of a TLS handshake.
 #[derive(Debug, Clone)]
 pub(super) struct Secured {
+    /// The name that the client has asked for over TCP, or an empty string.
+    pub(super) server_name: Box<str>,
     /// The protocol negotiated via ALPN, or HTTP/1.1 if ALPN was not used.
     pub(super) protocol: Protocol,
     /// The name of the listener that the client's SNI selected, or `None` if no listener on the

@@ -6,6 +6,7 @@
 
 pub(crate) mod sampler;
 pub(crate) mod trials;
+pub(crate) mod watched;
 pub(super) mod workers;
 
 use std::cell::{Cell, RefCell};
@@ -404,6 +405,7 @@ async fn run_worker(setup: Setup) {
         worker.tick();
         worker.upstreams.tick();
         let count = worker.workers.len();
+        worker.sampler.count_late();
         worker
             .trials
             .tick(&worker.live.load(), index, count, worker.now());

@@ -3,20 +3,30 @@
 
 use std::cell::{Cell, RefCell};
 use std::hash::BuildHasher as _;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use foldhash::fast::FixedState;
 use http::Method;
 
+use super::Worker;
+use super::trials::Participant;
+use super::watched::Watched;
+use crate::listener::Listener;
+use crate::model::trial::{Response, Sender};
 use crate::model::{Name, Timestamp};
-use crate::table::impact::{Draw, Shape, Shapes, Source};
-use crate::table::{CompiledRule, Matched};
+use crate::table::impact::{Cohort, Draw, Observation, Shape, Shapes, Source};
+use crate::table::{CompiledRule, Live, Matched, RequestView};
 
 /// The number of requests per second that the sample aims at.
 const SAMPLE_RATE: u32 = 20;
 /// The number of rare requests per second, in addition to the first of each rule.
 const RARE_RATE: u32 = 10;
+/// The number of requests per second that are observed for each set of rules, so that a busy route does not
+/// delay the verdict on a quiet one.
+const RULE_RATE: u8 = 4;
+const RULE_SETS: usize = 64;
 /// The number of 64-bit words in the set of this minute's requests.
 const WORDS: usize = 1024;
 
@@ -32,6 +42,10 @@ pub(crate) struct Sampler {
     requests: Cell<u32>,
     sampled: Cell<u32>,
     rare_left: Cell<u32>,
+    /// The observations that each set of rules, and of server names, may still have in this second.
+    observations_left: [[Cell<u8>; RULE_SETS]; 2],
+    /// The watched requests that have no outcome yet.
+    awaited: RefCell<Vec<Weak<Watched>>>,
     seed: Cell<u64>,
     seen: Box<[Cell<u64>; WORDS]>,
     random: RefCell<fastrand::Rng>,
@@ -61,6 +75,15 @@ impl PendingShape {
     }
 }
 
+impl Worker {
+    /// Records whether a connection to a port has got as far as its first request.
+    pub(crate) fn note_connection(&self, listener: &Listener, server_name: &str, is_used: bool) {
+        let options = listener.of_host(server_name).unwrap_or(&listener.options);
+        self.sampler
+            .note_connection(&self.live, &options.name, server_name, is_used);
+    }
+}
+
 impl Sampler {
     pub(crate) fn new(shapes: Arc<Shapes>) -> Sampler {
         let sampler = Sampler {
@@ -70,6 +93,8 @@ impl Sampler {
             requests: Cell::new(0),
             sampled: Cell::new(0),
             rare_left: Cell::new(0),
+            observations_left: [const { [const { Cell::new(0) }; RULE_SETS] }; 2],
+            awaited: RefCell::default(),
             seed: Cell::new(0),
             seen: Box::new([const { Cell::new(0) }; WORDS]),
             random: RefCell::default(),
@@ -84,6 +109,13 @@ impl Sampler {
             .set(self.requests.take().div_ceil(SAMPLE_RATE).max(1));
         self.sampled.set(0);
         self.rare_left.set(RARE_RATE);
+        for (sets, rate) in self
+            .observations_left
+            .iter()
+            .zip([RULE_RATE, 3 * RULE_RATE])
+        {
+            sets.iter().for_each(|left| left.set(rate));
+        }
         let minutes = Timestamp::of(SystemTime::now()).0 / 60_000;
         let minute = if self.shapes.is_enabled() {
             (minutes % 255) as u8 + 1
@@ -124,7 +156,75 @@ impl Sampler {
             }
         }
         let weight = if is_sampled { stride } else { 0 };
-        (is_sampled || is_rare).then_some(Draw { weight, is_rare })
+        let set = rule.map_or(host.len(), |rule| std::ptr::from_ref(rule).addr());
+        (self.has_room(0, set as u64) || is_sampled || is_rare).then_some(Draw { weight, is_rare })
+    }
+
+    /// Uses up one of a set's observations, if it has any left.
+    #[inline]
+    fn has_room(&self, list: usize, set: u64) -> bool {
+        let left =
+            &self.observations_left[list][(set.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58) as usize];
+        left.replace(left.get().saturating_sub(1)) > 0
+    }
+
+    /// Follows a request to its outcome.
+    pub(crate) fn watch(
+        &self,
+        request: &RequestView<'_>,
+        observation: Option<Observation>,
+        participant: Option<Participant>,
+    ) -> Rc<Watched> {
+        let observation = observation.map(|observation| (observation, Arc::clone(&self.shapes)));
+        let watched = Rc::new(Watched::new(request, observation, participant));
+        self.awaited.borrow_mut().push(Rc::downgrade(&watched));
+        watched
+    }
+
+    /// Counts the watched requests that have become slow.
+    pub(super) fn count_late(&self) {
+        self.awaited.borrow_mut().retain(|watched| {
+            watched
+                .upgrade()
+                .is_some_and(|watched| watched.is_awaited())
+        });
+    }
+
+    /// Records a complete observation.
+    pub(crate) fn observe(&self, observation: Observation) {
+        self.shapes.observe(observation);
+    }
+
+    /// Records whether a connection has got as far as its first request. A success also counts for the whole
+    /// listener, because a failure may come before the server name.
+    #[cold]
+    fn note_connection(&self, live: &Live, listener: &str, host: &str, is_used: bool) {
+        for host in [host]
+            .into_iter()
+            .chain((is_used && !host.is_empty()).then_some(""))
+        {
+            if self.minute.get() > 0
+                && self.has_room(
+                    1,
+                    FixedState::with_seed(self.seed.get()).hash_one((listener, host)),
+                )
+            {
+                let mut observation = Observation::new(
+                    &live.load(),
+                    Cohort::of_connection(listener, host),
+                    None,
+                    1,
+                    Instant::now(),
+                );
+                observation.outcome.sender = Sender::Gateway;
+                observation.outcome.response = if is_used {
+                    Response::GOOD
+                } else {
+                    Response::UNCONNECTED
+                };
+                self.observe(observation);
+            }
+        }
     }
 
     /// Returns true if no similar request was seen in this minute.
@@ -182,6 +282,13 @@ mod tests {
         }
         let weight: u32 = draws.iter().map(|draw| draw.weight).sum();
         assert!(weight.abs_diff(100_000) < 10_000, "{weight}");
+        let only_observed = draws
+            .extract_if(.., |draw| draw.weight == 0 && !draw.is_rare)
+            .count();
+        assert!(
+            only_observed <= 100 * usize::from(RULE_RATE),
+            "{only_observed}"
+        );
         assert!((2_000..3_500).contains(&draws.len()), "{}", draws.len());
     }
 

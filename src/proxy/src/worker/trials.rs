@@ -1,15 +1,13 @@
 //! Counts the responses of the requests that take part in trials on one worker.
 
-use std::cell::{Cell, RefCell};
-use std::rc::{Rc, Weak};
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use http::HeaderMap;
+use http::HeaderValue;
 
-use crate::message::grpc;
-use crate::model::Name;
-use crate::model::trial::{Group, Response, Tally, TrialId};
+use crate::model::trial::{Outcome, Seat, Tally, TrialId};
 use crate::table::Snapshot;
 use crate::table::trial::Trial;
 
@@ -22,8 +20,6 @@ pub(crate) struct WorkerTrials(RefCell<Vec<Rc<Counter>>>);
 struct Counter {
     trial: Arc<Trial>,
     tally: RefCell<Tally>,
-    /// The requests that may still turn out to be slow.
-    waiting: RefCell<Vec<Weak<Participant>>>,
 }
 
 impl WorkerTrials {
@@ -35,46 +31,22 @@ impl WorkerTrials {
         Rc::clone(all.push_mut(Rc::new(Counter {
             trial: Arc::clone(trial),
             tally: RefCell::default(),
-            waiting: RefCell::default(),
         })))
     }
 
-    /// Adds a request of `route` to a group.
-    pub(crate) fn join(
-        &self,
-        trial: &Arc<Trial>,
-        group: Group,
-        route: Name,
-        now: Instant,
-    ) -> Rc<Participant> {
-        let counter = self.counter(trial);
-        let participant = Rc::new(Participant {
-            counter: Rc::clone(&counter),
-            group,
-            route,
-            slow_at: now + trial.slow_after,
-            response: Cell::new(None),
-        });
-        let mut waiting = counter.waiting.borrow_mut();
-        waiting.push(Rc::downgrade(&participant));
-        participant
+    /// Adds a request to a group.
+    pub(crate) fn join(&self, trial: &Arc<Trial>, seat: Seat) -> Participant {
+        Participant {
+            counter: self.counter(trial),
+            seat,
+        }
     }
 
-    /// Counts the requests that have become slow, and reports as the worker `index` of `count`.
+    /// Reports the counts as the worker `index` of `count`.
     pub(super) fn tick(&self, table: &Snapshot, index: usize, count: usize, now: Instant) {
         let tables = table.trial_tables().iter();
         let counters = Vec::from_iter(tables.map(|tried| self.counter(&tried.trial)));
         for counter in &counters {
-            counter.waiting.borrow_mut().retain(|participant| {
-                let participant = participant.upgrade();
-                let waiting = participant.filter(|it| it.response.get().is_none());
-                waiting.is_some_and(|waiting| {
-                    if waiting.slow_at <= now {
-                        waiting.note(Response::MISSING);
-                    }
-                    now < waiting.slow_at
-                })
-            });
             let tally = counter.tally.borrow().clone();
             counter.trial.note_worker(index, count, tally, now);
         }
@@ -82,53 +54,34 @@ impl WorkerTrials {
     }
 }
 
-/// A request in one of the groups. Its result can change until it ends.
+/// A request in one of the groups.
 #[derive(Debug)]
 pub(crate) struct Participant {
     counter: Rc<Counter>,
-    group: Group,
-    route: Name,
-    slow_at: Instant,
-    response: Cell<Option<Response>>,
+    seat: Seat,
 }
 
 impl Participant {
-    /// Replaces the request's result.
-    pub(crate) fn note(&self, response: Response) {
-        let earlier = self.response.replace(Some(response));
-        let mut tally = self.counter.tally.borrow_mut();
-        tally.note(self.group, self.route.as_str(), earlier, response);
+    pub(super) fn slow_after(&self) -> Duration {
+        self.counter.trial.slow_after
     }
 
-    /// Counts the response's headers.
-    pub(crate) fn note_headers(&self, status: u16, headers: &HeaderMap) {
-        let status = grpc::http_status(headers).unwrap_or(status);
-        self.note(Response::of(status, Instant::now() >= self.slow_at));
-    }
-
-    /// Counts the error with which a gRPC call has ended.
-    pub(crate) fn note_trailers(&self, trailers: &HeaderMap) {
-        if let Some(status) = grpc::http_status(trailers) {
-            self.note(Response(status));
-        }
+    /// Replaces the request's outcome.
+    pub(super) fn note(&self, earlier: Option<Outcome>, outcome: Outcome) {
+        self.counter
+            .tally
+            .borrow_mut()
+            .note_outcome(&self.seat, earlier, outcome);
     }
 }
 
-impl Drop for Participant {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.note(Response::BROKEN);
-        } else if self.response.get().is_none() {
-            self.note(Response::MISSING);
-        }
-    }
-}
-
-/// A request's part in a trial.
-#[derive(Debug)]
+/// A request's part in the trials.
+#[derive(Debug, Default)]
 pub(crate) struct Part {
     /// The trial whose table serves the request.
     pub(crate) served_by: Option<TrialId>,
-    /// The request's place in a group, unless its session has chosen the table.
-    pub(crate) participant: Option<Rc<Participant>>,
+    /// The request's place in a group, until it is watched.
+    pub(crate) participant: Option<Participant>,
+    /// The cookies that keep the client in its groups.
+    pub(crate) cookies: Vec<HeaderValue>,
 }

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use serde::{Deserialize, Serialize};
-
 use super::comparison::Comparison;
 use super::effect::Effect;
 use super::shape::{RouteId, Shape};
@@ -17,7 +15,7 @@ pub const REQUESTS_MIN: f64 = 20.0;
 const HOSTS_MAX: usize = 4;
 
 /// One effect on the requests of one former route.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub struct Line {
     /// The effect.
     pub effect: Effect,
@@ -25,18 +23,13 @@ pub struct Line {
     pub route: Option<RouteId>,
     /// Whether the effect takes requests from a route that keeps none.
     pub empties_route: bool,
-    /// The requests that the old table, or an older one, has routed.
+    /// The requests.
     pub before: Amount,
-    /// The part of `before` that was already refused in this way.
-    pub seen_before: Amount,
-    /// The requests that a newer table has routed, and that show the effect.
-    pub seen_after: Amount,
     /// The first hosts, or listeners of connections.
     pub hosts: BTreeSet<String>,
-    /// The most frequent shape, preferably one that shows the effect.
+    /// The most frequent shape.
     pub example: Shape,
-    #[serde(skip)]
-    example_rank: (bool, f64),
+    example_requests: f64,
 }
 
 /// The effects of a change.
@@ -44,12 +37,10 @@ pub struct Line {
 pub struct Assessment {
     /// The effects, ordered by kind.
     pub lines: Vec<Line>,
-    /// The requests to the affected hosts that the old table, or an older one, has routed.
+    /// The requests to the affected hosts.
     pub before: Amount,
-    /// The requests to the affected hosts that a newer table has routed.
-    pub after: Amount,
-    /// The parts of `before` and `after` for each affected host.
-    pub hosts: BTreeMap<String, [f64; 2]>,
+    /// The part of `before` for each affected host.
+    pub hosts: BTreeMap<String, f64>,
 }
 
 /// The requests of one route.
@@ -67,32 +58,17 @@ impl Comparison<'_> {
         samples: impl IntoIterator<Item = &'s Sample>,
         is_visible: impl Fn(Option<&RouteId>) -> bool,
     ) -> Assessment {
-        self.assess_some(samples, is_visible, |_, _| true)
-    }
-
-    /// Like [`Comparison::assess`], but only for the effects on an old route that are `is_wanted`.
-    pub fn assess_some<'s>(
-        &self,
-        samples: impl IntoIterator<Item = &'s Sample>,
-        is_visible: impl Fn(Option<&RouteId>) -> bool,
-        is_wanted: impl Fn(&Effect, Option<&RouteId>) -> bool,
-    ) -> Assessment {
         let mut lines = BTreeMap::new();
         let mut uses: HashMap<RouteId, Use> = HashMap::new();
-        let mut hosts: HashMap<_, (bool, [Amount; 2])> = HashMap::new();
+        let mut hosts: HashMap<_, (bool, Amount)> = HashMap::new();
         for (shape, amount) in samples {
-            let mut difference = self.difference(shape);
-            let old_route = difference.old_route.as_ref();
-            difference
-                .effects
-                .retain(|(effect, _)| is_wanted(effect, old_route));
-            let is_later = shape.revision > self.old.revision;
+            let difference = self.difference(shape);
             let mut note = |route: &Option<RouteId>, change: &dyn Fn(&mut Use)| {
                 route
                     .iter()
                     .for_each(|route| change(uses.entry(route.clone()).or_default()));
             };
-            note(&shape.route, &|route| route.has_served |= !is_later);
+            note(&shape.route, &|route| route.has_served = true);
             note(&difference.old_route, &|route| {
                 route.in_old_table += amount.requests
             });
@@ -106,27 +82,24 @@ impl Comparison<'_> {
             }
             let (is_affected, totals) = hosts.entry(shape.destination()).or_default();
             *is_affected |= !difference.effects.is_empty();
-            totals[usize::from(is_later)] += *amount;
+            *totals += *amount;
             for (effect, share) in difference.effects {
                 let entry = lines.entry((effect.clone(), difference.old_route.clone()));
                 let line =
                     entry.or_insert_with(|| Line::new(effect, difference.old_route.clone(), shape));
-                line.add(shape, *amount, share, is_later);
+                line.add(shape, *amount, share);
             }
         }
         let mut assessment = Assessment {
             lines: lines.into_values().collect(),
             ..Assessment::default()
         };
-        for (host, (_, [before, after])) in hosts
+        for (host, (_, before)) in hosts
             .into_iter()
             .filter(|(_, (is_affected, _))| *is_affected)
         {
-            assessment
-                .hosts
-                .insert(host.into_owned(), [before.requests, after.requests]);
+            assessment.hosts.insert(host.into_owned(), before.requests);
             assessment.before += before;
-            assessment.after += after;
         }
         for line in &mut assessment.lines {
             line.empties_route = line.empties(&uses);
@@ -147,34 +120,25 @@ impl Line {
             route,
             empties_route: false,
             before: Amount::default(),
-            seen_before: Amount::default(),
-            seen_after: Amount::default(),
+
             hosts: BTreeSet::new(),
             example: example.clone(),
-            example_rank: (false, 0.0),
+            example_requests: 0.0,
         }
     }
 
     /// Adds a shape. The effect applies to `share` of its requests.
-    fn add(&mut self, shape: &Shape, amount: Amount, share: f64, is_later: bool) {
-        let is_seen = self.effect.is_seen_in(shape);
-        match (is_later, is_seen) {
-            (true, true) => self.seen_after += amount,
-            (false, true) => self.seen_before += amount,
-            _ => {}
-        }
-        if !is_later {
-            self.before += Amount {
-                requests: amount.requests * share,
-                samples: amount.samples * share,
-            };
-        }
+    fn add(&mut self, shape: &Shape, amount: Amount, share: f64) {
+        self.before += Amount {
+            requests: amount.requests * share,
+            samples: amount.samples * share,
+        };
         if self.hosts.len() < HOSTS_MAX {
             self.hosts.insert(shape.destination().into_owned());
         }
-        let rank = (is_later && is_seen, amount.requests);
-        if rank > self.example_rank {
-            (self.example, self.example_rank) = (shape.clone(), rank);
+        if amount.requests > self.example_requests {
+            self.example = shape.clone();
+            self.example_requests = amount.requests;
         }
     }
 

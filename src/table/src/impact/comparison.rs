@@ -94,11 +94,6 @@ impl<'t> Comparison<'t> {
         }
     }
 
-    /// Returns true if both tables treat the shape alike.
-    pub fn is_unaffected(&self, shape: &Shape) -> bool {
-        self.difference(shape).effects.is_empty()
-    }
-
     pub(super) fn difference(&self, shape: &Shape) -> Difference {
         let (before, after) = (find(self.old, shape), find(self.new, shape));
         let mut difference = Difference {

@@ -1,12 +1,10 @@
 //! The ways in which a change can alter the handling of a request.
 
-use serde::{Deserialize, Serialize};
-
-use super::shape::{RouteId, Shape, Source};
+use super::shape::RouteId;
 use crate::model::Kind;
 
-/// One difference between two tables. Members of different versions exchange it as JSON.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// One difference between two tables.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// No route matches, because the former one is deleted or has changed.
     NoRoute {
@@ -46,7 +44,7 @@ pub enum Effect {
     Cached(String),
     /// The result depends on data that was not kept. The text names what this route tests.
     Unknown(RouteId, String),
-    // Older members cannot read the following. No report has them, because no shape shows them.
+
     /// This route redirects to another URL, which has this start.
     Retargeted(RouteId, String),
     /// This route refuses the request with this status, because of its path, method or size.
@@ -95,21 +93,6 @@ impl Effect {
             | Effect::Retargeted(route, _)
             | Effect::Rejected(route, _)
             | Effect::Unknown(route, _) => Some((route.kind, &route.name)),
-        }
-    }
-
-    /// Returns true if a request has really been refused, redirected or moved in this way.
-    pub(super) fn is_seen_in(&self, shape: &Shape) -> bool {
-        let is_own = shape.source != Source::Backend;
-        match self {
-            Effect::NoRoute { .. } => is_own && shape.status == 404,
-            Effect::Fails(..) => is_own && shape.status >= 500,
-            Effect::Refused(name, _) | Effect::Restricted(name) | Effect::Guarded(name) => {
-                matches!(&shape.source, Source::Policy(policy) if policy == name)
-            }
-            Effect::Redirected(_, status) => is_own && shape.status == *status,
-            Effect::Moved { route, .. } => shape.route.as_ref() == Some(route),
-            _ => false,
         }
     }
 }

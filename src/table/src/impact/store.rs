@@ -14,11 +14,14 @@ use std::time::{Duration, Instant};
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
+use super::observation::Observation;
 use super::shape::Shape;
 use crate::model::{Name, Revision};
 
-const SAMPLE_BYTES_MAX: usize = 4 * 1024 * 1024;
-const RARE_BYTES_MAX: usize = 4 * 1024 * 1024;
+const SAMPLE_BYTES_MAX: usize = 3 * 1024 * 1024;
+const RARE_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// The number of observations that wait for the judge, which takes them every second.
+const OBSERVATIONS_MAX: usize = 2_000;
 const HOUR_MINUTES: u64 = 60;
 const RETENTION_MINUTES: u64 = 24 * HOUR_MINUTES;
 
@@ -74,6 +77,7 @@ struct Inner {
     periods: BTreeMap<u64, Period>,
     rare: HashMap<u64, Rare>,
     rare_bytes: usize,
+    observations: Vec<Observation>,
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +106,7 @@ impl Shapes {
             periods: BTreeMap::new(),
             rare: HashMap::new(),
             rare_bytes: 0,
+            observations: Vec::new(),
         };
         *inner = is_enabled.then(|| inner.take().unwrap_or_else(new));
         self.is_enabled.store(is_enabled, Ordering::Relaxed);
@@ -164,13 +169,25 @@ impl Shapes {
         inner.count_rare();
     }
 
-    /// Returns the sample of the last `period`, in which each shape has its revision.
-    pub fn sample(&self, period: Duration, now: Instant) -> Vec<Sample> {
-        let inner = self.inner();
-        let amounts = inner.iter().flat_map(|inner| inner.amounts(period, now));
-        amounts
-            .map(|(shape, amount)| (shape.clone(), amount))
-            .collect()
+    /// Keeps an observation for the judge. Those outside the even sample get half of the room.
+    pub fn observe(&self, observation: Observation) {
+        let room = if observation.weight == 0 {
+            OBSERVATIONS_MAX / 2
+        } else {
+            OBSERVATIONS_MAX
+        };
+        if let Some(inner) = self
+            .inner()
+            .as_mut()
+            .filter(|inner| inner.observations.len() < room)
+        {
+            inner.observations.push(observation);
+        }
+    }
+
+    /// Removes and returns the observations, or `None` if nothing is recorded.
+    pub fn take_observations(&self) -> Option<Vec<Observation>> {
+        Some(std::mem::take(&mut self.inner().as_mut()?.observations))
     }
 
     /// Returns up to `count_max` shapes of the last `period` that are wanted, including rare ones.

@@ -5,6 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
 use crate::AttachedPolicy;
 use crate::model::spec::{Filter, KeySettings, NameFilter};
+use crate::model::trial::COOKIE_PREFIX;
 
 /// The parts of header names that suggest a credential, which the backend may check itself.
 const CREDENTIAL_WORDS: [&str; 17] = [
@@ -108,18 +109,25 @@ pub fn keyed_cookies<'a>(
 }
 
 /// Removes the headers and cookies that a cache ignores. `own` is the cookie of `sessionPersistence`,
-/// which is ignored with the others.
+/// which is ignored with the others. A trial's cookie is always ignored.
 pub fn remove_ignored(key: &KeySettings, own: Option<&str>, headers: &mut HeaderMap) {
     for name in &key.ignored_headers {
         headers.remove(name);
     }
-    let Some(filter) = &key.cookies else {
+    let is_of_trial = |name: &[u8]| name.starts_with(COOKIE_PREFIX.as_bytes());
+    let filter = key.cookies.as_ref();
+    if filter.is_none() && !cookies(headers).any(|(name, _)| is_of_trial(name)) {
         return;
-    };
+    }
     let own = own
-        .filter(|_| matches!(filter, NameFilter::Ignore(_)))
+        .filter(|_| matches!(filter, Some(NameFilter::Ignore(_))))
         .map(str::as_bytes);
-    let is_kept = |name| is_keyed(key, name) || (filter.keeps(name) && Some(name) != own);
+    let is_kept = |name| {
+        is_keyed(key, name)
+            || (filter.is_none_or(|filter| filter.keeps(name))
+                && Some(name) != own
+                && !is_of_trial(name))
+    };
     let kept =
         Vec::from_iter(cookies(headers).filter(|it| is_kept(it.0)).map(|it| it.1)).join(&b"; "[..]);
     headers.remove(COOKIE);

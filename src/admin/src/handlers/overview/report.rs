@@ -1,7 +1,7 @@
 //! The facts that only a node itself knows.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::PoisonError;
+
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
 use crate::Shared;
 use crate::api::{Alert, Process, Stretch};
-use crate::impact::aftermath::Finding;
+
 use crate::impact::guards;
 use crate::members::Reports;
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -40,8 +40,8 @@ pub(crate) struct NodeReport {
     pub(super) failed_revisions: HashMap<String, Revision>,
     /// The origins of the 4xx and 5xx responses of each route and service.
     pub(super) origins: Vec<(String, String, ErrorOrigins)>,
-    /// The revisions that have harmed requests.
-    pub(super) harm: Vec<Finding>,
+    /// The revisions that may have harmed requests.
+    pub(super) suspects: Vec<Revision>,
     /// The guards that requests have lost, which a restarted node no longer knows.
     pub(super) lost_guards: Vec<witness::Finding>,
     /// Whether the node opens `Listener` resources, unless it is too old to say.
@@ -95,11 +95,7 @@ impl NodeReport {
             warnings: warnings(shared),
             origins: shared.admin.metrics.error_origins(Instant::now()),
             lost_guards: guards::losses(shared),
-            harm: shared
-                .harm
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone(),
+            suspects: crate::judge::suspects(shared),
             opens_resources: Some(shared.admin.node_listeners().opens_resources),
             feature_level_max: Some(FEATURE_LEVEL_MAX),
             process: Some(process(&shared.machine)),

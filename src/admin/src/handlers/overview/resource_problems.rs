@@ -12,10 +12,11 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api::Alert;
 use crate::handlers::certificates::fallback_note;
+use crate::judge::harm::Harm;
 use crate::members::Reports;
 use crate::model::kinds::columns::joined;
 use crate::model::schema::walk::references_in;
-use crate::model::trial::{Ended, Running, TrialId};
+use crate::model::trial::{Class, Ended, Running, Symptom, TrialId};
 use crate::model::{Kind, Name, NodeId, ResourceKey, Revision, State, Stored as _, Timestamp};
 use crate::observe::{Counts, FAILING_SHARE, Range};
 use crate::protocol::render::{now, time};
@@ -23,8 +24,6 @@ use crate::table::{Certificate, Snapshot};
 
 /// The number of 5xx responses below which a route does not count as failing.
 const ERRORS_MIN: u64 = 5;
-/// The longest time between a change and a failure that is attributed to it.
-const CAUSE_MILLIS_MAX: u64 = 300_000;
 const RENEWAL_WARNING_DAYS: u64 = 7;
 
 /// The recent requests of a route on all nodes.
@@ -42,6 +41,7 @@ struct RouteTotal {
 /// Returns the routes with too many 5xx responses, worst first.
 pub(super) fn of_routes(
     reports: &Reports<NodeReport>,
+    harms: &[Harm],
     state: &State,
     client: &Principal,
 ) -> Vec<Alert> {
@@ -73,7 +73,24 @@ pub(super) fn of_routes(
     let alerts = worst_first.filter_map(|((kind, name), total)| {
         let key = ResourceKey::new(kind.parse().ok()?, Name::in_effect(name).ok()?);
         let exists = name.contains(':') || state.get(&key).is_some();
-        exists.then(|| failing_route(&key, total, reports.received.len(), state, client))
+        let is_cause = |harm: &&Harm| {
+            harm.is_blamed
+                && harm.symptom == Symptom::Status(Class::ServerError)
+                && harm.routes.contains(name)
+        };
+        exists.then(|| {
+            failing_route(
+                &key,
+                total,
+                harms
+                    .iter()
+                    .filter(is_cause)
+                    .min_by_key(|harm| harm.is_over),
+                reports.received.len(),
+                state,
+                client,
+            )
+        })
     });
     alerts.collect()
 }
@@ -81,6 +98,7 @@ pub(super) fn of_routes(
 fn failing_route(
     key: &ResourceKey,
     total: RouteTotal,
+    cause: Option<&Harm>,
     node_count: usize,
     state: &State,
     client: &Principal,
@@ -108,31 +126,34 @@ fn failing_route(
     let text = format!("Route {} fails {percent:.1}% of requests", key.name);
     let since = (total.failing_since).map(|seconds| Timestamp(seconds.saturating_mul(1000)));
     let trial = since.and_then(|since| trial_at(state, key, since));
-    let cause = match &trial {
-        Some((_, changed, revision)) => revision.map(|revision| (revision, changed.clone())),
-        None => since.and_then(|since| change_before(state, key, since)),
-    };
     let nodes: Vec<NodeId> = total.failing_nodes.into_iter().collect();
-    let is_hidden = |changed: &ResourceKey| !client.sees(changed.name.as_str());
-    let mut detail = match &cause {
-        Some((_, changed)) if is_hidden(changed) => {
-            "Began after a change of a resource outside your scope.".to_owned()
+    let (revision, advice) = cause
+        .map(|harm| harm.advice(state, client))
+        .unwrap_or_default();
+    let mut detail = match (cause, trial) {
+        (Some(harm), _) => {
+            let visible = harm
+                .causes
+                .iter()
+                .filter(|changed| client.sees(changed.name.as_str()));
+            let began = match visible.max_by_key(|changed| *changed == key) {
+                Some(changed) => describe_cause(state, harm.revision, changed, key),
+                None => format!("Began after revision {}.", harm.revision),
+            };
+            format!("{began} {advice}").trim_end().to_owned()
         }
-        Some((revision, changed)) => describe_cause(state, *revision, changed, key),
-        None if let Some((id, ..)) = trial => {
-            format!("Began during trial {id}, which has changed no resource.")
-        }
-        None => "Neither it nor a resource that it refers to had just changed.".to_owned(),
+        (None, Some(id)) => format!("Began during trial {id}, which has changed no resource."),
+        (None, None) => "No revision is known to have caused this.".to_owned(),
     };
     if nodes.len() < node_count {
         detail = format!("{detail} Seen on {}.", node_list(&nodes));
     }
-    let cause = cause.filter(|(_, changed)| !is_hidden(changed));
+
     let alert = Rule::RouteFailing.critical(text, detail);
     Alert {
         nodes,
         since: since.map(time),
-        revision: cause.map(|(revision, _)| revision),
+        revision,
         ..alert.about(key.kind, key.name.as_str())
     }
 }
@@ -168,49 +189,18 @@ fn related(state: &State, route: &ResourceKey) -> BTreeSet<ResourceKey> {
 }
 
 /// Returns a trial of a route, or of a resource that it uses, that ran in the slot that starts at
-/// `since`. Also returns that resource, and the revision if the trial was promoted.
-fn trial_at(
-    state: &State,
-    route: &ResourceKey,
-    since: Timestamp,
-) -> Option<(TrialId, ResourceKey, Option<Revision>)> {
+/// `since`, and was not promoted.
+fn trial_at(state: &State, route: &ResourceKey, since: Timestamp) -> Option<TrialId> {
     let related = related(state, route);
     let latest = since.plus_millis(Range::FiveMinutes.step() * 1000);
-    let running = Running::all(state.status()).map(|(_, it)| (it.record, None));
-    let ended = Ended::all(state.status()).filter(|(_, it)| it.ended_at >= since);
-    let all = running.chain(ended.map(|(_, it)| (it.record, it.revision)));
-    let mut begun = all.filter(|(record, _)| record.started_at <= latest);
-    begun.find_map(|(record, revision)| {
-        let (key, _) = record
-            .changes
-            .iter()
-            .find(|(key, _)| related.contains(key))?;
-        Some((record.id, key.clone(), revision))
-    })
-}
-
-/// Returns the last change of a route, or of a resource that it uses, shortly before a failure
-/// began in the slot that starts at `since`.
-fn change_before(
-    state: &State,
-    route: &ResourceKey,
-    since: Timestamp,
-) -> Option<(Revision, ResourceKey)> {
-    let related = related(state, route);
-    let latest = since.plus_millis(Range::FiveMinutes.step() * 1000);
-    let earlier = state.history().rev().skip_while(|entry| entry.at > latest);
-    let mut recent = earlier.take_while(|entry| entry.at.plus_millis(CAUSE_MILLIS_MAX) >= since);
-    recent.find_map(|entry| {
-        let listed = entry.changes.iter().map(|change| &change.key);
-        // The history does not list the changes of a large revision.
-        let stored = related.iter().filter_map(|key| state.get(key));
-        let stored = stored.filter(|resource| resource.revision == entry.revision);
-        let changed = listed.chain(stored.map(|resource| &resource.key));
-        let key = changed
-            .filter(|key| related.contains(key))
-            .max_by_key(|key| *key == route)?;
-        Some((entry.revision, key.clone()))
-    })
+    let running = Running::all(state.status()).map(|(_, running)| running.record);
+    let aborted = Ended::all(state.status())
+        .filter(|(_, ended)| ended.ended_at >= since && ended.revision.is_none());
+    let mut all = running.chain(aborted.map(|(_, ended)| ended.record));
+    let record = all.find(|record| {
+        record.started_at <= latest && record.changes.iter().any(|(key, _)| related.contains(key))
+    })?;
+    Some(record.id)
 }
 
 /// Returns one problem for each service with excluded endpoints.

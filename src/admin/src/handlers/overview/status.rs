@@ -17,6 +17,8 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api::{self, Alert};
 use crate::handlers::reads::member;
+use crate::judge::harm::Harm;
+use crate::judge::{self, Hearing};
 use crate::members::{Query, Reports};
 use crate::model::access::Role;
 use crate::model::{Kind, NodeId, Revision, Selection, State};
@@ -52,19 +54,30 @@ pub(crate) async fn get(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    let reports = shared.members.all(&Query::Status);
+    let reports = shared.members.all::<NodeReport>(&Query::Status);
     let (reports, ()) = tokio::join!(reports, shared.admin.cluster.refresh_status());
+    let suspects = reports
+        .received
+        .iter()
+        .flat_map(|(_, report)| report.suspects.clone())
+        .collect();
+    let hearing = Hearing::of(&shared, suspects, reports.missing.clone()).await;
     offload(usize::MAX, move || {
-        let status = status(&shared, &call.principal, reports);
+        let status = status(&shared, &call.principal, reports, &hearing.harms);
         Ok(json_at(StatusCode::OK, status.revision, &status))
     })
     .await
 }
 
-fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> api::Status {
+fn status(
+    shared: &Shared,
+    client: &Principal,
+    reports: Reports<NodeReport>,
+    harms: &[Harm],
+) -> api::Status {
     let cluster = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
-    let mut problems = problems(shared, client, &cluster, &state, &reports);
+    let mut problems = problems(shared, client, &cluster, &state, &reports, harms);
     let tolerance = Tolerance::of(&cluster, &shared.admin.cluster.troubles());
     problems.extend(tolerance.notice());
     if client.role == Role::Admin {
@@ -171,10 +184,11 @@ fn problems(
     cluster: &ClusterStatus,
     state: &State,
     reports: &Reports<NodeReport>,
+    harms: &[Harm],
 ) -> Vec<Alert> {
     let table = shared.admin.live.load();
     let mut problems = cluster_problems::of_members(shared, cluster, state);
-    problems.extend(resource_problems::of_routes(reports, state, client));
+    problems.extend(resource_problems::of_routes(reports, harms, state, client));
     problems.extend(resource_problems::of_services(shared, reports, &table));
     let mut reported: BTreeMap<&str, Alert> = BTreeMap::new();
     for (id, report) in &reports.received {
@@ -189,11 +203,7 @@ fn problems(
         }
     }
     problems.extend(reported.into_values());
-    let findings = reports
-        .received
-        .iter()
-        .flat_map(|(id, report)| report.harm.iter().map(|finding| (*id, finding)));
-    problems.extend(crate::impact::problems::of(findings, state, client));
+    problems.extend(judge::report::notices(harms, state, client));
     let lost = reports
         .received
         .iter()

@@ -117,7 +117,18 @@ impl Run {
         }
         // A member that has missed this round may have crashed.
         let is_current = |part: &Part| part.heard_at == now && part.counted_until.is_some();
-        (is_over && self.parts.values().all(is_current)).then(|| self.at_end(&groups))
+        (is_over && self.parts.values().all(is_current)).then(|| {
+            let rests = tally.without_each_client().map(|rest| {
+                rest.groups
+                    .each_ref()
+                    .map(|counts| self.settings.judge(counts))
+            });
+            self.at_end(
+                &rests
+                    .min_by_key(|[trial, _]| trial.successes)
+                    .unwrap_or(groups),
+            )
+        })
     }
 
     /// Updates the members' parts, and adds members. Returns the first failure.
@@ -218,6 +229,7 @@ impl Run {
             None => "requests".to_owned(),
         };
         let effect = match finding.response {
+            _ if let Some((symptom, example)) = finding.symptom => symptom.describe(&example),
             Response::BROKEN => "get a broken response".to_owned(),
             Response::LATE | Response::MISSING => {
                 let limit = humantime::format_duration(self.settings.slow_after);
@@ -239,6 +251,10 @@ impl Run {
         } = *trial;
         if successes >= SUCCESSES_MIN {
             let reason = "the change was no worse than the current revision";
+            return Decision::Promote(Verdict::new(Cause::Passed, reason));
+        }
+        if self.settings.is_repair(&[*trial, *control]) {
+            let reason = "the change was clearly better than the current revision";
             return Decision::Promote(Verdict::new(Cause::Passed, reason));
         }
         let reason = match requests {

@@ -245,3 +245,13 @@ fn a_draining_member_is_replaced_and_keeps_its_counts() {
     let decision = script.play(300, |node, report| (node != 3).then_some(report));
     assert!(summary(decision).starts_with("promote passed"));
 }
+
+#[test]
+fn a_clear_repair_needs_few_requests() {
+    let mut script = Script::new(false);
+    script.count(Group::Trial, 200, 19);
+    script.count(Group::Control, 502, 21);
+    assert!(
+        summary(script.play_well(300)).starts_with("promote passed: the change was clearly better")
+    );
+}

@@ -28,7 +28,7 @@ pub(crate) struct Warnings {
     risks: Vec<String>,
     /// The findings about guards that do not fail a strict write.
     pub(super) lost_guards: Vec<String>,
-    pub(super) notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
     /// The number of warnings beyond [`LISTED_MAX`].
     omitted: usize,
     /// Whether there may be further warnings that were not counted.

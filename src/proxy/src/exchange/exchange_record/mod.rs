@@ -4,6 +4,7 @@
 pub(crate) mod counters;
 mod entry;
 mod failure;
+mod judged;
 pub(crate) mod trace;
 
 use std::collections::BTreeMap;
@@ -30,7 +31,8 @@ use crate::policy::{Caller, Refusal, Section, client_address};
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
 use crate::upstream::{Admission, ClientBody, Endpoint, InFlight};
 use crate::worker::sampler::PendingShape;
-use crate::worker::trials::{Part, Participant};
+use crate::worker::trials::Part;
+use crate::worker::watched::Watched;
 
 /// The maximum size of a captured value or a header in the access log and in traces. Longer values are
 /// truncated and end in `…`. The logged path contains the full value.
@@ -68,6 +70,7 @@ pub(crate) struct ExchangeRecord {
     /// The shape of a sampled request, until its status is known.
     pub(super) shape: Option<Box<PendingShape>>,
     pub(super) trial: Option<Box<Part>>,
+    pub(super) watched: Option<Rc<Watched>>,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -161,6 +164,7 @@ impl ExchangeRecord {
             failure: FailureFacts::new(),
             shape: None,
             trial: None,
+            watched: None,
             connection: Rc::clone(connection),
         })
     }
@@ -221,6 +225,7 @@ impl ExchangeRecord {
         if let Some(consumer) = &caller.consumer {
             let mut uses = self.connection.worker().consumer_uses.borrow_mut();
             uses.note(&consumer.name, &caller.credential);
+            self.note_consumer(&consumer.name);
         }
         if let Some(log) = &mut self.log {
             log.consumer = caller
@@ -249,9 +254,7 @@ impl ExchangeRecord {
             .policy_refusals
             .with_label_values(&[refusal.policy.as_str(), section, consumer])
             .inc();
-        if let Some(shape) = &mut self.shape {
-            shape.note_policy(&refusal.policy);
-        }
+        self.note_policy(&refusal.policy);
         if let Some(caller) = &refusal.caller {
             self.note_caller(caller);
         }
@@ -263,9 +266,7 @@ impl ExchangeRecord {
 
     /// Records that a script has ended the exchange.
     pub(crate) fn note_script(&mut self, policy: &Name, cause: impl FnOnce() -> String) {
-        if let Some(shape) = &mut self.shape {
-            shape.note_policy(policy);
-        }
+        self.note_policy(policy);
         if let Some(log) = &mut self.log {
             log.policy = Some(policy.to_string());
             log.refusal = Some(cause());
@@ -293,12 +294,6 @@ impl ExchangeRecord {
         self.admission = Some(Box::new(admission));
     }
 
-    /// Returns the request's place in a group of a trial.
-    #[inline]
-    pub(crate) fn participant(&self) -> Option<&Participant> {
-        self.trial.as_ref()?.participant.as_deref()
-    }
-
     /// Returns the trial whose table serves the request.
     fn served_by(&self) -> Option<TrialId> {
         self.trial.as_ref()?.served_by
@@ -306,8 +301,8 @@ impl ExchangeRecord {
 
     /// Counts a gRPC call by the status in the backend's trailers.
     pub(crate) fn note_trailers(&mut self, trailers: &HeaderMap) {
-        if let Some(participant) = self.participant() {
-            participant.note_trailers(trailers);
+        if let Some(watched) = &self.watched {
+            watched.note_trailers(trailers);
         }
         self.end_call(is_unavailable(trailers));
     }
@@ -369,11 +364,8 @@ impl ExchangeRecord {
     #[inline]
     fn record_shape(&mut self) {
         if let Some(shape) = self.shape.take() {
-            // Files and cached responses count as a backend's.
-            let is_of_backend =
-                self.error.is_none() && (self.attempts > 0 || !self.status.is_redirection());
             let sampler = &self.connection.worker().sampler;
-            sampler.record(*shape, self.status.as_u16(), is_of_backend);
+            sampler.record(*shape, self.status.as_u16(), self.is_of_backend());
         }
     }
 
@@ -535,6 +527,13 @@ impl Drop for ExchangeRecord {
         worker.metrics.requests_active.dec();
         if self.is_background {
             return;
+        }
+        if self.watched.is_some()
+            && connection.is_stalled()
+            && self.status.as_u16() < 300
+            && !self.is_revoked()
+        {
+            self.note_broken();
         }
         worker.metrics.request_duration.observe(duration);
         self.count(&worker.counters, duration);

@@ -18,7 +18,7 @@ use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
 use crate::model::spec::ContentCoding;
-use crate::model::trial;
+
 use crate::upstream::{ExchangeError, UpstreamBody};
 use crate::wire::Trailers;
 
@@ -253,8 +253,8 @@ impl ResponseBody {
                 BodyError::Deadline => "http_response_timeout",
                 BodyError::Revoked => "http_request_denied",
             });
-            if let Some(participant) = record.participant() {
-                participant.note(trial::Response::BROKEN);
+            if !matches!(error, BodyError::Revoked) {
+                record.note_broken();
             }
             if let BodyError::Broken(source) = &error {
                 let cause = source.detail();

@@ -206,7 +206,7 @@ over_http3! {
         only_affected_requests_take_part_and_only_with_a_grant
         each_version_of_a_service_keeps_its_connections_and_follows_other_writes
         the_groups_have_separate_cached_responses_and_a_purge_reaches_both
-        a_session_keeps_its_table_and_is_counted_once
+        a_session_keeps_its_table_and_all_its_requests_count
         a_trial_neither_opens_the_breaker_nor_ejects_an_endpoint_of_a_shared_service
         a_rate_limit_that_stays_is_shared_and_a_failing_script_is_not
         late_broken_and_grpc_responses_count_by_their_real_result

@@ -14,7 +14,7 @@ use crate::policy::{Hidden, LOGIN_COOKIE_PREFIX, Sessions, hide};
 use crate::table::{AttachedPolicy, Snapshot};
 
 /// The headers that override `Cache-Control` for some caches.
-const OF_CDNS: [&str; 4] = [
+pub(in crate::exchange) const OF_CDNS: [&str; 4] = [
     "cdn-cache-control",
     "cloudflare-cdn-cache-control",
     "surrogate-control",

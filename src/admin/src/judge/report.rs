@@ -1,0 +1,318 @@
+//! Describes harm in notices, in events, and in the verdict on a revision.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::State as Shares;
+use axum::response::Response;
+use http::StatusCode;
+use itertools::Itertools as _;
+
+use super::Hearing;
+use super::evidence::{Coverage, Evidence};
+use super::harm::{Harm, SAMPLES_MIN, is_comparable};
+use super::suspect::{is_managed, undo_risk};
+use crate::Shared;
+use crate::access::Principal;
+use crate::api::{self, Alert};
+use crate::handlers::overview::problems::Rule;
+use crate::handlers::reads::state_for;
+use crate::handlers::target::Segments;
+use crate::impact::wording::{named, percent};
+use crate::model::access::Role;
+use crate::model::managed::ManagedBy;
+use crate::model::trial::{Outcome, Sender, Symptom};
+use crate::model::{Kind, Revision, State};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{json_at, time};
+use crate::table::impact::Way;
+
+/// The number of effects that a notice or a verdict describes.
+const EFFECTS_MAX: usize = 4;
+
+fn sees(way: &Way, client: &Principal) -> bool {
+    client.scope.is_none() || way.route.as_ref().is_some_and(|route| client.sees(route))
+}
+
+impl Harm {
+    fn is_visible(&self, client: &Principal) -> bool {
+        sees(&self.former_way, client) || sees(&self.way, client) || self.is_caused_by_own(client)
+    }
+
+    fn is_caused_by_own(&self, client: &Principal) -> bool {
+        self.is_blamed
+            && (client.scope.is_none()
+                || self.causes.iter().any(|key| client.sees(key.name.as_str())))
+    }
+
+    /// Returns a phrase such as `get 403 from Policy office`.
+    fn effect(&self, client: &Principal) -> String {
+        let name =
+            |kind, name: &Option<String>| name.as_ref().map(|name| named(kind, name, client));
+        let [route, former] =
+            [&self.way, &self.former_way].map(|way| name(Kind::Route, &way.route));
+        let service = name(Kind::Service, &self.way.service);
+        let is_status = matches!(self.symptom, Symptom::Status(_));
+        let is_closed = is_status && self.cohort.0.has_connections();
+        let effect = if is_closed {
+            "are closed".to_owned()
+        } else {
+            self.symptom.describe(&self.example)
+        };
+        let origin = match (self.symptom, self.example.sender) {
+            (Symptom::Moved, _) => {
+                return format!(
+                    "go to {} instead of {}",
+                    route.unwrap_or_default(),
+                    former.unwrap_or_default()
+                );
+            }
+            (Symptom::Unconnected | Symptom::Unshared | Symptom::Broken | Symptom::Retried, _) => {
+                None
+            }
+            (_, Sender::Policy) => name(Kind::Policy, &self.way.policy)
+                .map(|policy| format!(" {} {policy}", if is_closed { "by" } else { "from" })),
+            (_, Sender::Backend) => service.map(|service| format!(" from {service}")),
+            _ if route.is_none() && self.example.response.0 == 404 => {
+                Some(", because no route matches any more".to_owned())
+            }
+            _ if self.example.response.0 >= 500 && service.is_some() => {
+                service.map(|service| format!(" because of {service}"))
+            }
+            _ => (!is_closed).then(|| " from the gateway".to_owned()),
+        };
+        effect + &origin.unwrap_or_default()
+    }
+
+    /// Describes the harm by its host, without a path.
+    fn summary(&self, client: &Principal) -> String {
+        format!(
+            "{} of the {} {}",
+            percent(self.recent.value()),
+            self.cohort.0.audience(),
+            self.effect(client)
+        )
+    }
+
+    /// Describes the harm by its worst cohort, if the client may see that.
+    fn detail(&self, client: &Principal) -> String {
+        let (cohort, [before, after]) = &self.cohort;
+        let owner = if self.former_way.route.is_some() {
+            &self.former_way
+        } else {
+            &self.way
+        };
+        if !matches!(client.role, Role::Editor | Role::Admin) || !sees(owner, client) {
+            return self.summary(client);
+        }
+        let earlier = if before.all > 0.0 {
+            format!("{:.0}% before; ", 100.0 * before.value())
+        } else {
+            String::new()
+        };
+        format!(
+            "{} of {cohort} now {} ({earlier}{} sampled)",
+            percent(after.value()),
+            self.effect(client),
+            after.all
+        )
+    }
+
+    /// Returns the revision that the client could undo, and the sentences that it should know first.
+    pub(crate) fn advice(&self, state: &State, client: &Principal) -> (Option<Revision>, String) {
+        if self.is_over {
+            return (None, "That harm has ended. ".to_owned());
+        }
+        if !self.is_caused_by_own(client) {
+            return (None, "The change is outside your scope. ".to_owned());
+        }
+        if state.history_at(self.revision).is_some_and(is_managed) {
+            let objects = if self.objects.is_empty() || client.scope.is_some() {
+                "an object".to_owned()
+            } else {
+                self.objects.iter().join(", ")
+            };
+            return (
+                None,
+                format!("The change came from {objects}; correct it in Kubernetes. "),
+            );
+        }
+        let risk = risk(state, self.revision, client).map(|risk| format!("An undo would {risk}. "));
+        (Some(self.revision), risk.unwrap_or_default())
+    }
+}
+
+fn risk(state: &State, revision: Revision, client: &Principal) -> Option<String> {
+    undo_risk(state, revision)
+        .map(|(phrase, key)| format!("{phrase} {}", named(key.kind, key.name.as_str(), client)))
+}
+
+/// Returns the messages for the Kubernetes objects behind a harm. They name nothing of another namespace.
+pub(super) fn events(harm: &Harm) -> impl Iterator<Item = (ManagedBy, String)> {
+    harm.objects.iter().map(|object| {
+        let effect = harm.symptom.describe(&harm.example);
+        (
+            object.clone(),
+            format!(
+                "since the change of {object}, {} {effect}",
+                harm.cohort.0.audience()
+            ),
+        )
+    })
+}
+
+/// Returns one notice for each revision that harms requests which the client may see.
+pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<Alert> {
+    let reported = harms
+        .iter()
+        .filter(|harm| harm.is_reported() && harm.is_visible(client));
+    let (blamed, others): (Vec<&Harm>, Vec<&Harm>) = reported.partition(|harm| harm.is_blamed);
+    let of_revisions = blamed
+        .chunk_by(|one, other| one.revision == other.revision)
+        .map(|harms| {
+            let revision = harms[0].revision;
+            let further = harms
+                .iter()
+                .take(EFFECTS_MAX)
+                .skip(1)
+                .map(|harm| format!("Also, {}. ", harm.summary(client)))
+                .join("");
+            let (undone, advice) = harms[0].advice(state, client);
+            let is_own = harms[0].is_caused_by_own(client);
+            let hint = if is_own {
+                format!("If this is intended, run `raftgate dismiss {revision}`.")
+            } else {
+                "Ask its author.".to_owned()
+            };
+            let text = format!("Since revision {revision}, {}", harms[0].summary(client));
+            Alert {
+                nodes: harms
+                    .iter()
+                    .flat_map(|harm| harm.nodes.clone())
+                    .sorted()
+                    .dedup()
+                    .collect(),
+                since: state.history_at(revision).map(|entry| time(entry.at)),
+                revision: undone,
+                dismissal: (is_own && undone.is_none()).then_some(revision),
+                ..Rule::ChangeHarmful.notice(text, format!("{further}{advice}{hint}"))
+            }
+        });
+    let unexplained = others.iter().map(|harm| Alert {
+        nodes: harm.nodes.clone(),
+        ..Rule::RouteFailing.notice(
+            harm.summary(client),
+            "They used to succeed, and no revision explains it.",
+        )
+    });
+    of_revisions.chain(unexplained).collect()
+}
+
+/// Returns the number of affected requests that have been judged, or else that of connections.
+fn judged_requests(evidence: &Evidence, client: &Principal) -> f64 {
+    let mut sums = [0.0_f64; 2];
+    for (cohort, counts) in &evidence.cohorts {
+        if sees(&counts.former_way, client) || counts.ways.values().any(|way| sees(way, client)) {
+            // A few failures may be the start of harm, so they are no evidence against it.
+            let successes = counts
+                .all_after()
+                .share(|outcome| {
+                    Outcome::is_success(outcome)
+                        && (is_comparable(cohort, counts) || outcome.response.status().is_none())
+                })
+                .part;
+            if cohort.is_unrouted() {
+                sums[1] = sums[1].max(successes);
+            } else {
+                sums[0] += successes;
+            }
+        }
+    }
+    sums[0].max(sums[1])
+}
+
+/// `GET /v1/revisions/{revision}/verdict`
+pub(crate) async fn get(
+    Shares(shared): Shares<Arc<Shared>>,
+    Segments(text): Segments<String>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let client = &call.principal;
+    let state = state_for(&shared, &call).await?;
+    let Some(revision) = text
+        .parse()
+        .ok()
+        .filter(|number| (1..=state.revision().0).contains(number))
+        .map(Revision)
+    else {
+        return Err(Problem::not_found(format!(
+            "revision {text} does not exist; see `raftgate history`"
+        )));
+    };
+    let Hearing {
+        mut cases,
+        harms,
+        missing,
+    } = Hearing::of_all(&shared, Some(revision)).await;
+    let evidence = cases.remove(&revision).unwrap_or_default();
+    let own = harms
+        .iter()
+        .filter(|harm| harm.revision == revision && harm.is_visible(client));
+    let harmful = own
+        .clone()
+        .filter(|harm| harm.is_blamed && harm.symptom.is_harm());
+    let current = harmful
+        .clone()
+        .filter(|harm| !harm.is_over && !harm.is_dismissed)
+        .collect_vec();
+    let requests = judged_requests(&evidence, client);
+    let is_foreign = state.history_at(revision).is_some_and(|entry| {
+        entry.omitted.is_none()
+            && !entry
+                .changes
+                .iter()
+                .any(|change| client.sees(change.key.name.as_str()))
+    });
+    let (result, summary) = match (harmful.clone().next(), evidence.coverage) {
+        _ if !current.is_empty() => ("harm", "it harms its requests".to_owned()),
+        (Some(harm), _) if harm.is_dismissed => ("accepted", format!("its effect was accepted: {}", harm.summary(client))),
+        (Some(harm), _) => ("ended", format!("its harm has ended; it made {} {}", harm.cohort.0.audience(), harm.symptom.describe(&harm.example))),
+        _ if is_foreign && requests == 0.0 => ("unjudged", "its resources and requests are outside your scope".to_owned()),
+(_, Coverage::Unknown) => ("unjudged", "it was not judged, or no longer is: a node follows its recent revisions for an hour, and until it restarts".to_owned()),
+        (_, Coverage::Partial) => ("unjudged", "it was not judged in full, because there were too many other changes or paths".to_owned()),
+        _ if requests < SAMPLES_MIN => ("quiet", format!("too few affected requests to tell ({requests} sampled successes)")),
+        _ => ("harmless", format!("no harm in {requests} sampled requests that it affects")),
+    };
+    let notes = own.filter(|harm| {
+        !harm.is_over && !harm.is_dismissed && (!harm.is_blamed || !harm.symptom.is_harm())
+    });
+    let note = |harm: &Harm| {
+        harm.detail(client)
+            + if harm.is_blamed {
+                ""
+            } else {
+                ", but this revision does not explain it"
+            }
+    };
+    let advice = current.first().map(|harm| harm.advice(&state, client));
+    let verdict = api::RevisionVerdict {
+        revision,
+        result: result.to_owned(),
+        summary,
+        requests: requests as u64,
+        has_traffic: evidence.has_traffic,
+        harm: current
+            .iter()
+            .take(EFFECTS_MAX)
+            .map(|harm| harm.detail(client))
+            .collect(),
+        notes: notes.take(EFFECTS_MAX).map(note).collect(),
+        can_undo: advice.as_ref().is_some_and(|(undone, _)| undone.is_some()),
+        caution: advice
+            .map(|(_, text)| text.trim().to_owned())
+            .filter(|text| !text.is_empty()),
+        missing,
+    };
+    Ok(json_at(StatusCode::OK, state.revision(), &verdict))
+}

@@ -1,0 +1,382 @@
+//! The recent outcomes of one cohort on one node, and its counts for the revisions that affect it.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeSet, VecDeque};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::time::{Duration, Instant};
+
+use itertools::Itertools as _;
+
+use super::changes::{Changes, USES_MAX};
+use super::evidence::{Counts, PERIOD_ENDS};
+use crate::model::Revision;
+use crate::model::trial::{Norm, Outcome, Outcomes, Response, Sender};
+use crate::table::impact::{Observation, Way};
+
+/// The number of requests in a control group.
+const SEEN_MAX: usize = 200;
+/// The number of revisions that are followed at one time.
+const CASES_MAX: usize = 6;
+const JUST_BEFORE: Duration = Duration::from_secs(2);
+/// The time whose requests show whether harm continues.
+pub(super) const LATEST: Duration = Duration::from_secs(10);
+/// The time after the last harmed request at which a notice ends.
+pub(super) const RECENT: Duration = Duration::from_secs(300);
+
+/// One request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Seen {
+    pub(super) at: Instant,
+    pub(super) revision: Revision,
+    pub(super) weight: u32,
+    outcome: Outcome,
+    /// The hashes of the names of the route and the service.
+    target: [u16; 2],
+}
+
+/// The counts for one revision.
+#[derive(Debug)]
+pub(super) struct Case {
+    pub(super) revision: Revision,
+    pub(super) live_at: Instant,
+    counts: Counts,
+    /// Whether a later revision has ended the harm, so that further harm is not its own.
+    is_repaired: bool,
+    suspicion: OnceCell<f64>,
+    /// The target of the whole control group, unless an earlier revision has only just chosen its route.
+    target: Option<[u16; 2]>,
+}
+
+impl Case {
+    fn outcome(&self, seen: &Seen) -> Outcome {
+        let is_moved = self
+            .target
+            .is_some_and(|[route, service]| route != seen.target[0] && service != seen.target[1]);
+        Outcome {
+            is_moved,
+            ..seen.outcome
+        }
+    }
+
+    fn count(&mut self, seen: &Seen, count: i64) {
+        let seconds = seen
+            .at
+            .saturating_duration_since(self.live_at)
+            .as_secs_f64();
+        let period = PERIOD_ENDS.partition_point(|end| *end <= seconds);
+        let outcome = self.outcome(seen);
+        let after = &mut self.counts.after;
+        after.resize(after.len().max(period + 1), Outcomes::default());
+        after[period].add(outcome, count);
+        self.suspicion.take();
+    }
+
+    /// Returns the deviations by which this node's requests have become worse.
+    pub(super) fn suspicion(&self) -> f64 {
+        *self.suspicion.get_or_init(|| self.deviations())
+    }
+
+    fn deviations(&self) -> f64 {
+        let norm = Norm::of(&self.counts.before);
+        let after = self.counts.all_after();
+        let symptoms = after
+            .iter()
+            .filter_map(|(outcome, _)| norm.symptom(&outcome))
+            .sorted()
+            .dedup();
+        let deviations = symptoms.map(|symptom| {
+            let mut before = norm.share(&self.counts.before, symptom);
+            // Other nodes may have the control group.
+            before.all = before.all.max(0.1);
+            norm.share(&after, symptom).deviations_above(before)
+        });
+        deviations.fold(0.0, f64::max)
+    }
+}
+
+/// One cohort on one node.
+#[derive(Debug, Default)]
+pub(super) struct Track {
+    pub(super) seen: VecDeque<Seen>,
+    pub(super) cases: Vec<Case>,
+    /// The port of the `Listener` resource, and the first revision with a request to it.
+    port: Option<(u16, Revision)>,
+    /// The IDs of the resources that the requests in `seen` depend on, each with its last use.
+    uses: Vec<(u64, Instant)>,
+    way: Way,
+    /// The latest revision that has handled a request.
+    revision: Revision,
+    /// The latest revision that has changed one of `uses`.
+    changed: Revision,
+}
+
+impl Track {
+    /// Adds a request, whose dependencies are `uses`.
+    pub(super) fn add(&mut self, observation: &Observation, uses: &[u64], changes: &mut Changes) {
+        let &Observation {
+            at,
+            revision,
+            weight,
+            outcome,
+            ref way,
+            ..
+        } = observation;
+        let oldest = self.seen.front().map(|seen| seen.at);
+        self.uses
+            .retain(|(id, used_at)| !uses.contains(id) && Some(*used_at) >= oldest);
+        self.uses.splice(..0, uses.iter().map(|id| (*id, at)));
+        self.uses.truncate(USES_MAX);
+        self.open_cases(changes, self.revision, revision);
+        self.revision = self.revision.max(revision);
+        // The former port serves a few requests with the table that has the new one.
+        self.port = self.port.or(observation.port.map(|port| (port, revision)));
+        self.way.clone_from(way);
+        self.push(Seen {
+            at,
+            revision,
+            weight,
+            outcome,
+            target: target_of(way),
+        });
+    }
+
+    fn push(&mut self, seen: Seen) {
+        if self.seen.len() == SEEN_MAX {
+            self.seen.pop_front();
+        }
+        self.seen.push_back(seen);
+        self.count(&seen, None, &self.way.clone());
+    }
+
+    fn count(&mut self, seen: &Seen, replaced: Option<Seen>, way: &Way) {
+        for case in self
+            .cases
+            .iter_mut()
+            .filter(|case| case.revision <= seen.revision)
+        {
+            replaced
+                .iter()
+                .for_each(|replaced| case.count(replaced, -1));
+            case.count(seen, 1);
+            case.counts.ways.insert(seen.outcome.response, way.clone());
+        }
+    }
+
+    /// Replaces the outcome of an earlier request. Returns false if it is not known.
+    pub(super) fn amend(&mut self, observation: &Observation) -> bool {
+        let is_same = |seen: &&mut Seen| {
+            seen.at == observation.at && Some(seen.outcome) == observation.replaces
+        };
+        let Some(seen) = self.seen.iter_mut().rfind(is_same) else {
+            return false;
+        };
+        let new = Seen {
+            outcome: observation.outcome,
+            target: target_of(&observation.way),
+            ..*seen
+        };
+        let old = std::mem::replace(seen, new);
+        self.count(&new, Some(old), &observation.way);
+        true
+    }
+
+    /// Counts the last requests once more as refused, if their port has closed. That hides the real attempts.
+    pub(super) fn check_port(&mut self, open: &BTreeSet<u16>, revision: Revision, now: Instant) {
+        let Some((_, first)) = self.port.take_if(|(port, _)| !open.contains(port)) else {
+            return;
+        };
+        let outcome = Outcome {
+            response: Response::REFUSED,
+            sender: Sender::Gateway,
+            ..Outcome::default()
+        };
+        for seen in self
+            .since(now.checked_sub(LATEST))
+            .filter(|seen| seen.revision >= first && seen.outcome.is_success())
+            .copied()
+            .collect_vec()
+        {
+            self.push(Seen {
+                at: now,
+                revision,
+                outcome,
+                ..seen
+            });
+        }
+    }
+
+    /// Starts to follow the revisions after `after`, up to `last`, that affect the cohort.
+    pub(super) fn open_cases(&mut self, changes: &mut Changes, after: Revision, last: Revision) {
+        let touching = changes.touching(self.uses.iter().map(|(id, _)| *id), after, last);
+        let is_new = self.revision == Revision::ZERO;
+        let excess = touching
+            .len()
+            .saturating_sub(if is_new { 1 } else { CASES_MAX });
+        for (index, (revision, causes)) in touching.into_iter().enumerate() {
+            if let Some(known) = self.cases.iter_mut().find(|case| case.revision == revision) {
+                known.counts.causes.extend(causes);
+            } else if let Some(live_at) = changes.live_at(revision).filter(|_| index >= excess) {
+                if self.cases.len() == CASES_MAX
+                    && let Some(least) = self
+                        .cases
+                        .iter()
+                        .position_min_by_key(|case| case.suspicion() as u32 / 2)
+                {
+                    changes.skip(self.cases.remove(least).revision);
+                }
+                self.note_repairs();
+                self.cases.push(self.new_case(revision, live_at, causes));
+                self.changed = self.changed.max(revision);
+            } else if !is_new {
+                changes.skip(revision);
+            }
+        }
+    }
+
+    fn note_repairs(&mut self) {
+        let latest = Outcomes::from_iter(
+            self.seen
+                .iter()
+                .filter(|seen| seen.revision >= self.changed)
+                .map(|seen| seen.outcome),
+        );
+        for case in self
+            .cases
+            .iter_mut()
+            .filter(|case| case.revision < self.changed)
+        {
+            let norm = Norm::of(&case.counts.before);
+            let [all, latest] = [&case.counts.all_after(), &latest]
+                .map(|outcomes| outcomes.share(|outcome| norm.symptom(outcome).is_some()));
+            case.is_repaired |= latest.all * all.value() >= 1.5
+                && 3.0 * latest.value() < all.value()
+                && case.suspicion() > 2.0;
+        }
+    }
+
+    fn new_case(&self, revision: Revision, live_at: Instant, causes: Vec<u64>) -> Case {
+        let control = self.control_group();
+        let last_at = control.last().map_or(live_at, |seen| seen.at);
+        let just_before = control
+            .iter()
+            .filter(|seen| seen.at + JUST_BEFORE >= live_at || seen.at == last_at);
+        let first = self.cases.iter().find_map(|case| case.target);
+        let target = control
+            .iter()
+            .map(|seen| seen.target)
+            .all_equal_value()
+            .ok();
+        Case {
+            revision,
+            live_at,
+            is_repaired: false,
+            suspicion: OnceCell::new(),
+            target: target.filter(|[route, _]| first.is_none_or(|[first, _]| first == *route)),
+            counts: Counts {
+                causes: causes.into_iter().collect(),
+                before: control.iter().map(|seen| seen.outcome).collect(),
+                just_before: just_before.map(|seen| seen.outcome).collect(),
+                former_way: self.way.clone(),
+                ..Counts::default()
+            },
+        }
+    }
+
+    /// Returns the requests of the configurations that have behaved like the last one. An earlier outage
+    /// would hide its own repetition.
+    fn control_group(&self) -> Vec<&Seen> {
+        let eras = self.seen.iter().chunk_by(|seen| {
+            self.cases
+                .iter()
+                .filter(|case| case.revision <= seen.revision)
+                .count()
+        });
+        let eras = eras
+            .into_iter()
+            .map(|(_, era)| era.collect_vec())
+            .collect_vec();
+        let usual = |era: &[&Seen]| {
+            let kinds = era.iter().map(|seen| {
+                (
+                    seen.outcome.response.class(),
+                    seen.outcome.media,
+                    seen.outcome.is_unshared,
+                    seen.target[0],
+                )
+            });
+            kinds
+                .sorted()
+                .dedup_with_count()
+                .max()
+                .map(|(_, kind)| kind)
+        };
+        let present = eras.last().and_then(|era| usual(era));
+        eras.into_iter()
+            .filter(|era| era.len() < 3 || usual(era) == present)
+            .flatten()
+            .collect()
+    }
+
+    pub(super) fn since(&self, start: Option<Instant>) -> impl Iterator<Item = &Seen> {
+        self.seen.iter().filter(move |seen| Some(seen.at) >= start)
+    }
+
+    /// Returns the time before which requests were forgotten, if any were.
+    pub(super) fn horizon(&self) -> Option<Instant> {
+        self.seen
+            .front()
+            .filter(|_| self.seen.len() == SEEN_MAX)
+            .map(|seen| seen.at)
+    }
+
+    /// Returns the counts of a case. All requests to the cohort's host are known from `start` to `end`.
+    pub(super) fn counts(&self, case: &Case, start: Option<Instant>, end: Instant) -> Counts {
+        if case.is_repaired {
+            return Counts {
+                repairs: 1,
+                ..case.counts.clone()
+            };
+        }
+        let latest = self
+            .since(end.checked_sub(LATEST).max(start))
+            .filter(|seen| seen.revision >= self.changed);
+        let mut counts = Counts {
+            latest: latest.map(|seen| case.outcome(seen)).collect(),
+            is_superseded: self.changed > case.revision,
+            ..case.counts.clone()
+        };
+        for seen in self
+            .since(start)
+            .filter(|seen| seen.revision >= case.revision)
+        {
+            counts.recent.add(case.outcome(seen), seen.weight.into());
+        }
+        counts
+    }
+
+    /// Returns an estimate of the memory.
+    pub(super) fn byte_count(&self) -> usize {
+        const NAMES: usize = 400;
+        let of_case = |Case { counts, .. }: &Case| {
+            let lists = counts
+                .after
+                .iter()
+                .chain([&counts.before, &counts.just_before]);
+            size_of::<Case>()
+                + NAMES * (1 + counts.ways.len())
+                + lists
+                    .map(|list| size_of::<Outcomes>() + list.byte_count())
+                    .sum::<usize>()
+        };
+        size_of::<Track>()
+            + NAMES
+            + self.seen.capacity() * size_of::<Seen>()
+            + size_of_val(&*self.uses)
+            + self.cases.iter().map(of_case).sum::<usize>()
+    }
+}
+
+fn target_of(way: &Way) -> [u16; 2] {
+    [&way.route, &way.service]
+        .map(|name| BuildHasherDefault::<DefaultHasher>::new().hash_one(name) as u16)
+}

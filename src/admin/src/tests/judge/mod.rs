@@ -1,0 +1,268 @@
+//! Tests the judge of revisions in simulated time. The scenario `catalogue` has real nodes and clients.
+
+mod world;
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use self::world::{World, catalogue, outcome};
+use crate::Cluster as _;
+use crate::judge::evidence::{self, Coverage};
+use crate::judge::harm;
+use crate::judge::suspect::undo_risk;
+use crate::judge::watch::Watch;
+use crate::model::trial::Symptom;
+use crate::table::impact::Observation;
+
+const FAILS: &str = "500 backend";
+
+fn timeout(seconds: u32) -> Value {
+    json!({"Route/a-api": {"rule": {"timeouts": {"request": format!("{seconds}s")}}}})
+}
+
+async fn shop(nodes: usize, errors: f64) -> World {
+    let mut world = World::new(&catalogue()["base"], nodes).await;
+    world.run(30.0, "", FAILS, errors);
+    world
+}
+
+#[tokio::test]
+async fn each_mistake_is_named_within_15_seconds_and_no_harmless_change_is() {
+    let catalogue = catalogue();
+    for (list, count) in [("mistakes", 40), ("harmless", 20)] {
+        let cases = catalogue[list].as_object().unwrap();
+        assert_eq!(cases.len(), count);
+        for (name, case) in cases {
+            let [client, effect, event] =
+                ["client", "effect", "event"].map(|field| case[field].as_str().unwrap_or_default());
+            let errors = if client == "flaky" { 0.2 } else { 0.0 };
+            let mut world = World::new(&catalogue["base"], 3).await;
+            world.run(10.0, client, FAILS, errors);
+            let revision = world.change(&case["change"]).await;
+            if event == "dismissal" {
+                world
+                    .api
+                    .send(
+                        "POST /v1/dismissals",
+                        &[],
+                        json!({"revision": revision}).to_string(),
+                    )
+                    .await;
+            }
+            world.run(case["delay"].as_f64().unwrap_or(0.0), client, "", 0.0);
+            let (effect, share) = if effect.is_empty() {
+                (FAILS, errors)
+            } else {
+                (effect, case["share"].as_f64().unwrap_or(1.0))
+            };
+            let mut blamed = BTreeSet::new();
+            for second in 0..15 {
+                for number in (0..30).filter(|_| event == "scanner") {
+                    world.send(&format!("/api/s{second}/n{number}"), "404 backend");
+                }
+                world.run(1.0, client, effect, share);
+                blamed.extend(world.blamed());
+            }
+            assert_eq!(
+                blamed,
+                BTreeSet::from_iter((list == "mistakes").then_some(revision)),
+                "{name}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_revision_at_which_the_harm_began_is_named_until_its_repair() {
+    for (errors, gap) in [(0.05, 60.0), (0.05, 1.0), (0.0, 0.3)] {
+        let mut world = shop(3, errors).await;
+        assert_eq!(world.blamed(), []);
+        world.change(&timeout(1)).await;
+        world.run(gap, "", FAILS, errors);
+        let breaking = world.change(&timeout(2)).await;
+        world.run(gap, "", FAILS, 1.0);
+        world.change(&timeout(3)).await;
+        world.run(5.0, "", FAILS, 1.0);
+        assert_eq!(world.blamed(), [breaking], "{gap}");
+        world.change(&timeout(4)).await;
+        world.run(3.0, "", FAILS, errors);
+        assert_eq!(world.blamed(), [], "{gap}");
+        let again = world.change(&timeout(5)).await;
+        world.run(0.5, "", FAILS, 1.0);
+        assert_eq!(world.blamed(), [], "{gap}");
+        world.run(3.0, "", FAILS, 1.0);
+        assert_eq!(world.blamed(), [again], "{gap}");
+    }
+}
+
+#[tokio::test]
+async fn a_change_during_an_outage_is_not_its_cause() {
+    let mut world = shop(3, 0.0).await;
+    world.run(2.0, "", FAILS, 1.0);
+    world.change(&timeout(1)).await;
+    world.run(10.0, "", FAILS, 1.0);
+    assert_eq!(world.blamed(), []);
+}
+
+#[tokio::test]
+async fn thirty_nodes_notice_as_quickly_as_one_and_retries_are_no_harm() {
+    for nodes in [1, 30] {
+        let mut world = shop(nodes, 0.0).await;
+        world.change(&timeout(1)).await;
+        world.run(1.2, "", "retried", 1.0);
+        assert_eq!(
+            Vec::from_iter(
+                world
+                    .harms()
+                    .iter()
+                    .map(|harm| (harm.symptom, harm.symptom.is_harm()))
+            ),
+            [(Symptom::Retried, false)]
+        );
+    }
+}
+
+#[tokio::test]
+async fn paths_that_never_repeat_are_compared_in_bounded_memory() {
+    let mut world = shop(1, 0.0).await;
+    let mut revisions = Vec::new();
+    for (count, effect) in [(8_000, ""), (20, "404 backend")] {
+        revisions.push(world.change(&timeout(count)).await);
+        for _ in 0..count {
+            let word = String::from_iter((0..12).map(|_| world.random.lowercase()));
+            world.now += Duration::from_millis(10);
+            world.send(&format!("/api/{word}"), effect);
+        }
+        world.tick();
+    }
+    assert_eq!(world.blamed(), revisions[1..]);
+    assert!(world.nodes[0].0.byte_count() <= 2 << 20);
+}
+
+#[tokio::test]
+async fn a_revision_among_too_many_says_that_it_was_not_judged() {
+    let mut world = shop(1, 0.0).await;
+    let mut revisions = BTreeSet::new();
+    for number in 1..=500 {
+        revisions.insert(world.change(&timeout(number)).await);
+    }
+    world.run(2.0, "", FAILS, 1.0);
+    let cases = world.cases(&revisions);
+    assert_eq!(
+        cases
+            .values()
+            .filter(|evidence| evidence.coverage == Coverage::Partial)
+            .count(),
+        494
+    );
+    assert_eq!(world.blamed(), [*revisions.last().unwrap()]);
+}
+
+#[tokio::test]
+async fn an_undo_that_weakens_a_guard_or_restores_a_credential_is_marked() {
+    let catalogue = catalogue();
+    for (name, is_risky) in [
+        ("a wrong network", true),
+        ("a misspelt path", true),
+        ("a misspelt host", false),
+        ("a limit per hour for one per second", true),
+        ("a guard for all routes", true),
+        ("a failing script", true),
+        ("a key replaced too early", true),
+        ("TLS 1.3 for old clients", true),
+        ("the PROXY protocol without a balancer", true),
+        ("a missing intermediate", false),
+        ("a wrong port of a listener", false),
+        ("a misspelt origin", false),
+        ("a lost rewrite", false),
+        ("a deleted service", false),
+    ] {
+        let mut world = World::new(&catalogue["base"], 0).await;
+        let revision = world.change(&catalogue["mistakes"][name]["change"]).await;
+        assert_eq!(
+            undo_risk(&world.api.cluster.state(), revision).is_some(),
+            is_risky,
+            "{name}"
+        );
+    }
+}
+
+/// The traffic changes its rate every second. The backend has steady errors, and an outage of up to five
+/// seconds every ten minutes on average. `RAFTGATE_JUDGE_SEEDS` sets the number of revisions.
+#[tokio::test]
+async fn harmless_revisions_are_rarely_blamed() {
+    let seeds = std::env::var("RAFTGATE_JUDGE_SEEDS").map_or(1_000, |text| text.parse().unwrap());
+    let mut world = World::new(&catalogue()["base"], 0).await;
+    let era = |world: &World| {
+        (
+            world.api.live.load(),
+            ["/api/a", "/api/b", "/api/c"].map(|path| Observation {
+                uses: world.request(path).uses[1..2].to_vec(),
+                ..world.request(path)
+            }),
+        )
+    };
+    let before = era(&world);
+    let revision = world.change(&timeout(1)).await;
+    let eras = [before, era(&world)];
+    let state = world.api.cluster.state();
+    let is_blamed = |seed: &u64| {
+        let mut random = fastrand::Rng::with_seed(*seed);
+        let errors = [0.0, 0.01, 0.05, 0.2][*seed as usize % 4];
+        let mut watch = Watch::default();
+        let mut outage = (0, 0.0);
+        (0..60).any(|second| {
+            let (table, requests) = &eras[usize::from(second >= 30)];
+            if random.u32(..600) == 0 {
+                outage = (second + random.u64(1..=5), 0.3 + random.f64());
+            }
+            let count = [0, 2, 5, 10, 40][random.usize(..5)];
+            let now = world.now + Duration::from_secs(second + 1);
+            let observations = (0..count).map(|_| {
+                let path = random.usize(..3);
+                let share = if second < outage.0 {
+                    outage.1
+                } else {
+                    errors * path as f64
+                };
+                Observation {
+                    at: now - Duration::from_millis(random.u64(..1000)),
+                    outcome: outcome(if random.f64() < share { FAILS } else { "" }),
+                    ..requests[path].clone()
+                }
+            });
+            watch.advance(table, &state, observations.collect(), now);
+            let harms = || {
+                harm::find(
+                    &evidence::sum(vec![(1, watch.evidence(&[revision].into(), table, now))]),
+                    &state,
+                )
+            };
+            second >= 30 && harms().iter().any(|harm| harm.is_reported())
+        })
+    };
+    let blamed = (0..seeds).filter(is_blamed).count() as u64;
+    writeln!(
+        std::io::stderr(),
+        "{blamed} of {seeds} harmless revisions got a notice"
+    )
+    .unwrap();
+    assert!(200 * blamed < seeds);
+}
+
+#[tokio::test]
+async fn a_port_may_lag_behind_its_table() {
+    for (change, effect) in [
+        (json!({"port": 9}), "absent"),
+        (json!({"bodyBytesMax": "1KiB"}), "413 gateway"),
+    ] {
+        let mut world = shop(1, 0.0).await;
+        let revision = world.change(&json!({"Listener/a": change})).await;
+        world.run(1.5, "", "", 0.0);
+        world.run(2.0, "", effect, 1.0);
+        assert_eq!(world.blamed(), [revision], "{effect}");
+    }
+}

@@ -1,0 +1,267 @@
+//! Nodes with real tables and simulated requests, in simulated time.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use http::{HeaderMap, Method};
+use serde_json::{Map, Value, json};
+
+use crate::Cluster as _;
+use crate::judge::evidence::{self, Cases};
+use crate::judge::harm::{self, Harm};
+use crate::judge::watch::Watch;
+use crate::model::trial::{Media, Outcome, Response, Sender};
+use crate::model::{Kind, Name, ResourceKey, Revision};
+use crate::table::RequestView;
+use crate::table::impact::{Cohort, Observation};
+use crate::tests::api::{Api, put_operation};
+use crate::tests::certificates::{TestCertificate, raise};
+
+pub(super) const HOST: &str = "a.shop.test";
+
+pub(super) fn catalogue() -> Value {
+    let mut text = std::fs::read_to_string(raftgate_testing::in_repository(
+        "tests/fixtures/catalogue.yaml",
+    ))
+    .unwrap()
+    .replace('$', "a");
+    for (index, word) in ["API", "GREEN", "SITE", "DEAD", "SLOW", "RESETTING"]
+        .iter()
+        .enumerate()
+    {
+        text = text.replace(word, &format!("'127.0.0.1:900{index}'"));
+    }
+    text = text.replace("[GRPC]", "['127.0.0.1:9009']");
+    for (index, word) in ["HTTPS", "TCP", "TLS", "SPARE"].iter().enumerate() {
+        text = text.replace(&format!("{word}_PORT"), &format!("800{index}"));
+    }
+    serde_norway::from_str(&text).unwrap()
+}
+
+/// Parses an effect of the catalogue. Any other text is a success.
+pub(super) fn outcome(effect: &str) -> Outcome {
+    let good = Outcome {
+        media: Some(Media::Data),
+        ..Outcome::default()
+    };
+    match effect.split_once(' ').unwrap_or((effect, "")) {
+        ("html", _) => Outcome {
+            media: Some(Media::Html),
+            ..good
+        },
+        ("slow", _) => Outcome {
+            delay: Outcome::delay_of(Duration::from_millis(500)),
+            ..good
+        },
+        ("unshared", _) => Outcome {
+            is_unshared: true,
+            ..good
+        },
+        ("retried", _) => Outcome {
+            is_retried: true,
+            ..good
+        },
+        ("broken", _) => Outcome {
+            response: Response::BROKEN,
+            ..good
+        },
+        ("unconnected", _) => Outcome {
+            response: Response::UNCONNECTED,
+            ..Outcome::default()
+        },
+        (_, "") => good,
+        (status, sender) => Outcome {
+            response: Response(status.parse().unwrap()),
+            sender: match sender {
+                "backend" => Sender::Backend,
+                "policy" => Sender::Policy,
+                _ => Sender::Gateway,
+            },
+            ..Outcome::default()
+        },
+    }
+}
+
+pub(super) struct World {
+    pub(super) api: Api,
+    pub(super) now: Instant,
+    pub(super) random: fastrand::Rng,
+    pub(super) nodes: Vec<(Watch, Vec<Observation>)>,
+    specs: Map<String, Value>,
+}
+
+impl World {
+    /// Starts nodes with the catalogue's shop.
+    pub(super) async fn new(base: &Value, nodes: usize) -> World {
+        let mut world = World {
+            api: Api::with_keys(&[7]),
+            now: Instant::now(),
+            random: fastrand::Rng::with_seed(1),
+            nodes: (0..nodes).map(|_| Default::default()).collect(),
+            specs: Map::new(),
+        };
+        raise(&world.api, crate::model::limits::FEATURE_LEVEL_MAX);
+        world.tick();
+        world.change(base).await;
+        world
+    }
+
+    pub(super) async fn change(&mut self, change: &Value) -> Revision {
+        let operations = Vec::from_iter(change.as_object().unwrap().iter().map(|(id, fields)| {
+            let (kind, name) = id.split_once('/').unwrap();
+            let spec = self.specs.entry(id).or_insert(json!({}));
+            match fields {
+                Value::Null => return json!({"op": "delete", "kind": kind, "name": name}),
+                Value::Object(fields) => {
+                    for (field, value) in fields {
+                        match value.as_object().filter(|_| field == "rule") {
+                            Some(rule) => spec["rules"][0]
+                                .as_object_mut()
+                                .unwrap()
+                                .extend(rule.clone()),
+                            None => spec[field] = value.clone(),
+                        }
+                    }
+                }
+                _ => *spec = TestCertificate::new(&[HOST]).spec(),
+            }
+            put_operation(kind, name, spec)
+        }));
+        let response = self
+            .api
+            .send(
+                "POST /v1/transactions",
+                &[],
+                json!({"operations": operations}).to_string(),
+            )
+            .await;
+        assert_eq!(
+            response.body["changed"], true,
+            "{}: {change}",
+            response.text
+        );
+        Revision(self.api.revision())
+    }
+
+    /// Describes a request of one of the catalogue's clients, or one for a path.
+    pub(super) fn request(&self, client: &str) -> Observation {
+        let table = self.api.live.load();
+        let key = |kind| ResourceKey::new(kind, Name::new("a").unwrap());
+        let unmatched = |cohort| Observation::new(&table, cohort, None, 1, self.now);
+        let (method, host, path) = match client {
+            "connection" => return unmatched(Cohort::of_connection("a", HOST)),
+            "tcp" => {
+                return Observation {
+                    uses: vec![key(Kind::TCP_ROUTE)],
+                    ..unmatched(Cohort::of_stream("a-tcp", ""))
+                };
+            }
+            "tls" => {
+                return Observation {
+                    uses: vec![key(Kind::TLS_ROUTE)],
+                    ..unmatched(Cohort::of_stream("a-tls", HOST))
+                };
+            }
+            "grpc" => (Method::POST, "a-grpc.shop.test", "/shop.Orders/List"),
+            "post" => (Method::POST, HOST, "/api/orders"),
+            "page" => (Method::GET, HOST, "/"),
+            path if path.starts_with('/') => (Method::GET, HOST, path),
+            _ => (Method::GET, HOST, "/api/orders/4711"),
+        };
+        let headers = &HeaderMap::from_iter((client == "grpc").then(|| {
+            (
+                http::header::CONTENT_TYPE,
+                "application/grpc".parse().unwrap(),
+            )
+        }));
+        let matched = table.find(&RequestView {
+            listener: "a",
+            host,
+            path,
+            query: None,
+            method: &method,
+            headers,
+        });
+        let rule = matched
+            .as_ref()
+            .map(|matched| (matched.rule.kind(), &*matched.rule));
+        let mut observation = Observation::new(
+            &table,
+            Cohort::of_request("a", host, method.as_str(), path),
+            rule,
+            1,
+            self.now,
+        );
+        observation.way.service =
+            rule.and_then(|(_, rule)| Some(rule.rule.backend_refs.first()?.name.to_string()));
+        observation
+            .uses
+            .extend(path.starts_with("/api").then(|| key(Kind::Consumer)));
+        observation
+    }
+
+    pub(super) fn send(&mut self, client: &str, effect: &str) {
+        let observation = Observation {
+            outcome: outcome(effect),
+            ..self.request(client)
+        };
+        let node = self.random.usize(..self.nodes.len());
+        self.nodes[node].1.push(observation);
+    }
+
+    /// Sends ten requests a second, of which `share` have the effect.
+    pub(super) fn run(&mut self, seconds: f64, client: &str, effect: &str, share: f64) {
+        for _ in 0..(10.0 * seconds) as u32 {
+            self.now += Duration::from_millis(100);
+            match if self.random.f64() < share {
+                effect
+            } else {
+                ""
+            } {
+                "absent" => {}
+                "unconnected" => self.send("connection", effect),
+                effect => {
+                    self.send("connection", "");
+                    self.send(client, effect);
+                }
+            }
+        }
+        self.tick();
+    }
+
+    pub(super) fn tick(&mut self) {
+        for (watch, pending) in &mut self.nodes {
+            watch.advance(
+                &self.api.live.load(),
+                &self.api.cluster.state(),
+                std::mem::take(pending),
+                self.now,
+            );
+        }
+    }
+
+    pub(super) fn cases(&self, revisions: &BTreeSet<Revision>) -> Cases {
+        let reports = self
+            .nodes
+            .iter()
+            .map(|(watch, _)| watch.evidence(revisions, &self.api.live.load(), self.now));
+        evidence::sum((1..).zip(reports).collect())
+    }
+
+    /// Returns the current harm that has a revision.
+    pub(super) fn harms(&self) -> Vec<Harm> {
+        let suspects = self
+            .nodes
+            .iter()
+            .flat_map(|(watch, _)| watch.suspects(0.0, self.now));
+        let mut harms = harm::find(&self.cases(&suspects.collect()), &self.api.cluster.state());
+        harms.retain(|harm| harm.is_blamed && !harm.is_over && !harm.is_dismissed);
+        harms
+    }
+
+    pub(super) fn blamed(&self) -> Vec<Revision> {
+        BTreeSet::from_iter(self.harms().iter().map(|harm| harm.revision))
+            .into_iter()
+            .collect()
+    }
+}

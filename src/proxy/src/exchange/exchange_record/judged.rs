@@ -1,0 +1,62 @@
+//! Passes the facts about a sampled or tried request on to its shape and its outcome.
+
+use super::ExchangeRecord;
+use crate::exchange::draw::set_cookies;
+use crate::model::trial::{Response, Sender};
+use crate::model::{Kind, Name, ResourceKey};
+
+impl ExchangeRecord {
+    /// Returns true if the response is that of a backend, a file or the cache.
+    pub(super) fn is_of_backend(&self) -> bool {
+        self.error.is_none() && (self.attempts > 0 || !self.status.is_redirection())
+    }
+
+    /// Counts the response's headers, and adds the cookies of trials.
+    #[cold]
+    pub(crate) fn note_headers(&self, head: &mut http::Response<()>) {
+        if let Some(part) = &self.trial {
+            set_cookies(&part.cookies, head.headers_mut());
+        }
+        if let Some(watched) = &self.watched {
+            watched.describe(|observation| {
+                observation.way.service = self
+                    .service
+                    .as_ref()
+                    .map(|service| service.id.name.to_string())
+            });
+            let sender = if self.is_of_backend() {
+                Sender::Backend
+            } else {
+                Sender::Gateway
+            };
+            watched.note_headers(head, sender, self.attempts > 1);
+        }
+    }
+
+    /// Records that the gateway or the backend has broken the response off.
+    pub(crate) fn note_broken(&self) {
+        if let Some(watched) = &self.watched {
+            watched.note(Response::BROKEN);
+        }
+    }
+
+    pub(super) fn note_policy(&mut self, policy: &Name) {
+        if let Some(shape) = &mut self.shape {
+            shape.note_policy(policy);
+        }
+        if let Some(watched) = &self.watched {
+            watched.describe(|observation| observation.way.policy = Some(policy.to_string()));
+        }
+    }
+
+    #[inline]
+    pub(super) fn note_consumer(&self, consumer: &Name) {
+        if let Some(watched) = &self.watched {
+            watched.describe(|observation| {
+                observation
+                    .uses
+                    .push(ResourceKey::new(Kind::Consumer, consumer.clone()))
+            });
+        }
+    }
+}
