@@ -71,5 +71,6 @@ mod targets;
 mod teams;
 mod trials;
 mod uploads;
+mod verify;
 mod versions;
 mod writer;

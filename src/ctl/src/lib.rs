@@ -53,6 +53,7 @@ mod secrets;
 mod show;
 mod stored;
 mod trial;
+mod verify;
 mod watch;
 
 use std::process::ExitCode;
@@ -85,7 +86,7 @@ use crate::observe::within_patience;
 
 /// The exit status of a `diff` or an `ingress check` that found differences.
 const DIFFERS: u8 = 3;
-/// The exit status of a dry run that exceeds `--max-harm`, or of an aborted trial.
+/// The exit status of a dry run that exceeds `--max-harm`, of an aborted trial, or of a harmful revision.
 const TOO_HARMFUL: u8 = 4;
 
 /// Runs a command against the nodes listed in `connection`, and returns the exit status.
@@ -273,6 +274,10 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             rollback::undo(&client, revision, &options).await
         }
         ClientCommand::Trial(command) => trial::run(&client, &command).await,
+        ClientCommand::Verify { revision } => {
+            verify::run(&client, Revision(revision), &connection.verification).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
         ClientCommand::Dismiss { revision } => impact::dismiss(&client, revision).await,
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
@@ -293,7 +298,9 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::Logout(arguments) => invalidations::log_out(&client, &arguments).await,
         ClientCommand::Whoami { output } => access::whoami(&client, output).await,
     };
-    result.map(|()| ExitCode::SUCCESS)
+    result?;
+    verify::after_write(&client, &connection.verification).await?;
+    Ok(ExitCode::SUCCESS)
 }
 
 #[cfg(test)]

@@ -357,7 +357,7 @@ impl Connection {
     }
 
     pub(super) fn internal(&self) -> internal::Connection {
-        copy!(self => internal::Connection { server, token, ca, cert, key, timeout, message })
+        copy!(self => internal::Connection { server, token, ca, cert, key, timeout, message; verification: Default::default(), })
     }
 }
 

@@ -130,6 +130,11 @@ pub enum ClientCommand {
     /// Show, promote or abort the changes that were started with --trial
     #[command(subcommand)]
     Trial(super::TrialCommand),
+    /// Watch the requests of a revision, and exit with status 4 if it harms them
+    Verify {
+        /// Revision to judge
+        revision: u64,
+    },
     /// Stop reporting a revision's harm, holes and lost guards, because they are intended
     Dismiss {
         /// Revision that `status` names
@@ -192,6 +197,7 @@ impl ClientCommand {
                 | ClientCommand::History { .. }
                 | ClientCommand::Status { .. }
                 | ClientCommand::Top(_)
+                | ClientCommand::Verify { .. }
                 | ClientCommand::Tail(_)
                 | ClientCommand::Watch { .. }
                 | ClientCommand::Trial(
@@ -312,6 +318,9 @@ pub struct Connection {
     /// Reason for a change, kept in the history and the audit log
     #[arg(long, short, global = true, value_name = "TEXT", value_parser = message)]
     pub message: Option<String>,
+    /// The verification
+    #[command(flatten)]
+    pub verification: super::Verification,
 }
 
 /// Flags of `apply`.
@@ -424,6 +433,12 @@ pub struct RouteArguments {
     /// `--to v1=90 --to v2=10`
     #[arg(long, value_name = "SERVICE[=WEIGHT]|HOST:PORT", value_delimiter = ',')]
     pub to: Vec<String>,
+    /// Dry run: validate and show the changes
+    #[arg(long)]
+    pub dry_run: bool,
+    /// The prediction
+    #[command(flatten)]
+    pub impact: super::ImpactArguments,
     /// Wait until all nodes serve the change
     #[arg(long)]
     pub wait: bool,

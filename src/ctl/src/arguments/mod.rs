@@ -37,13 +37,26 @@ pub use self::trial::*;
 use crate::config::Overrides;
 use crate::model::secret_text::HIDDEN;
 
+/// The commands that accept the flags of [`Verification`].
+const VERIFIED: [&str; 9] = [
+    "apply",
+    "delete",
+    "route",
+    "consumer",
+    "certificate",
+    "rollback",
+    "undo",
+    "trial",
+    "verify",
+];
+
 /// The command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences, 4 --max-harm is exceeded or a trial is aborted."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences, 4 --max-harm is exceeded, a trial is aborted or --verify finds harm."
 )]
 pub struct Arguments {
     /// The command to run.
@@ -94,7 +107,11 @@ impl Arguments {
             });
         command.mut_subcommands(|command| match command.get_name() {
             "certificate" => command.args(renamed.clone()),
-            name if ClientCommand::has_subcommand(name) => command,
+            name if VERIFIED.contains(&name) => command,
+            name if ClientCommand::has_subcommand(name) => command.args(
+                hidden()
+                    .filter(|option| matches!(option.get_long(), Some("verify" | "undo-on-harm"))),
+            ),
             _ => command.args(hidden()),
         })
     }
@@ -123,6 +140,21 @@ impl Arguments {
             );
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
+        if let Some(name) = matches.subcommand_name().filter(|name| {
+            arguments.connection.verification.is_wanted() && !VERIFIED.contains(name)
+        }) {
+            let message = format!(
+                "--verify and --undo-on-harm cannot be used with `{name}`, which creates no revision"
+            );
+            return Err(command.error(ErrorKind::ArgumentConflict, message));
+        }
+        let mut levels = std::iter::successors(Some(&matches), |level| Some(level.subcommand()?.1));
+        if arguments.connection.verification.is_wanted()
+            && levels.any(|level| matches!(level.try_get_one("detach"), Ok(Some(true))))
+        {
+            let message = "--verify and --undo-on-harm wait for the revision, so remove --detach";
+            return Err(command.error(ErrorKind::ArgumentConflict, message));
+        }
         let writes = matches!(&arguments.command, Command::Client(client) if client.writes());
         if arguments.connection.message.is_some() && !writes {
             let message = "--message cannot be used with a command that changes nothing";
@@ -142,7 +174,9 @@ fn with_joined_duration<T: Into<OsString>>(words: impl IntoIterator<Item = T>) -
     let mut joined: Vec<OsString> = Vec::new();
     for word in words.into_iter().map(Into::into) {
         match (joined.last_mut(), word.to_str()) {
-            (Some(flag), Some(text)) if flag == "--trial" && is_duration(text) => {
+            (Some(flag), Some(text))
+                if (flag == "--trial" || flag == "--verify") && is_duration(text) =>
+            {
                 flag.push(format!("={text}"));
             }
             _ => joined.push(word),

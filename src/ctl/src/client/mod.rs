@@ -29,6 +29,7 @@ use uuid::Uuid;
 
 use super::arguments::Connection;
 use crate::api::{AccessResult, Problem, WriteOutcome, WriteResult};
+use crate::model::Revision;
 use crate::tls::{ClientFiles, advice, client_config};
 pub(super) use download::OtherCluster;
 pub(super) use upload::RESPONSE_TIME_MAX;
@@ -103,6 +104,8 @@ pub(super) struct Client {
     preferred: Arc<AtomicUsize>,
     /// The total time of the slow calls since the last quick one.
     slow_millis: Arc<AtomicU64>,
+    /// The last revision that this client has created, or 0.
+    written: Arc<AtomicU64>,
     token: Option<String>,
     /// The account to act as, if the credential has several.
     account: Option<String>,
@@ -182,6 +185,7 @@ impl Client {
             servers,
             preferred: Arc::default(),
             slow_millis: Arc::default(),
+            written: Arc::default(),
             // A secret from a file or a CI system often ends with a line break.
             token: connection
                 .token
@@ -208,6 +212,25 @@ impl Client {
         Client {
             message: Some(message.to_owned()),
             ..self.clone()
+        }
+    }
+
+    /// Returns the last revision that this client has created.
+    pub(super) fn written_revision(&self) -> Option<Revision> {
+        Some(Revision(self.written.load(Ordering::Relaxed)))
+            .filter(|revision| *revision != Revision::ZERO)
+    }
+
+    /// Notes the revision if a response is that of a change of resources, or of a promoted trial.
+    fn note_revision(&self, response: &Value) {
+        let is_write = response["changed"] == true
+            && response["dryRun"] != true
+            && response["results"].is_array();
+        if let Some(revision) = response["revision"]
+            .as_u64()
+            .filter(|_| is_write || response["state"] == "promoted")
+        {
+            self.written.store(revision, Ordering::Relaxed);
         }
     }
 
@@ -288,6 +311,7 @@ impl Client {
 
     async fn call<T: DeserializeOwned>(&self, call: &Call<'_>) -> Result<T, CallError> {
         let (_, response) = self.first_response(call).await?;
+        self.note_revision(&response);
         Ok(serde_json::from_value(response)?)
     }
 

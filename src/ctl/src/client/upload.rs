@@ -110,7 +110,10 @@ impl Client {
             is_sent: matches!(*progress.borrow_and_update(), Progress::Sent(_)),
         })?;
         match Attempt::of(server, status, bytes)? {
-            Attempt::Succeeded(response) => Ok(serde_json::from_value(response)?),
+            Attempt::Succeeded(response) => {
+                self.note_revision(&response);
+                Ok(serde_json::from_value(response)?)
+            }
             Attempt::Refused(problem) => Err(CallError::Refused(problem)),
             Attempt::Unreachable { reason, .. } => Err(CallError::Unreachable(vec![reason])),
         }

@@ -63,6 +63,7 @@ impl Node {
         let cert = None;
         let key = None;
         let connection = Connection {
+            verification: Default::default(),
             server,
             token,
             ca,

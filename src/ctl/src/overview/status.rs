@@ -93,6 +93,9 @@ fn print(status: &Status) {
         .iter()
         .filter(|problem| !problem.is_notice());
     match status.problem_count.saturating_sub(counted.count()) {
+        0 if status.problems.is_empty() && !status.missing.is_empty() => {
+            out(styled(WARN, "no problems on the nodes that respond"))
+        }
         0 if status.problems.is_empty() => out(styled(GOOD, "no problems")),
         0 => {}
         more => out(format!("and {more} more problems")),

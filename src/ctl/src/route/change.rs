@@ -266,6 +266,8 @@ mod tests {
             to: Vec::new(),
             wait: false,
             yes: true,
+            dry_run: false,
+            impact: Default::default(),
             trial: Default::default(),
         }
     }

@@ -82,7 +82,9 @@ fn completed_address(text: &str) -> Option<String> {
 /// Creates or edits the route. If an address is given, also writes the route's service in the same
 /// transaction.
 pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::Result<()> {
-    arguments.trial.check(arguments.wait)?;
+    let waits = arguments.wait && !arguments.dry_run;
+    arguments.impact.check(arguments.dry_run)?;
+    arguments.trial.check(waits)?;
     let shares = shares::parse(&arguments.to)?;
     // A mistyped name would send a share of the live requests nowhere.
     for Share { service, .. } in &shares {
@@ -97,8 +99,12 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
         Some(text) => Some(Target::of(client, text).await?),
         None => None,
     };
-    let flags = [(arguments.wait, "wait=live")];
-    let path = with_query("/v1/transactions", &flags, &arguments.trial.query());
+    let flags = [(waits, "wait=live"), (arguments.dry_run, "dryRun=true")];
+    let path = with_query(
+        "/v1/transactions",
+        &flags,
+        &[arguments.impact.query(), arguments.trial.query()].concat(),
+    );
     let mut attempt = 1;
     loop {
         let Write { body, parts } = Write::of(client, arguments, target.as_ref()).await?;
@@ -110,7 +116,11 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
             );
             client.write(Method::POST, &path, &body).await
         };
-        let checked = Checked::before_write(arguments.yes, Confirms::Nothing, dry_run).await?;
+        let checked = if arguments.dry_run {
+            Checked::default()
+        } else {
+            Checked::before_write(arguments.yes, Confirms::Nothing, dry_run).await?
+        };
         match client.write(Method::POST, &path, &body).await {
             Err(CallError::Refused(problem)) if problem.status == 412 => {
                 let name = &arguments.name;
@@ -131,7 +141,8 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
                 }
                 checked.after_write(client, &mut written).await;
                 parts.iter().for_each(out);
-                return print_written(&written, arguments.wait);
+                print_written(&written, waits)?;
+                return arguments.impact.report(&written);
             }
         }
     }
@@ -219,6 +230,8 @@ let writes = Arc::clone(&writes);
         })
         .await;
         let arguments = RouteArguments {
+            dry_run: false,
+            impact: Default::default(),
             name: "orders".to_owned(),
             hosts: Vec::new(),
             any_host: false,

@@ -1,0 +1,115 @@
+//! Tests `--verify` and `--undo-on-harm`, and the writes that meet a running trial.
+
+use crate::harness::Cluster;
+use crate::impact::{BRISK, Shop};
+
+async fn expect(shop: &Shop, steps: &[(&str, i32, &str)]) {
+    for (command, code, part) in steps {
+        let command = command.replace("LAST", &shop.revision().await.to_string());
+        let (found, output) = shop.run(&command).await;
+        assert!(
+            found == Some(*code) && output.contains(part),
+            "{command}: {found:?} {output}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn harm_is_shown_and_undone_unless_that_weakens_a_guard() {
+    let mut shop = Shop::start(Cluster::start().await, BRISK).await;
+    expect(
+        &shop,
+        &[
+            (
+                "route set api --to 127.0.0.1:1 --dry-run",
+                0,
+                "Service api would be updated",
+            ),
+            ("undo 1 --trial --detach --verify", 2, "remove --detach"),
+            ("get routes --verify", 2, "creates no revision"),
+            ("apply -f shop.yaml --verify", 0, "no new revision"),
+            (
+                "route set idle --host idle.test --to site --verify=1s",
+                0,
+                "too few affected requests",
+            ),
+            (
+                "route set api --to 127.0.0.1:1 --undo-on-harm --verify 25s",
+                4,
+                "was undone by revision",
+            ),
+        ],
+    )
+    .await;
+    shop.prints(
+        &format!("verify {} --verify=1s", shop.revision().await),
+        "no harm in",
+    )
+    .await;
+    expect(
+        &shop,
+        &[
+            (
+                "apply -f office.yaml --undo-on-harm --verify=25s",
+                4,
+                "is still live. An undo would remove or weaken a guard of Policy office",
+            ),
+            ("verify LAST", 4, "now get 403 from Policy office"),
+            ("dismiss LAST", 0, "dismissed"),
+            ("verify LAST --verify=1s", 0, "its effect was accepted"),
+            ("verify 999", 1, "does not exist"),
+        ],
+    )
+    .await;
+    shop.cluster.nodes[2].kill();
+    expect(
+        &shop,
+        &[(
+            "verify LAST --verify=1s",
+            1,
+            "the counts of node 3 are missing",
+        )],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_trial_is_joined_and_the_old_file_aborts_it() {
+    let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
+    let start = "route set api --to next --trial --detach";
+    for revert in [
+        "apply -f shop.yaml",
+        "apply -f shop.yaml --prune --kind route --kind policy",
+    ] {
+        expect(
+            &shop,
+            &[
+                (start, 0, "trial started"),
+                (start, 0, "already tries this change"),
+                (&format!("{revert} --dry-run"), 0, "would be aborted"),
+                (revert, 0, "was aborted, because this write keeps Route"),
+            ],
+        )
+        .await;
+        assert!(!shop.succeed("trial list").await.contains("running"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_endpoint_that_retries_hide_aborts_its_trial() {
+    let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
+    let working = &shop.cluster.get(0, "/v1/services/api").await.unwrap()["spec"]["endpoints"][0];
+    shop.cluster.write(
+        "api.yaml",
+        &format!("{{kind: Service, name: api, spec: {{endpoints: [{working}, '127.0.0.1:1']}}}}"),
+    );
+    expect(
+        &shop,
+        &[(
+            "apply -f api.yaml --trial=15s",
+            4,
+            "the new endpoint 127.0.0.1:1",
+        )],
+    )
+    .await;
+}
