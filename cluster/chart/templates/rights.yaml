@@ -39,6 +39,7 @@ subjects: [{kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .top
 - apiGroups: [gateway.networking.k8s.io]
   resources: [gateways/status, listenersets/status, httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status, backendtlspolicies/status]
   verbs: [patch]
+- {apiGroups: [""], resources: [events], verbs: [create, patch]}
 {{- end -}}
 
 {{- define "raftgate.ingressRules" }}

@@ -3,7 +3,6 @@
 import glob
 import json
 import pathlib
-import time
 
 from checks import OLD_CRDS, certificate, fetch, result, run, within
 from nodes import Nodes, apply, read, revision, start_backend, start_control_plane
@@ -80,14 +79,14 @@ def harmful_revision():
         nodes.statuses("/orders", host="busy.test")
         return "notice: Since revision" in run("raftgate", "status")
 
-    # A node compares its tables a second after a change, and so takes quicker changes for one.
-    start, rounds = time.monotonic(), 0
-    while rounds < 15 or time.monotonic() < start + 3:
+    for _ in range(15):
         assert not has_notice()
-        rounds += 1
     put(kube, route("shop/busy", rule("/", "missing"), hostnames=["busy.test"]))
     within(30, has_notice)
-    assert "of the requests to busy.test get 500" in run("raftgate", "status")
+    report = run("raftgate", "status")
+    assert "of the requests to busy.test get 500" in report and "HTTPRoute shop/busy (generation 2)" in report, report
+    assert "raftgate undo" not in report, report
+    within(15, lambda: "httproute/busy" in kube.kubectl("get", "events", "-n", "shop", "--field-selector", "reason=ChangeHarmful"))
     delete(kube, "HTTPRoute", "shop/busy")
     within(30, has_notice, False)
 

@@ -1,5 +1,5 @@
 //! Reports the findings of each Ingress in one Event, because its status has no conditions. A
-//! RequestPolicy gets an Event if requests skip or lose its guard.
+//! RequestPolicy gets an Event if requests skip or lose its guard, and any object if its change does harm.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::findings::SKIPPED;
 use super::status::View;
 use crate::ingress::Verdict;
+use crate::model::managed::ManagedBy;
 use crate::server::{Call, Id, Object, ObjectKind};
 use crate::translation::{Fault, digest};
 
@@ -20,6 +21,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 const MESSAGE_CHARS_MAX: usize = 1024;
 /// The start of the name in the ID of a RequestPolicy's Event.
 const OF_POLICY: &str = "RequestPolicy/";
+/// The reason of an Event about harm, and the start of the name in its ID.
+const HARMFUL: &str = "ChangeHarmful";
 
 #[derive(Default)]
 pub(super) struct Events {
@@ -28,9 +31,59 @@ pub(super) struct Events {
     repeat_at: Option<Instant>,
     /// The findings that [`Events::due`] last saw.
     findings: Rc<BTreeMap<Id, Fault>>,
+    /// The object and the description of each Event about harm.
+    harms: BTreeMap<Id, (Id, Fault)>,
 }
 
 impl Events {
+    /// Notes the objects whose change does harm, and returns the Events that are new.
+    pub(super) fn due_for_harm(
+        &mut self,
+        objects: &[(ManagedBy, String)],
+        view: &View<'_>,
+    ) -> Vec<Id> {
+        let own = objects
+            .iter()
+            .rev()
+            .filter(|(object, _)| object.discovery == view.translation.settings.discovery);
+        let harms = own.filter_map(
+            |(
+                ManagedBy {
+                    kind,
+                    namespace,
+                    name,
+                    ..
+                },
+                message,
+            )| {
+                let others = ObjectKind::OF_POLICIES
+                    .into_iter()
+                    .chain([ObjectKind::Secret]);
+                let known = others
+                    .chain(ObjectKind::of_target(kind))
+                    .find(|known| known.to_string() == *kind)?;
+                let event = Id::new(
+                    ObjectKind::Event,
+                    namespace,
+                    &format!("{HARMFUL}/{kind}/{name}"),
+                );
+                Some((
+                    event,
+                    (
+                        Id::new(known, namespace, name),
+                        Fault::new(HARMFUL, message.clone()),
+                    ),
+                ))
+            },
+        );
+        let former = std::mem::replace(&mut self.harms, harms.collect());
+        let new = self
+            .harms
+            .iter()
+            .filter(|(id, harm)| former.get(id) != Some(harm));
+        new.map(|(id, _)| id.clone()).collect()
+    }
+
     /// Returns the Events that are new, or about to expire. That of a loss is not repeated.
     pub(super) fn due(&mut self, view: &View<'_>) -> Vec<Id> {
         let is_repeated = view.now >= *self.repeat_at.get_or_insert(view.now + REPEAT_INTERVAL);
@@ -60,6 +113,9 @@ impl Events {
         let View {
             translation, store, ..
         } = view;
+        if let Some((object, fault)) = self.harms.get(id).cloned() {
+            return Some(self.write(id, view, store.get(&object)?, "Warning", &fault));
+        }
         if let Some(name) = id.name.strip_prefix(OF_POLICY) {
             let policy = store.get(&Id::new(ObjectKind::RequestPolicy, &id.namespace, name))?;
             let fault = view.findings.get(&policy.id)?;
@@ -100,13 +156,18 @@ impl Events {
         } = view;
         let message: String = fault.message.chars().take(MESSAGE_CHARS_MAX).collect();
         let version = format!("{}/v1", object.id.kind.group());
+        let version = version.trim_start_matches('/');
         let known = self.reported.get(id).filter(|(known, _)| *known == message);
         let at = known.map_or_else(SystemTime::now, |(_, at)| *at);
         let time = humantime::format_rfc3339_seconds(at).to_string();
         let uid = &object.metadata.uid;
+        let topic = if fault.reason == HARMFUL { HARMFUL } else { "" };
         let name = format!(
             "raftgate.{}",
-            digest(&format!("{uid}{}", translation.settings.cluster_label))
+            digest(&format!(
+                "{uid}{topic}{}",
+                translation.settings.cluster_label
+            ))
         );
         let event = json!({
             "apiVersion": "v1",

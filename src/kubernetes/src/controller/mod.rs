@@ -278,6 +278,8 @@ impl Controller {
         };
         self.writes.mark(statuses.due(&view));
         self.writes.mark(events.due(&view));
+        self.writes
+            .mark(events.due_for_harm(&self.options.live.harmful_objects().borrow(), &view));
         // A Service must not send to a port whose assignment a later leader would not know.
         let planned = resources
             .has_ports(translation)
