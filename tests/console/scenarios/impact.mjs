@@ -40,7 +40,7 @@ const notice = `Since revision ${revision}, 100% of the requests to shop.test ge
 await view.go('');
 await shows('overview', notice);
 await view.click('Review the change');
-await shows('undo', 'Would lose a guard of Policy office');
+await shows('undo', 'Would lose a guard of Policy office', 'It harms its requests', 'now get 403 from Policy office');
 await view.go('');
 await view.click('It is intended');
 await until('the notice is gone', async () => !(await view.text()).includes(notice));

@@ -52,6 +52,7 @@ for (const width of [390, 1440]) {
 }
 await view.click(`Undo ${revision}`);
 await view.shows('is live on all nodes');
+await view.shows('No harm in');
 await view.go('');
 await view.shows('Route shop is recovering');
 assert.doesNotMatch(await view.text(), /Review the change/);
@@ -80,7 +81,7 @@ await view.click('Policies', 'thead');
 assert.equal((await names())[0], 'api-v1');
 
 await view.go('consumers/api-v1');
-await view.shows('key-1 just now 1');
+await view.shows('key-1 just now – 1');
 await view.click('Generate a key');
 await view.shows('shown only once', 'key-2 not since');
 const second = await view.text('.new-key');

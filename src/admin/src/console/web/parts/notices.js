@@ -3,14 +3,17 @@
 import { asApiError } from '../core/api.js';
 import { h } from '../core/dom.js';
 import { listed, sentence } from '../core/format.js';
+import { href } from '../core/place.js';
 import { redraw, reload } from '../core/store.js';
 import { icon, mark } from './icons.js';
+import { readVerdict, verdictText, verdictTone } from './verdict.js';
 
 /** @import { Api } from '../core/api.js' */
 /** @import { Child } from '../core/dom.js' */
 /** @import { Tone } from './icons.js' */
 
 const SUCCESS_SHOWN_MS = 6000;
+const WATCH_SECONDS = 3;
 
 /** @type {{ tone: Tone, content: Child } | null} */
 let current = null;
@@ -70,4 +73,21 @@ export function reportWrite({ revision, changed, members = [] }) {
   if (!changed) notify('good', 'Nothing had to change.');
   else if (late.length) notify('warning', `Revision ${revision} is stored, but not yet live on ${listed(late)}.`);
   else notify('good', `Revision ${revision} is live on all nodes.`);
+  if (changed) watch(revision);
+}
+
+/**
+ * Adds the verdict to the notice about a write, if the revision has traffic.
+ * @param {number} revision
+ */
+async function watch(revision) {
+  const written = current;
+  for (let second = 1; second <= WATCH_SECONDS; second++) {
+    await new Promise((resolve) => setTimeout(resolve, 1000));
+    const verdict = await readVerdict(revision).catch(() => null);
+    if (!verdict?.hasTraffic) return;
+    const content = [written?.content, ` ${verdictText(verdict)} `];
+    if (verdict.result === 'harm') return notify('bad', [content, h('a.action', { href: href(['history', revision]) }, `Open revision ${revision}`)]);
+    if (second === WATCH_SECONDS && current === written && written?.tone === 'good') notify(verdict.result === 'quiet' ? 'good' : verdictTone(verdict), content);
+  }
 }

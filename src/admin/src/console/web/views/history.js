@@ -1,17 +1,18 @@
 // The list of revisions, and the changes of one revision or between two.
 
 import { call, pathOf } from '../core/api.js';
-import { LOCAL, kinds, latestRevision, revisions, traffic } from '../core/calls.js';
+import { LOCAL, kinds, latestRevision, revisions } from '../core/calls.js';
 import { h, withFields } from '../core/dom.js';
-import { clock, count, day, percent } from '../core/format.js';
+import { clock, count, day } from '../core/format.js';
 import { href, place, setParameters } from '../core/place.js';
 import { query } from '../core/store.js';
-import { FAILING_SHARE, button, field, pageHeader, parameterSelect } from '../parts/basics.js';
-import { sparkline } from '../parts/chart.js';
+import { button, field, pageHeader, parameterSelect } from '../parts/basics.js';
 import { difference } from '../parts/difference.js';
-import { hasTraffic, isRoute, requestFilter, titleOf } from '../parts/kinds.js';
+import { mark } from '../parts/icons.js';
+import { titleOf } from '../parts/kinds.js';
 import { revisionItem, revisionTitle } from '../parts/revisions.js';
 import { empty, loaded } from '../parts/states.js';
+import { readVerdict, verdictText, verdictTone } from '../parts/verdict.js';
 import { goBack } from './go-back.js';
 import { recentTrials } from './trials.js';
 
@@ -87,33 +88,16 @@ function detail(number) {
     const { actor, at, changes } = revision;
     const title = h('div.grow', h('h2', revisionTitle(revision)), h('p.muted', `Revision ${number} · ${actor} · ${day(at).replace(/^[TY]/, (it) => it.toLowerCase())} at ${clock(at, true)}`));
     const tooLarge = empty('file', 'This revision was too large for one transaction', 'The history keeps only its counts. Neither an undo nor a rollback can cross it.');
-    return [h('div.revision-header', title, effect(revision)), changes ? difference(changes, [`Before, at ${number - 1}`, `After, at ${number}`]) : tooLarge];
+    return [h('div.revision-header', title), verdict(number), changes ? difference(changes, [`Before, at ${number - 1}`, `After, at ${number}`]) : tooLarge];
   }
   return [h('section.card', loaded(result, show)), result.data?.changes && goBack(number, result.data.changes)];
 }
 
-/**
- * Compares the 5xx responses of a changed route or service before and after a recent revision.
- * @param {Api['RevisionWithChanges']} revision
- */
-function effect({ at, changes }) {
-  const changed = changes?.find(({ kind }) => isRoute(kind)) ?? changes?.find(({ kind }) => hasTraffic(kind));
-  const minutes = (Date.now() - Date.parse(at)) / 60_000;
-  if (!changed || minutes > 1380) return null;
-  const { data } = traffic({ ...requestFilter(changed.kind, changed.name), range: minutes < 4 ? '5m' : minutes < 55 ? '1h' : '24h' });
-  if (!data) return null;
-  const end = (/** @type {Api['TrafficSlot']} */ slot) => Date.parse(slot.at) + 1000 * data.step;
-  const before = errorShareOf(data.slots.filter((slot) => end(slot) <= Date.parse(at)).slice(-6));
-  const after = errorShareOf(data.slots.filter((slot) => Date.parse(slot.at) >= Date.parse(at)).slice(0, 6));
-  if (after === null) return null;
-  const figures = [before !== null && `${percent(before)}% before, `, h('strong', { class: after > FAILING_SHARE && 'bad' }, `${percent(after)}% after`)];
-  return h('div.row.effect', h('p.small.number', `5xx of ${changed.name}`, h('br'), figures), sparkline(data, data.slots.map((slot) => slot.errorShare), 'errors'));
-}
-
-/** @param {Api['TrafficSlot'][]} slots */
-function errorShareOf(slots) {
-  const all = slots.flatMap((slot) => slot.statuses).reduce((sum, value) => sum + value, 0);
-  return all ? slots.reduce((sum, slot) => sum + (slot.statuses[3] ?? 0), 0) / all : null;
+/** @param {number} revision */
+function verdict(revision) {
+  const { data } = query(`verdict ${revision}`, () => readVerdict(revision), { polls: true });
+  const isPlain = data && ['quiet', 'unjudged'].includes(data.result);
+  return h('p.row.padded.small', data && [!isPlain && mark(verdictTone(data)), h('span.grow', verdictText(data))]);
 }
 
 /**

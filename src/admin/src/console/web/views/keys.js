@@ -60,7 +60,7 @@ function generation(consumer, stored, taken) {
     write(consumer, stored, { apiKeys: [...keys, { name, key, expiresAt: fields.expiresAt || undefined }], message: `Add key ${name} to ${consumer}`, generated: key });
   });
   const submit = button('Generate a key', { type: 'submit', icon: 'key', disabled: isWriting() });
-  return h('form.card-footer.ends', { key: stored.revision, onsubmit }, field('Name of a new key', { name: 'name', placeholder: free }), field('Expires on (optional)', { name: 'expiresAt', type: 'date' }), submit);
+  return h('form.card-footer.ends', { key: stored.revision, onsubmit }, field('Name of a new key', { name: 'name', placeholder: free }), field('Expires on (optional)', { name: 'expiresAt', placeholder: 'YYYY-MM-DD' }), submit);
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { kinds, mayWrite, revisions, status, traffic } from '../core/calls.js';
 import { h } from '../core/dom.js';
-import { command, counted, duration, moment, percent, rate } from '../core/format.js';
+import { command, counted, duration, listed, moment, percent, rate } from '../core/format.js';
 import { href, place, setParameters } from '../core/place.js';
 import { badge, button, card, copyButton, errorShare, originOf, pageHeader, parameterSelect, range, rangeSwitch, table } from '../parts/basics.js';
 import { sparkline, trafficChart } from '../parts/chart.js';
@@ -44,8 +44,10 @@ export function overviewView() {
   ];
 }
 
-/** @param {Api['Status']} status */
-function attention({ problems, problemCount }) {
+/** @param {Api['Status']} data */
+function attention({ problems, problemCount, missing }) {
+  const doubt = status().error ? 'This node does not respond' : missing.length > 0 && `No response from ${listed(missing.map(({ id }) => `node ${id}`))}`;
+  if (!problems.length && doubt) return h('p.card.all-clear', mark('warning'), h('strong', doubt));
   if (!problems.length) return h('p.card.all-clear', mark('good'), h('strong', 'Nothing needs attention'));
   const shown = place().parameters.problems ? problems : problems.slice(0, PROBLEMS_SHOWN);
   const more = shown.length < problems.length && h('button.action', { type: 'button', onclick: () => setParameters({ problems: 'all' }) }, 'Show more');
