@@ -17,8 +17,8 @@ use super::member::{MemberState, Report};
 use crate::members::Order;
 use crate::model::NodeId;
 use crate::model::trial::{
-    Cause, Finding, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings, Tally,
-    TrialId, Verdict,
+    Cause, Finding, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings,
+    Symptom, Tally, TrialId, Verdict,
 };
 use crate::table::trial::GRANT_TIME;
 
@@ -229,9 +229,14 @@ impl Run {
             None => "requests".to_owned(),
         };
         let effect = match finding.response {
-            _ if let Some((symptom, example)) = finding.symptom => symptom.describe(&example),
+            _ if let Some((symptom, example)) = finding.symptom.filter(|(symptom, example)| {
+                *symptom != Symptom::Slow || example.response == Response::GOOD
+            }) =>
+            {
+                symptom.describe(&example)
+            }
             Response::BROKEN => "get a broken response".to_owned(),
-            Response::LATE | Response::MISSING => {
+            Response::GOOD | Response::LATE | Response::MISSING => {
                 let limit = humantime::format_duration(self.settings.slow_after);
                 format!("get no response within {limit}")
             }
