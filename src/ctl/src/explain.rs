@@ -166,8 +166,13 @@ fn verdict(explanation: &Explanation) -> String {
             None => "no rule is tried",
             Some(_) => "refused",
         };
+        // An ambiguous request has more than one rule.
+        let rule = explanation.outcome.as_ref().filter(|_| *status != 400);
+        let handled = rule
+            .map(|rule| format!("handled by {}\n  ", candidate_line(rule)))
+            .unwrap_or_default();
         return format!(
-            "{}: the proxy responds with {status}: {detail}",
+            "{handled}{}: the proxy responds with {status}: {detail}",
             styled(BAD, summary)
         );
     }
