@@ -76,6 +76,19 @@ impl KeyCensus {
         own.retain(|key| {
             self.is_majority(|keys| keys.has(key).unwrap_or(matches!(keys, Keys::Untold)))
         });
+        // A voter that has not reported yet may lack a key that is not in use.
+        let is_in_use = |key: &String| {
+            self.members
+                .values()
+                .any(|keys| matches!(keys, Keys::Told(keys) if keys.sealing == *key))
+        };
+        let has_unheard = self
+            .voters
+            .iter()
+            .any(|id| matches!(self.members.get(id), Some(Keys::Unheard)));
+        if has_unheard && own.iter().any(is_in_use) {
+            own.retain(is_in_use);
+        }
         if own.iter().any(|key| self.lacking(key).is_empty()) {
             own.retain(|key| self.lacking(key).is_empty());
         }
