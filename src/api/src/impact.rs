@@ -64,7 +64,7 @@ pub struct Dismissal {
     pub expected_share: Option<f64>,
 }
 
-/// What has happened to the requests that a revision affects, compared with the time before it.
+/// The outcomes of the requests that a revision affects, compared with the time before it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RevisionVerdict {

@@ -1,4 +1,4 @@
-//! What a client experiences, and the comparison of two groups of such outcomes.
+//! The outcome of a request, and the comparison of two groups of such outcomes.
 //!
 //! Trials and revisions share this. A media type or a delay is bad only next to a control group, so
 //! nodes count plain [`Outcome`]s, and the [`Norm`] is derived from the sum of their counts.
@@ -14,7 +14,7 @@ use super::counts::{Class, Response};
 const NORMAL_SHARE: f64 = 0.9;
 /// The number of a delay's steps in which it doubles.
 const DELAY_STEPS: f64 = 3.0;
-/// The delay of the first step. Shorter ones need not be told apart.
+/// The delay of the first step. Shorter ones count as equal.
 const DELAY_MILLIS_MIN: f64 = 25.0;
 
 /// A class of media types.

@@ -1,4 +1,4 @@
-//! The reasons for which the gateway refuses a matched request, whoever its client is.
+//! The reasons for which the gateway refuses a matched request, for any client.
 
 use http::StatusCode;
 

@@ -58,7 +58,7 @@ pub fn is_keyed_by_caller(key: &KeySettings, chain: &[AttachedPolicy]) -> bool {
 }
 
 /// Returns `settings` for a request whose rule matches, sets or forwards headers that they ignore.
-/// Those headers stay, and are in the key. `ignoreHeaders` still removes the result of a template.
+/// Such headers stay, and are in the key. `ignoreHeaders` still removes the result of a template.
 pub fn keeping_needed_headers<'a>(
     settings: &Arc<CacheSettings>,
     matched: &'a Matched,

@@ -1,4 +1,4 @@
-//! Keeps the findings of the live table, whoever has written its revisions.
+//! Keeps the findings of the live table, for the revisions of all authors.
 //!
 //! Holes follow from the table alone. A loss needs the table before it, so a starting node finds only
 //! those of the last revisions. A finding ends as soon as its witness passes the guard, or reaches no backend.

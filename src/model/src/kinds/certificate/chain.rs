@@ -228,7 +228,7 @@ impl Chain {
 }
 
 /// Returns the Unix time at which the first certificate expires, or one of its issuers among the others.
-/// Of several versions of an issuer, the one that lasts longest counts.
+/// If an issuer has several versions, the one that lasts longest counts.
 pub fn chain_end(certificates: &[CertificateDer<'_>]) -> i64 {
     let all = Vec::from_iter(certificates.iter().filter_map(parse));
     let end = |certificate: &X509Certificate<'_>| certificate.validity().not_after.timestamp();
