@@ -15,7 +15,7 @@
 //! with a scope depends only on the resources that it changes.
 //!
 //! `Raftgate-Timeout` limits each step of a large upload, such as receiving the next piece of the
-//! body or committing a batch. [`UPLOAD_TIME_MAX`] limits the whole upload.
+//! body or committing a batch. [`StepDeadlines`] also limits the whole upload.
 
 use std::io;
 use std::sync::Arc;
@@ -34,6 +34,7 @@ use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::config_reader::{Batch, BodyReader, DesiredConfig, Reading};
+use super::step_deadlines::StepDeadlines;
 use crate::Shared;
 use crate::model::{
     Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal,
@@ -57,9 +58,6 @@ use crate::write::{
 
 /// The maximum number of concurrent uploads on a node. Each upload keeps a few batches in memory.
 pub(crate) const CONFIGURATIONS_MAX: usize = 16;
-
-/// The time limit for a whole upload.
-const UPLOAD_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The extra activation time allowed per operation. It is needed because an activation does not
 /// respond until it has applied all operations.
@@ -188,30 +186,6 @@ fn prunable(call: &Call, requested: &Selection) -> Result<Selection, Problem> {
     Ok(writable)
 }
 
-/// The per-step and overall deadlines of an upload.
-pub(crate) struct StepDeadlines {
-    call: Call,
-    timeout: Duration,
-    end: Instant,
-}
-
-impl StepDeadlines {
-    pub(crate) fn new(call: &Call) -> StepDeadlines {
-        let now = Instant::now();
-        StepDeadlines {
-            call: call.clone(),
-            timeout: call.deadline - now,
-            end: now + UPLOAD_TIME_MAX,
-        }
-    }
-
-    /// Starts a step. Returns the call with its deadline set to the step's timeout plus `longer`.
-    pub(crate) fn step(&mut self, longer: Duration) -> &Call {
-        self.call.deadline = (Instant::now() + self.timeout + longer).min(self.end);
-        &self.call
-    }
-}
-
 /// Reads the body and stages every full batch. Returns the remaining changes and the body's SHA-256
 /// hash.
 async fn read_and_stage(
@@ -225,10 +199,7 @@ async fn read_and_stage(
     let (pieces, receiver) = mpsc::channel(PIECES_MAX);
     let reader =
         tokio::task::spawn_blocking(move || reading.run(BodyReader::new(receiver), format));
-    let mut body_pace = StepDeadlines {
-        call: pace.call.clone(),
-        ..*pace
-    };
+    let mut body_pace = pace.clone();
     let pumped = pump(body, pieces, &mut body_pace);
     let staged = stage_all(batches, upload, pace);
     // If any of the three tasks finishes, its channels close, which makes the other two finish as

@@ -25,6 +25,7 @@ pub(super) mod rollback;
 mod rollback_plan;
 pub(super) mod route_path;
 pub(super) mod search;
+mod step_deadlines;
 pub(super) mod target;
 pub(super) mod transaction;
 pub(super) mod watch;

@@ -14,8 +14,9 @@ use http::StatusCode;
 use tokio::time::Instant;
 
 use super::config_reader::Batch;
-use super::config_upload::{Basis, StepDeadlines, Upload};
+use super::config_upload::{Basis, Upload};
 use super::rollback_plan::{Plan, Target};
+use super::step_deadlines::StepDeadlines;
 use crate::Shared;
 use crate::model::limits::ACCESS_LEVEL;
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
