@@ -1,6 +1,6 @@
 //! Tests `--verify` and `--undo-on-harm`, and the writes that meet a running trial.
 
-use crate::harness::Cluster;
+use crate::harness::{Backend, Cluster, eventually};
 use crate::impact::{BRISK, Shop};
 
 async fn expect(shop: &Shop, steps: &[(&str, i32, &str)]) {
@@ -111,5 +111,51 @@ async fn a_dead_endpoint_that_retries_hide_aborts_its_trial() {
             "the new endpoint 127.0.0.1:1",
         )],
     )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_purges_the_old_versions_pages() {
+    let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
+    let cluster = &shop.cluster;
+    let page = || {
+        cluster
+            .client
+            .get(cluster.nodes[0].proxy("/page"))
+            .header("host", "shop.test")
+            .send()
+    };
+    cluster.write(
+        "cache.yaml",
+        "{kind: Policy, name: cache, spec: {listeners: ['*'], cache: {forceTtl: 1h}}}",
+    );
+    shop.succeed("apply -f cache.yaml").await;
+    eventually("a hit", || async {
+        page().await.ok()?.headers().get("age").map(drop)
+    })
+    .await;
+
+    let new = Backend::start("new").await;
+    cluster.write(
+        "site.yaml",
+        &format!("{{kind: Service, name: site, spec: {}}}", new.service()),
+    );
+    shop.succeed("apply -f site.yaml --trial --detach").await;
+    let trials = cluster.get(0, "/v1/trials").await.unwrap();
+    shop.succeed(&format!(
+        "trial promote {}",
+        trials["items"][0]["id"].as_str().unwrap()
+    ))
+    .await;
+    eventually("the new page", || async {
+        page()
+            .await
+            .ok()?
+            .text()
+            .await
+            .ok()?
+            .contains("new")
+            .then_some(())
+    })
     .await;
 }

@@ -132,13 +132,14 @@ for (const [index, name] of ['a missing intermediate', 'a wrong port of a listen
   await write({}, shop.base);
   const timer = setInterval(() => call(shop, 'page', (status) => results.push([status, Date.now()])), 10);
   await until('there is a control group', () => results.length > 300);
+  results.length = 0;
   const command = execFile(process.env.PROGRAM, ['--server', admin(1), 'apply', '-f', '-', '--undo-on-harm'], (_, ...texts) => console.log(texts.join('').trim()));
   command.stdin.end(JSON.stringify(resourcesOf(shop.base, shop.mistakes[name].change)));
   assert.deepEqual(await once(command, 'close'), [4, null]);
   await until('the requests succeed again', () => results.slice(-100).every(([status]) => status === 200));
   clearInterval(timer);
   const failures = results.filter(([status]) => status !== 200).map(([, time]) => time);
-  console.log(`${name}: repaired after ${failures.at(-1) - failures[0]} ms`);
+  console.log(`${name}: repaired after ${failures.at(-1) - failures[0]} ms, with ${failures.length} failures`);
 }
 assert.ok(wrong.mistakes.length <= 2 && !wrong.harmless.length, JSON.stringify(wrong));
 process.exit(0);

@@ -130,6 +130,38 @@ pub(crate) async fn purge(
     commit(&shared, &call, changes, warnings).await
 }
 
+/// Returns the changes that purge each route with a cache and one of the `services`.
+pub(crate) fn purges_of_services(
+    shared: &Shared,
+    state: &State,
+    services: &[&Name],
+) -> BTreeMap<String, Option<Bytes>> {
+    let table = shared.admin.live.load();
+    let is_affected = |key: &&ResourceKey| {
+        let mut backends = table
+            .rules_of(key)
+            .into_iter()
+            .flatten()
+            .flat_map(|rule| rule.rule.backend_refs.iter());
+        backends.any(|backend| services.contains(&&backend.name))
+            && purge_warning(shared, &table, key.name.as_str(), &Selector::All).is_none()
+    };
+    let routes = state
+        .resources_after(Kind::Route, None)
+        .map(|route| &route.key);
+    routes
+        .filter(is_affected)
+        .flat_map(|key| {
+            Purge::changes(
+                state.status(),
+                key.name.as_str(),
+                vec![Selector::All],
+                |_| true,
+            )
+        })
+        .collect()
+}
+
 /// Returns the reason why a purge cannot match any response.
 fn purge_warning(
     shared: &Shared,

@@ -11,12 +11,13 @@ use tokio::time::Instant;
 use crate::Shared;
 use crate::access::audit::Trail;
 use crate::access::{Principal, Proof};
+use crate::handlers::invalidations::purges_of_services;
 use crate::model::access::{AccessRefusal, Role, Scope};
 use crate::model::limits::MESSAGE_BYTES_MAX;
 use crate::model::trial::{Cause, Ended, Progress, Running, Verdict};
 use crate::model::{
-    Activation, Command, CommandBody, Name, Operation, Refusal, State, StatusChanges, Stored as _,
-    Transaction, UploadId,
+    Activation, Command, CommandBody, Kind, Name, Operation, Refusal, Revision, State,
+    StatusChanges, Stored as _, Transaction, UploadId,
 };
 use crate::observe::AuditEntry;
 use crate::protocol::call::Call;
@@ -30,6 +31,7 @@ use crate::write::{Shape, check_command, not_proposed, propose, result_of};
 /// The time for which the verdict waits until all members serve the new revision.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACTOR: &str = "raftgate";
+const PURGES_PER_COMMAND: usize = 1_000;
 
 /// The end that a trial should have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,6 +102,7 @@ pub(super) async fn conclude(
         cluster
             .wait_live(revision, Instant::now() + LIVE_TIMEOUT)
             .await;
+        purge_old_versions(shared, &read().await?, revision, deadline).await?;
     }
     let ended = Ended {
         record: record.clone(),
@@ -115,6 +118,30 @@ pub(super) async fn conclude(
     propose_own(shared, CommandBody::ChangeStatus(changes), deadline).await?;
     note(shared, &ended, &state);
     Ok(ended)
+}
+
+/// Purges the responses of the services that `revision` has changed, because an old page may need files
+/// that the new version lacks.
+async fn purge_old_versions(
+    shared: &Shared,
+    state: &State,
+    revision: Revision,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let changed = state
+        .resources_after(Kind::Service, None)
+        .filter(|service| service.revision == revision);
+    let services = Vec::from_iter(changed.map(|service| &service.key.name));
+    for batch in
+        Vec::from_iter(purges_of_services(shared, state, &services)).chunks(PURGES_PER_COMMAND)
+    {
+        let changes = StatusChanges {
+            term: None,
+            documents: batch.to_vec(),
+        };
+        propose_own(shared, CommandBody::ChangeStatus(changes), deadline).await?;
+    }
+    Ok(())
 }
 
 /// Activates the upload as its author, after the checks of a new write.

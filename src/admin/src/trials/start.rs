@@ -207,22 +207,13 @@ pub(crate) async fn start(
         term: shared.admin.cluster.status().term,
         preconditions,
     };
-    let has_cache = || {
-        state
-            .resources_after(Kind::Policy, None)
-            .any(|policy| memchr::memmem::find(&policy.spec, br#""cache":{"#).is_some())
-    };
-    let keeps_cache = operations.iter().any(|operation| {
-        operation.key().kind == Kind::Service && state.get(operation.key()).is_some()
-    }) && has_cache();
-    let warning = keeps_cache.then(|| "a promotion keeps the cached responses of a service's old version; if they must not mix with new ones, run `raftgate cache purge` then".to_owned());
     let chunk = Chunk {
         upload: running.record.upload(),
         sequence: 0,
         operations,
     };
     store(shared, call, chunk, &running).await?;
-    Ok(started(of_running(&running.record, None)).with_warnings(Vec::from_iter(warning)))
+    Ok(started(of_running(&running.record, None)))
 }
 
 /// Derives the ID from the idempotency key, so that a repeated request finds its trial.
