@@ -14,7 +14,7 @@ const LAYERS: [(&str, &[&str]); 16] = [
     ("api", &["model"]),
     ("table", &["model", "base"]),
     ("upstream", &["model", "base", "table"]),
-    ("script", &["model"]),
+    ("script", &["model", "base"]),
     ("proxy", &["model", "base", "table", "upstream", "script"]),
     ("raft", &["model", "base"]),
     (

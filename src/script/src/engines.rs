@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use mlua::Thread;
+use raftgate_base::memory::SCRIPT_STATES;
 
 use crate::engine::{Engine, MEMORY_MAX};
 use crate::job::{Failure, Job, Step};
@@ -28,6 +29,7 @@ struct Counted {
 
 impl Counted {
     fn count(&self, memory: usize) {
+        SCRIPT_STATES.count(self.memory.get(), memory);
         self.total
             .set(self.total.get() + memory - self.memory.replace(memory));
     }
@@ -82,11 +84,11 @@ impl Engines {
             // The next exchange gets a new state, so that it does not fail because of earlier ones.
             self.states.remove(&job.instance);
         }
-        if self.memory.get() > TOTAL_MEMORY_MAX {
+        if self.is_too_large() {
             self.states.clear();
         }
         if let Some(thread) = thread {
-            if self.memory.get() > TOTAL_MEMORY_MAX {
+            if self.is_too_large() {
                 return (
                     job,
                     Err(Failure::new(
@@ -105,6 +107,10 @@ impl Engines {
             );
         }
         (job, step)
+    }
+
+    fn is_too_large(&self) -> bool {
+        self.memory.get() > TOTAL_MEMORY_MAX || SCRIPT_STATES.is_exceeded(self.memory.get())
     }
 
     fn state(&mut self, policy: &Name, script: &Arc<Script>) -> Result<Rc<Counted>, Failure> {

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
+use raftgate_base::memory::KEPT_BODIES;
 
 use super::{BodyError, BodyProgress, BodyState, Stream};
 
@@ -55,7 +56,8 @@ impl Kept {
     fn keep(&mut self, data: &[u8], length: usize) -> bool {
         let own = self.bytes.len() + data.len();
         let all = KEPT_BYTES.get() + data.len();
-        let has_room = own <= self.bytes_max && all <= worker_limit(own);
+        let has_room =
+            own <= self.bytes_max && all <= worker_limit(own) && !KEPT_BODIES.is_exceeded(own);
         if has_room {
             if self.bytes.is_empty() {
                 self.bytes
@@ -64,6 +66,7 @@ impl Kept {
             // Copy the data, so that many small pieces use no more memory than their total size.
             self.bytes.extend_from_slice(data);
             KEPT_BYTES.set(all);
+            KEPT_BODIES.count(0, data.len());
         }
         has_room
     }
@@ -82,6 +85,7 @@ fn worker_limit(own: usize) -> usize {
 impl Drop for Kept {
     fn drop(&mut self) {
         KEPT_BYTES.set(KEPT_BYTES.get() - self.bytes.len());
+        KEPT_BODIES.count(self.bytes.len(), 0);
     }
 }
 
@@ -149,7 +153,9 @@ impl Replay {
             .upper()
             .and_then(|upper| usize::try_from(upper).ok());
         upper.is_none_or(|upper| {
-            upper > source.kept.bytes_max || KEPT_BYTES.get() + upper > worker_limit(upper)
+            upper > source.kept.bytes_max
+                || KEPT_BYTES.get() + upper > worker_limit(upper)
+                || KEPT_BODIES.is_exceeded(upper)
         })
     }
 

@@ -8,13 +8,13 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Body;
+use raftgate_base::memory::SCRIPT_BODIES;
 
 use crate::connection::ClientConnection;
 use crate::exchange::forward::within;
 
-/// The divisor of the memory limit that gives the bytes that one worker keeps for the scripts of one
-/// team or policy.
-const MEMORY_DIVISOR: u64 = 8;
+/// The bytes that one worker keeps for the scripts of one team or policy.
+const BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// The reason why a body is not available.
 pub(in crate::exchange) enum ReadError {
@@ -34,6 +34,7 @@ pub(in crate::exchange) struct Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.total.set(self.total.get() - self.own);
+        SCRIPT_BODIES.count(self.own, 0);
     }
 }
 
@@ -45,10 +46,11 @@ impl Share {
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), ReadError> {
         self.own += bytes;
         self.total.set(self.total.get() + bytes);
-        match self.total.get() > raftgate_base::memory::share(MEMORY_DIVISOR) {
-            true => Err(ReadError::OverBudget),
-            false => Ok(()),
+        SCRIPT_BODIES.count(0, bytes);
+        if self.total.get() > BYTES_MAX || SCRIPT_BODIES.is_exceeded(self.total.get()) {
+            return Err(ReadError::OverBudget);
         }
+        Ok(())
     }
 
     /// Reads `body` to its end, and drops its trailers.
