@@ -1,4 +1,5 @@
 # Alerts for raftgate. `raftgate status` and the console report the same problems under the same names.
+# The ranges need a scrape at least once a minute.
 groups:
   - name: raftgate
     rules:
@@ -154,10 +155,10 @@ groups:
           remedy: docs/guards.md#holes-and-losses
       - alert: RaftgateRouteFailing
         expr: >-
-          sum by (job, route) (rate(raftgate_requests_total{route!="", code=~"5.."}[1m]))
-          / sum by (job, route) (rate(raftgate_requests_total[1m])) > 0.02
-          and sum by (job, route) (increase(raftgate_requests_total{code=~"5.."}[1m])) >= 5
-        for: 2m
+          sum by (job, route) (rate(raftgate_requests_total{route!="", code=~"5.."}[3m]))
+          / sum by (job, route) (rate(raftgate_requests_total[3m])) > 0.02
+          and sum by (job, route) (increase(raftgate_requests_total{code=~"5.."}[3m])) >= 15
+        for: 3m
         labels: {severity: critical}
         annotations:
           summary: "Route {{ $labels.route }} fails more than 2% of requests"
@@ -178,22 +179,22 @@ groups:
           summary: "Endpoint {{ $labels.endpoint }} of {{ $labels.service }} gets no requests"
           remedy: docs/services.md#health
       - alert: RaftgateBreakerOpen
-        expr: sum by (job, service) (rate(raftgate_limit_exceeded_total{limit="breaker"}[1m])) > 0
-        for: 1m
+        expr: sum by (job, service) (rate(raftgate_limit_exceeded_total{limit="breaker"}[3m])) > 0
+        for: 3m
         labels: {severity: critical}
         annotations:
           summary: "The breaker of service {{ $labels.service }} is open"
           remedy: docs/services.md#limits
       - alert: RaftgateScriptFailing
-        expr: sum by (job, policy) (rate(raftgate_script_failures_total[1m])) > 0
-        for: 1m
+        expr: sum by (job, policy) (rate(raftgate_script_failures_total[3m])) > 0
+        for: 3m
         labels: {severity: warning}
         annotations:
           summary: "The script of policy {{ $labels.policy }} fails"
           remedy: docs/scripts.md#failures-and-limits
       - alert: RaftgateLoginFailing
-        expr: sum by (job, policy) (rate(raftgate_login_failures_total[1m])) > 0
-        for: 1m
+        expr: sum by (job, policy) (rate(raftgate_login_failures_total[3m])) > 0
+        for: 3m
         labels: {severity: warning}
         annotations:
           summary: "The renewals or logouts of policy {{ $labels.policy }} fail"
@@ -213,7 +214,7 @@ groups:
           summary: "{{ $labels.instance }} cannot serve a resource"
           remedy: docs/troubleshooting.md
       - alert: RaftgateRegistryFailing
-        expr: sum by (job, source) (rate(raftgate_discovery_errors_total[2m])) > 0
+        expr: sum by (job, source) (rate(raftgate_discovery_errors_total[3m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -26,6 +26,8 @@ spec:
   endpoints:
   - port: admin
     scheme: https
+    # The operator's labels `service` and `endpoint` would displace those of the metrics.
+    honorLabels: true
     authorization: {credentials: {name: {{ $name }}-admin, key: metrics-token}}
     # The proxies' certificate names no host. The token can read only metrics.
     tlsConfig: {insecureSkipVerify: true}

@@ -53,10 +53,17 @@ const CASES = {
   EncryptionKeysDiffer: [['raftgate_encryption_keys_differ', '0+0x20', '1+0x20']],
   TokenExpiring: [['raftgate_token_expiry_timestamp_seconds{account="a"}', FAR, SOON]],
 };
+
+// Returns the samples of a scrape every `interval` seconds, in steps of 5 s. Like real scrapes, none is at the time of an evaluation.
+function scraped(perMinute, interval) {
+  const [, start, increase] = perMinute.match(/^(-?\d+)\+(\d+)x/) ?? [];
+  const sample = (seconds) => (seconds % interval === 5 ? Number(start) + (increase * seconds) / 60 : '_');
+  return start ? Array.from({ length: 200 }, (_, step) => sample(5 * step)).join(' ') : perMinute;
+}
 const tests = rules.flatMap(({ alert }) =>
-  [false, true].map((fires) => ({
-    interval: '1m',
-    input_series: CASES[alert.replace('Raftgate', '')].map(([series, calm, firing]) => ({ series, values: fires ? firing : calm })),
+  [[false, 15], [true, 15], [false, 60], [true, 60]].map(([fires, interval]) => ({
+    interval: '5s',
+    input_series: CASES[alert.replace('Raftgate', '')].map(([series, calm, firing]) => ({ series, values: scraped(fires ? firing : calm, interval) })),
     promql_expr_test: [
       {
         expr: 'count by (alertname) (ALERTS{alertstate="firing"})',
