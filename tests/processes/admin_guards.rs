@@ -35,6 +35,11 @@ fn check_validates_kubernetes_objects_without_a_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("objects.yaml");
     let secret = "{secretKeyRef: {name: keys, key: a}}";
+    let named = |kind| {
+        format!(
+            "rules: [{{filters: [{{type: ExtensionRef, extensionRef: {{group: raftgate.internal, kind: {kind}, name: a}}}}]}}]"
+        )
+    };
     for (kind, spec, error) in [
         (
             "RequestPolicy",
@@ -51,6 +56,13 @@ fn check_validates_kubernetes_objects_without_a_cluster() {
             "access: null",
             "/spec/access: has no value",
         ),
+        (
+            "RequestPolicy",
+            "authentication: {jwt: []}",
+            "has no method",
+        ),
+        ("HTTPRoute", &named("RequestPolicy"), ""),
+        ("HTTPRoute", &named("Plugin"), "the kind RequestPolicy"),
         ("RequestPolicy", "acess: {}", "/spec/acess: unknown field"),
         ("RequestPolicy", "script: {source: 'end'}", "/script/source"),
         (
@@ -70,8 +82,13 @@ fn check_validates_kubernetes_objects_without_a_cluster() {
             "secretKeyRef",
         ),
     ] {
+        let group = if kind == "HTTPRoute" {
+            "gateway.networking.k8s.io"
+        } else {
+            "raftgate.internal"
+        };
         let object = format!(
-            "{{apiVersion: raftgate.internal/v1, kind: {kind}, metadata: {{name: a}}, spec: {{{spec}}}}}"
+            "{{apiVersion: {group}/v1, kind: {kind}, metadata: {{name: a}}, spec: {{{spec}}}}}"
         );
         fs::write(&file, format!("---\n{object}")).unwrap();
         let (code, text) = check(&file, &[]);

@@ -303,6 +303,8 @@ spec:
             type: object
             x-kubernetes-preserve-unknown-fields: true
           status:
+            default:
+              observedGeneration: -1
             description: The condition `Ready` is true when every ready proxy uses this generation. `ancestors` has the conditions for each target.
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -343,20 +345,44 @@ spec:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
+      {
+        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader loadBalancing connectTimeout healthCheck limits breaker",
+        "spec.breaker": "errorPercent window minRequests openFor probes",
+        "spec.healthCheck": "active passive panicPercent",
+        "spec.healthCheck.active": "type path host expectedStatuses service headers port interval timeout healthyAfter unhealthyAfter",
+        "spec.healthCheck.active.expectedStatuses": "",
+        "spec.healthCheck.active.headers": "name value",
+        "spec.healthCheck.passive": "consecutiveErrors ejectFor maxEjectedPercent statuses",
+        "spec.healthCheck.passive.statuses": "",
+        "spec.limits": "maxConnections maxRequests maxPending retryBudgetPercent",
+        "spec.loadBalancing": "policy hashOn slowStart",
+        "spec.targetRefs": "group kind name sectionName",
+        "spec.tls": "hostname caCertificates clientCertificate minVersion insecureSkipVerify subjectAltNames",
+        "spec.tls.subjectAltNames": ""
+      }
+    name: fields
+  - expression: |-
+      dyn(type(variables.spec) == list ? variables.spec : [variables.spec]).map(o4, o4.map(k4,
+      ['spec' + '.' + (variables.fields['spec'] == '*' ? '*' : string(k4))].map(p4,
+      variables.fields['spec'] != '*' && !(k4 in variables.fields['spec'].split(' ')) ? ' ' + p4 :
+      !(p4 in variables.fields) ? '' : o4[k4] == null ? ' ' + p4 : variables.fields[p4] == '' ? '' :
+      dyn(type(o4[k4]) == list ? o4[k4] : [o4[k4]]).map(o3, o3.map(k3,
+      [p4 + '.' + (variables.fields[p4] == '*' ? '*' : string(k3))].map(p3,
+      variables.fields[p4] != '*' && !(k3 in variables.fields[p4].split(' ')) ? ' ' + p3 :
+      !(p3 in variables.fields) ? '' : o3[k3] == null ? ' ' + p3 : variables.fields[p3] == '' ? '' :
+      dyn(type(o3[k3]) == list ? o3[k3] : [o3[k3]]).map(o2, o2.map(k2,
+      [p3 + '.' + (variables.fields[p3] == '*' ? '*' : string(k2))].map(p2,
+      variables.fields[p3] != '*' && !(k2 in variables.fields[p3].split(' ')) ? ' ' + p2 :
+      !(p2 in variables.fields) ? '' : o2[k2] == null ? ' ' + p2 : variables.fields[p2] == '' ? '' :
+      dyn(type(o2[k2]) == list ? o2[k2] : [o2[k2]]).map(o1, o1.map(k1,
+      [p2 + '.' + (variables.fields[p2] == '*' ? '*' : string(k1))].map(p1,
+      variables.fields[p2] != '*' && !(k1 in variables.fields[p2].split(' ')) ? ' ' + p1 :
+      !(p1 in variables.fields) ? '' : o1[k1] == null ? ' ' + p1 : variables.fields[p1] == '' ? '' :
+      '')[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join('')
+    name: nested
+  - expression: |-
       dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).map(k, ' ' + k).join('') +
-      variables.spec.filter(k, !(k in ['targetRefs','protocol','tls','proxyProtocol','closeWhenDown','hostHeader','loadBalancing','connectTimeout','healthCheck','limits','breaker'])).map(k, ' spec.' + k).join('') +
-      (!('targetRefs' in variables.spec) ? '' : variables.spec['targetRefs'] == null ? ' spec.targetRefs' : variables.spec['targetRefs'].map(v15, v15.filter(k, !(k in ['group','kind','name','sectionName'])).map(k, ' spec.targetRefs[].' + k).join('')).join('')) +
-      (!('tls' in variables.spec) ? '' : variables.spec['tls'] == null ? ' spec.tls' : variables.spec['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify','subjectAltNames'])).map(k, ' spec.tls.' + k).join('') +
-      (!('subjectAltNames' in variables.spec['tls']) ? '' : variables.spec['tls']['subjectAltNames'] == null ? ' spec.tls.subjectAltNames' : '')) +
-      (!('loadBalancing' in variables.spec) ? '' : variables.spec['loadBalancing'] == null ? ' spec.loadBalancing' : variables.spec['loadBalancing'].filter(k, !(k in ['policy','hashOn','slowStart'])).map(k, ' spec.loadBalancing.' + k).join('')) +
-      (!('healthCheck' in variables.spec) ? '' : variables.spec['healthCheck'] == null ? ' spec.healthCheck' : variables.spec['healthCheck'].filter(k, !(k in ['active','passive','panicPercent'])).map(k, ' spec.healthCheck.' + k).join('') +
-      (!('active' in variables.spec['healthCheck']) ? '' : variables.spec['healthCheck']['active'] == null ? ' spec.healthCheck.active' : variables.spec['healthCheck']['active'].filter(k, !(k in ['type','path','host','expectedStatuses','service','headers','port','interval','timeout','healthyAfter','unhealthyAfter'])).map(k, ' spec.healthCheck.active.' + k).join('') +
-      (!('expectedStatuses' in variables.spec['healthCheck']['active']) ? '' : variables.spec['healthCheck']['active']['expectedStatuses'] == null ? ' spec.healthCheck.active.expectedStatuses' : '') +
-      (!('headers' in variables.spec['healthCheck']['active']) ? '' : variables.spec['healthCheck']['active']['headers'] == null ? ' spec.healthCheck.active.headers' : variables.spec['healthCheck']['active']['headers'].map(v31, v31.filter(k, !(k in ['name','value'])).map(k, ' spec.healthCheck.active.headers[].' + k).join('')).join(''))) +
-      (!('passive' in variables.spec['healthCheck']) ? '' : variables.spec['healthCheck']['passive'] == null ? ' spec.healthCheck.passive' : variables.spec['healthCheck']['passive'].filter(k, !(k in ['consecutiveErrors','ejectFor','maxEjectedPercent','statuses'])).map(k, ' spec.healthCheck.passive.' + k).join('') +
-      (!('statuses' in variables.spec['healthCheck']['passive']) ? '' : variables.spec['healthCheck']['passive']['statuses'] == null ? ' spec.healthCheck.passive.statuses' : ''))) +
-      (!('limits' in variables.spec) ? '' : variables.spec['limits'] == null ? ' spec.limits' : variables.spec['limits'].filter(k, !(k in ['maxConnections','maxRequests','maxPending','retryBudgetPercent'])).map(k, ' spec.limits.' + k).join('')) +
-      (!('breaker' in variables.spec) ? '' : variables.spec['breaker'] == null ? ' spec.breaker' : variables.spec['breaker'].filter(k, !(k in ['errorPercent','window','minRequests','openFor','probes'])).map(k, ' spec.breaker.' + k).join(''))
+      variables.spec.filter(s, s in ['addresses','appliesTo'] && variables.spec[s] != null && variables.spec[s].all(k, variables.spec[s][k] == [])).map(s, ' spec.' + s).join('') + variables.nested
     name: unknown
 ---
 apiVersion: admissionregistration.k8s.io/v1

@@ -34,7 +34,7 @@ spec:
             description: A caller with API keys or passwords, which the policies of its namespace can identify.
             properties:
               apiKeys:
-                description: The consumer's API keys. If the list is omitted, the stored keys are kept.
+                description: The consumer's API keys.
                 items:
                   properties:
                     expiresAt:
@@ -102,7 +102,7 @@ spec:
                 nullable: true
                 type: array
               passwords:
-                description: The logins for Basic authentication. If the list is omitted, the stored ones are kept.
+                description: The logins for Basic authentication.
                 items:
                   properties:
                     expiresAt:
@@ -177,6 +177,8 @@ spec:
             type: object
             x-kubernetes-preserve-unknown-fields: true
           status:
+            default:
+              observedGeneration: -1
             description: The condition `Ready` is true when every ready proxy uses this generation. `ancestors` has the conditions for each target.
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -217,16 +219,43 @@ spec:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
+      {
+        "spec": "enabled groups apiKeys passwords certificates subjects",
+        "spec.apiKeys": "name key expiresAt",
+        "spec.apiKeys.key": "secretKeyRef",
+        "spec.apiKeys.key.secretKeyRef": "name key",
+        "spec.certificates": "uri dns subject sha256",
+        "spec.groups": "",
+        "spec.passwords": "username password hash expiresAt",
+        "spec.passwords.hash": "secretKeyRef",
+        "spec.passwords.hash.secretKeyRef": "name key",
+        "spec.passwords.password": "secretKeyRef",
+        "spec.passwords.password.secretKeyRef": "name key",
+        "spec.subjects": "issuer subject"
+      }
+    name: fields
+  - expression: |-
+      dyn(type(variables.spec) == list ? variables.spec : [variables.spec]).map(o4, o4.map(k4,
+      ['spec' + '.' + (variables.fields['spec'] == '*' ? '*' : string(k4))].map(p4,
+      variables.fields['spec'] != '*' && !(k4 in variables.fields['spec'].split(' ')) ? ' ' + p4 :
+      !(p4 in variables.fields) ? '' : o4[k4] == null ? ' ' + p4 : variables.fields[p4] == '' ? '' :
+      dyn(type(o4[k4]) == list ? o4[k4] : [o4[k4]]).map(o3, o3.map(k3,
+      [p4 + '.' + (variables.fields[p4] == '*' ? '*' : string(k3))].map(p3,
+      variables.fields[p4] != '*' && !(k3 in variables.fields[p4].split(' ')) ? ' ' + p3 :
+      !(p3 in variables.fields) ? '' : o3[k3] == null ? ' ' + p3 : variables.fields[p3] == '' ? '' :
+      dyn(type(o3[k3]) == list ? o3[k3] : [o3[k3]]).map(o2, o2.map(k2,
+      [p3 + '.' + (variables.fields[p3] == '*' ? '*' : string(k2))].map(p2,
+      variables.fields[p3] != '*' && !(k2 in variables.fields[p3].split(' ')) ? ' ' + p2 :
+      !(p2 in variables.fields) ? '' : o2[k2] == null ? ' ' + p2 : variables.fields[p2] == '' ? '' :
+      dyn(type(o2[k2]) == list ? o2[k2] : [o2[k2]]).map(o1, o1.map(k1,
+      [p2 + '.' + (variables.fields[p2] == '*' ? '*' : string(k1))].map(p1,
+      variables.fields[p2] != '*' && !(k1 in variables.fields[p2].split(' ')) ? ' ' + p1 :
+      !(p1 in variables.fields) ? '' : o1[k1] == null ? ' ' + p1 : variables.fields[p1] == '' ? '' :
+      '')[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join('')
+    name: nested
+  - expression: |-
       dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).map(k, ' ' + k).join('') +
-      variables.spec.filter(k, !(k in ['enabled','groups','apiKeys','passwords','certificates','subjects'])).map(k, ' spec.' + k).join('') +
-      (!('groups' in variables.spec) ? '' : variables.spec['groups'] == null ? ' spec.groups' : '') +
-      (!('apiKeys' in variables.spec) ? '' : variables.spec['apiKeys'] == null ? ' spec.apiKeys' : variables.spec['apiKeys'].map(v12, v12.filter(k, !(k in ['name','key','expiresAt'])).map(k, ' spec.apiKeys[].' + k).join('') +
-      (!('key' in v12) ? '' : v12['key'] == null ? ' spec.apiKeys[].key' : v12['key'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.apiKeys[].key.' + k).join('') + v12['key'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.apiKeys[].key.secretKeyRef.' + k).join(''))).join('')) +
-      (!('passwords' in variables.spec) ? '' : variables.spec['passwords'] == null ? ' spec.passwords' : variables.spec['passwords'].map(v14, v14.filter(k, !(k in ['username','password','hash','expiresAt'])).map(k, ' spec.passwords[].' + k).join('') +
-      (!('password' in v14) ? '' : v14['password'] == null ? ' spec.passwords[].password' : v14['password'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.passwords[].password.' + k).join('') + v14['password'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.passwords[].password.secretKeyRef.' + k).join('')) +
-      (!('hash' in v14) ? '' : v14['hash'] == null ? ' spec.passwords[].hash' : v14['hash'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.passwords[].hash.' + k).join('') + v14['hash'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.passwords[].hash.secretKeyRef.' + k).join(''))).join('')) +
-      (!('certificates' in variables.spec) ? '' : variables.spec['certificates'] == null ? ' spec.certificates' : variables.spec['certificates'].map(v17, v17.filter(k, !(k in ['uri','dns','subject','sha256'])).map(k, ' spec.certificates[].' + k).join('')).join('')) +
-      (!('subjects' in variables.spec) ? '' : variables.spec['subjects'] == null ? ' spec.subjects' : variables.spec['subjects'].map(v13, v13.filter(k, !(k in ['issuer','subject'])).map(k, ' spec.subjects[].' + k).join('')).join(''))
+      variables.spec.filter(s, s in ['addresses','appliesTo'] && variables.spec[s] != null && variables.spec[s].all(k, variables.spec[s][k] == [])).map(s, ' spec.' + s).join('') + variables.nested
     name: unknown
 ---
 apiVersion: admissionregistration.k8s.io/v1

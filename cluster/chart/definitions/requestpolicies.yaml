@@ -1231,6 +1231,8 @@ spec:
             type: object
             x-kubernetes-preserve-unknown-fields: true
           status:
+            default:
+              observedGeneration: -1
             description: The condition `Ready` is true when every ready proxy uses this generation. `ancestors` has the conditions for each target.
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1271,101 +1273,146 @@ spec:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
+      {
+        "spec": "targetRefs enabled appliesTo addresses respond rateLimit authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier offeredTo",
+        "spec.access": "allow",
+        "spec.access.allow": "groups consumers methods claims",
+        "spec.access.allow.claims": "*",
+        "spec.access.allow.claims.*": "",
+        "spec.access.allow.consumers": "",
+        "spec.access.allow.groups": "",
+        "spec.access.allow.methods": "",
+        "spec.addresses": "allow deny",
+        "spec.addresses.allow": "",
+        "spec.addresses.deny": "",
+        "spec.appliesTo": "hostnames paths exceptPaths",
+        "spec.appliesTo.exceptPaths": "",
+        "spec.appliesTo.hostnames": "",
+        "spec.appliesTo.paths": "",
+        "spec.authentication": "apiKey basic jwt oidc certificate anonymous exemptAddresses exemptPreflights",
+        "spec.authentication.apiKey": "header queryParam forward",
+        "spec.authentication.basic": "realm forward",
+        "spec.authentication.certificate": "",
+        "spec.authentication.exemptAddresses": "",
+        "spec.authentication.jwt": "issuer audiences jwksUrl keys secret secretEncoding tls algorithms leeway header cookie queryParam claimHeaders groupsClaim forward",
+        "spec.authentication.jwt.algorithms": "",
+        "spec.authentication.jwt.audiences": "",
+        "spec.authentication.jwt.claimHeaders": "*",
+        "spec.authentication.jwt.keys": "keys",
+        "spec.authentication.jwt.keys.keys": "",
+        "spec.authentication.jwt.secret": "secretKeyRef",
+        "spec.authentication.jwt.secret.secretKeyRef": "name key",
+        "spec.authentication.jwt.tls": "hostname caCertificates clientCertificate minVersion insecureSkipVerify",
+        "spec.authentication.oidc": "issuer clientId clientSecret scopes sessionLifetime claimHeaders groupsClaim groups claims allowUnverifiedEmail tls renewal forwardAccessToken providerLogout backChannelLogout emailDomains tenants parameters clientAuthentication revokeRefreshToken",
+        "spec.authentication.oidc.claimHeaders": "*",
+        "spec.authentication.oidc.claims": "",
+        "spec.authentication.oidc.clientSecret": "secretKeyRef",
+        "spec.authentication.oidc.clientSecret.secretKeyRef": "name key",
+        "spec.authentication.oidc.emailDomains": "",
+        "spec.authentication.oidc.groups": "",
+        "spec.authentication.oidc.parameters": "*",
+        "spec.authentication.oidc.renewal": "interval outageGrace",
+        "spec.authentication.oidc.scopes": "",
+        "spec.authentication.oidc.tenants": "",
+        "spec.authentication.oidc.tls": "hostname caCertificates clientCertificate minVersion insecureSkipVerify",
+        "spec.cache": "defaultTtl maxObjectSize staleWhileRevalidate staleIfError perCaller cookies query ignoreHeaders key ttlByStatus forceTtl useCdnCacheControl",
+        "spec.cache.cookies": "ignore only",
+        "spec.cache.cookies.ignore": "",
+        "spec.cache.cookies.only": "",
+        "spec.cache.ignoreHeaders": "",
+        "spec.cache.key": "headers cookies",
+        "spec.cache.key.cookies": "",
+        "spec.cache.key.headers": "",
+        "spec.cache.query": "ignore only sort",
+        "spec.cache.query.ignore": "",
+        "spec.cache.query.only": "",
+        "spec.cache.ttlByStatus": "*",
+        "spec.compression": "encodings minSize contentTypes",
+        "spec.compression.contentTypes": "",
+        "spec.compression.encodings": "",
+        "spec.cors": "allowOrigins allowCredentials allowMethods allowHeaders exposeHeaders maxAge",
+        "spec.cors.allowHeaders": "",
+        "spec.cors.allowMethods": "",
+        "spec.cors.allowOrigins": "",
+        "spec.cors.exposeHeaders": "",
+        "spec.errorPages": "statusCodes contentType body fromBackend",
+        "spec.errorPages.statusCodes": "",
+        "spec.externalAuth": "protocol backendRef http timeout style signInUrl",
+        "spec.externalAuth.backendRef": "name",
+        "spec.externalAuth.http": "path pathOverride allowedHeaders allowedResponseHeaders",
+        "spec.externalAuth.http.allowedHeaders": "",
+        "spec.externalAuth.http.allowedResponseHeaders": "",
+        "spec.limits": "maxRequestBody",
+        "spec.offeredTo": "",
+        "spec.rateLimit": "requests per burst by groups",
+        "spec.rateLimit.by": "",
+        "spec.rateLimit.groups": "*",
+        "spec.rateLimit.groups.*": "requests burst",
+        "spec.requestHeaderModifier": "set add remove",
+        "spec.requestHeaderModifier.add": "name value template",
+        "spec.requestHeaderModifier.remove": "",
+        "spec.requestHeaderModifier.set": "name value template",
+        "spec.respond": "statusCode contentType body retryAfter exemptAddresses",
+        "spec.respond.exemptAddresses": "",
+        "spec.responseHeaderModifier": "set add remove cookies location",
+        "spec.responseHeaderModifier.add": "name value template",
+        "spec.responseHeaderModifier.cookies": "names secure httpOnly sameSite domain",
+        "spec.responseHeaderModifier.cookies.names": "",
+        "spec.responseHeaderModifier.location": "from to",
+        "spec.responseHeaderModifier.remove": "",
+        "spec.responseHeaderModifier.set": "name value template",
+        "spec.script": "source maxBody config secrets services serviceNames examples",
+        "spec.script.config": "*",
+        "spec.script.examples": "name request caller certificate secrets calls response status sent received",
+        "spec.script.examples.calls": "status headers body",
+        "spec.script.examples.calls.headers": "*",
+        "spec.script.examples.certificate": "subject uris dnsNames sha256",
+        "spec.script.examples.certificate.dnsNames": "",
+        "spec.script.examples.certificate.uris": "",
+        "spec.script.examples.received": "headers body",
+        "spec.script.examples.received.headers": "*",
+        "spec.script.examples.request": "method path headers body",
+        "spec.script.examples.request.headers": "*",
+        "spec.script.examples.response": "status headers body",
+        "spec.script.examples.response.headers": "*",
+        "spec.script.examples.secrets": "*",
+        "spec.script.examples.sent": "method path headers body",
+        "spec.script.examples.sent.headers": "*",
+        "spec.script.secrets": "*",
+        "spec.script.secrets.*": "secretKeyRef",
+        "spec.script.secrets.*.secretKeyRef": "name key",
+        "spec.script.serviceNames": "*",
+        "spec.script.services": "",
+        "spec.securityHeaders": "strictTransportSecurity includeSubDomains",
+        "spec.targetRefs": "group kind name sectionName"
+      }
+    name: fields
+  - expression: |-
+      dyn(type(variables.spec) == list ? variables.spec : [variables.spec]).map(o5, o5.map(k5,
+      ['spec' + '.' + (variables.fields['spec'] == '*' ? '*' : string(k5))].map(p5,
+      variables.fields['spec'] != '*' && !(k5 in variables.fields['spec'].split(' ')) ? ' ' + p5 :
+      !(p5 in variables.fields) ? '' : o5[k5] == null ? ' ' + p5 : variables.fields[p5] == '' ? '' :
+      dyn(type(o5[k5]) == list ? o5[k5] : [o5[k5]]).map(o4, o4.map(k4,
+      [p5 + '.' + (variables.fields[p5] == '*' ? '*' : string(k4))].map(p4,
+      variables.fields[p5] != '*' && !(k4 in variables.fields[p5].split(' ')) ? ' ' + p4 :
+      !(p4 in variables.fields) ? '' : o4[k4] == null ? ' ' + p4 : variables.fields[p4] == '' ? '' :
+      dyn(type(o4[k4]) == list ? o4[k4] : [o4[k4]]).map(o3, o3.map(k3,
+      [p4 + '.' + (variables.fields[p4] == '*' ? '*' : string(k3))].map(p3,
+      variables.fields[p4] != '*' && !(k3 in variables.fields[p4].split(' ')) ? ' ' + p3 :
+      !(p3 in variables.fields) ? '' : o3[k3] == null ? ' ' + p3 : variables.fields[p3] == '' ? '' :
+      dyn(type(o3[k3]) == list ? o3[k3] : [o3[k3]]).map(o2, o2.map(k2,
+      [p3 + '.' + (variables.fields[p3] == '*' ? '*' : string(k2))].map(p2,
+      variables.fields[p3] != '*' && !(k2 in variables.fields[p3].split(' ')) ? ' ' + p2 :
+      !(p2 in variables.fields) ? '' : o2[k2] == null ? ' ' + p2 : variables.fields[p2] == '' ? '' :
+      dyn(type(o2[k2]) == list ? o2[k2] : [o2[k2]]).map(o1, o1.map(k1,
+      [p2 + '.' + (variables.fields[p2] == '*' ? '*' : string(k1))].map(p1,
+      variables.fields[p2] != '*' && !(k1 in variables.fields[p2].split(' ')) ? ' ' + p1 :
+      !(p1 in variables.fields) ? '' : o1[k1] == null ? ' ' + p1 : variables.fields[p1] == '' ? '' :
+      '')[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join('')
+    name: nested
+  - expression: |-
       dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).map(k, ' ' + k).join('') +
-      variables.spec.filter(k, !(k in ['targetRefs','enabled','appliesTo','addresses','respond','rateLimit','authentication','externalAuth','access','limits','script','cache','cors','securityHeaders','compression','errorPages','requestHeaderModifier','responseHeaderModifier','offeredTo'])).map(k, ' spec.' + k).join('') +
-      (!('targetRefs' in variables.spec) ? '' : variables.spec['targetRefs'] == null ? ' spec.targetRefs' : variables.spec['targetRefs'].map(v15, v15.filter(k, !(k in ['group','kind','name','sectionName'])).map(k, ' spec.targetRefs[].' + k).join('')).join('')) +
-      (!('appliesTo' in variables.spec) ? '' : variables.spec['appliesTo'] == null ? ' spec.appliesTo' : variables.spec['appliesTo'].filter(k, !(k in ['hostnames','paths','exceptPaths'])).map(k, ' spec.appliesTo.' + k).join('') +
-      (variables.spec['appliesTo'].all(k, variables.spec['appliesTo'][k] == []) ? ' spec.appliesTo' : '') +
-      (!('hostnames' in variables.spec['appliesTo']) ? '' : variables.spec['appliesTo']['hostnames'] == null ? ' spec.appliesTo.hostnames' : '') +
-      (!('paths' in variables.spec['appliesTo']) ? '' : variables.spec['appliesTo']['paths'] == null ? ' spec.appliesTo.paths' : '') +
-      (!('exceptPaths' in variables.spec['appliesTo']) ? '' : variables.spec['appliesTo']['exceptPaths'] == null ? ' spec.appliesTo.exceptPaths' : '')) +
-      (!('addresses' in variables.spec) ? '' : variables.spec['addresses'] == null ? ' spec.addresses' : variables.spec['addresses'].filter(k, !(k in ['allow','deny'])).map(k, ' spec.addresses.' + k).join('') +
-      (variables.spec['addresses'].all(k, variables.spec['addresses'][k] == []) ? ' spec.addresses' : '') +
-      (!('allow' in variables.spec['addresses']) ? '' : variables.spec['addresses']['allow'] == null ? ' spec.addresses.allow' : '') +
-      (!('deny' in variables.spec['addresses']) ? '' : variables.spec['addresses']['deny'] == null ? ' spec.addresses.deny' : '')) +
-      (!('respond' in variables.spec) ? '' : variables.spec['respond'] == null ? ' spec.respond' : variables.spec['respond'].filter(k, !(k in ['statusCode','contentType','body','retryAfter','exemptAddresses'])).map(k, ' spec.respond.' + k).join('') +
-      (!('exemptAddresses' in variables.spec['respond']) ? '' : variables.spec['respond']['exemptAddresses'] == null ? ' spec.respond.exemptAddresses' : '')) +
-      (!('rateLimit' in variables.spec) ? '' : variables.spec['rateLimit'] == null ? ' spec.rateLimit' : variables.spec['rateLimit'].filter(k, !(k in ['requests','per','burst','by','groups'])).map(k, ' spec.rateLimit.' + k).join('') +
-      (!('by' in variables.spec['rateLimit']) ? '' : variables.spec['rateLimit']['by'] == null ? ' spec.rateLimit.by' : '') +
-      (!('groups' in variables.spec['rateLimit']) ? '' : variables.spec['rateLimit']['groups'] == null ? ' spec.rateLimit.groups' : variables.spec['rateLimit']['groups'].map(v21, variables.spec['rateLimit']['groups'][v21].filter(k, !(k in ['requests','burst'])).map(k, ' spec.rateLimit.groups.*.' + k).join('')).join(''))) +
-      (!('authentication' in variables.spec) ? '' : variables.spec['authentication'] == null ? ' spec.authentication' : variables.spec['authentication'].filter(k, !(k in ['apiKey','basic','jwt','oidc','certificate','anonymous','exemptAddresses','exemptPreflights'])).map(k, ' spec.authentication.' + k).join('') +
-      (!('apiKey' in variables.spec['authentication']) ? '' : variables.spec['authentication']['apiKey'] == null ? ' spec.authentication.apiKey' : variables.spec['authentication']['apiKey'].filter(k, !(k in ['header','queryParam','forward'])).map(k, ' spec.authentication.apiKey.' + k).join('')) +
-      (!('basic' in variables.spec['authentication']) ? '' : variables.spec['authentication']['basic'] == null ? ' spec.authentication.basic' : variables.spec['authentication']['basic'].filter(k, !(k in ['realm','forward'])).map(k, ' spec.authentication.basic.' + k).join('')) +
-      (!('jwt' in variables.spec['authentication']) ? '' : variables.spec['authentication']['jwt'] == null ? ' spec.authentication.jwt' : variables.spec['authentication']['jwt'].map(v23, v23.filter(k, !(k in ['issuer','audiences','jwksUrl','keys','secret','secretEncoding','tls','algorithms','leeway','header','cookie','queryParam','claimHeaders','groupsClaim','forward'])).map(k, ' spec.authentication.jwt[].' + k).join('') +
-      (!('audiences' in v23) ? '' : v23['audiences'] == null ? ' spec.authentication.jwt[].audiences' : '') +
-      (!('keys' in v23) ? '' : v23['keys'] == null ? ' spec.authentication.jwt[].keys' : v23['keys'].filter(k, !(k in ['keys'])).map(k, ' spec.authentication.jwt[].keys.' + k).join('') +
-      (!('keys' in v23['keys']) ? '' : v23['keys']['keys'] == null ? ' spec.authentication.jwt[].keys.keys' : '')) +
-      (!('secret' in v23) ? '' : v23['secret'] == null ? ' spec.authentication.jwt[].secret' : v23['secret'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.authentication.jwt[].secret.' + k).join('') + v23['secret'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.authentication.jwt[].secret.secretKeyRef.' + k).join('')) +
-      (!('tls' in v23) ? '' : v23['tls'] == null ? ' spec.authentication.jwt[].tls' : v23['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify'])).map(k, ' spec.authentication.jwt[].tls.' + k).join('')) +
-      (!('algorithms' in v23) ? '' : v23['algorithms'] == null ? ' spec.authentication.jwt[].algorithms' : '')).join('')) +
-      (!('oidc' in variables.spec['authentication']) ? '' : variables.spec['authentication']['oidc'] == null ? ' spec.authentication.oidc' : variables.spec['authentication']['oidc'].filter(k, !(k in ['issuer','clientId','clientSecret','scopes','sessionLifetime','claimHeaders','groupsClaim','groups','claims','allowUnverifiedEmail','tls','renewal','forwardAccessToken','providerLogout','backChannelLogout','emailDomains','tenants','parameters','clientAuthentication','revokeRefreshToken'])).map(k, ' spec.authentication.oidc.' + k).join('') +
-      (!('clientSecret' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['clientSecret'] == null ? ' spec.authentication.oidc.clientSecret' : variables.spec['authentication']['oidc']['clientSecret'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.authentication.oidc.clientSecret.' + k).join('') + variables.spec['authentication']['oidc']['clientSecret'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.authentication.oidc.clientSecret.secretKeyRef.' + k).join('')) +
-      (!('scopes' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['scopes'] == null ? ' spec.authentication.oidc.scopes' : '') +
-      (!('groups' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['groups'] == null ? ' spec.authentication.oidc.groups' : '') +
-      (!('claims' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['claims'] == null ? ' spec.authentication.oidc.claims' : '') +
-      (!('tls' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['tls'] == null ? ' spec.authentication.oidc.tls' : variables.spec['authentication']['oidc']['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify'])).map(k, ' spec.authentication.oidc.tls.' + k).join('')) +
-      (!('renewal' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['renewal'] == null ? ' spec.authentication.oidc.renewal' : variables.spec['authentication']['oidc']['renewal'].filter(k, !(k in ['interval','outageGrace'])).map(k, ' spec.authentication.oidc.renewal.' + k).join('')) +
-      (!('emailDomains' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['emailDomains'] == null ? ' spec.authentication.oidc.emailDomains' : '') +
-      (!('tenants' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['tenants'] == null ? ' spec.authentication.oidc.tenants' : '')) +
-      (!('certificate' in variables.spec['authentication']) ? '' : variables.spec['authentication']['certificate'] == null ? ' spec.authentication.certificate' : variables.spec['authentication']['certificate'].filter(k, !(k in [''])).map(k, ' spec.authentication.certificate.' + k).join('')) +
-      (!('exemptAddresses' in variables.spec['authentication']) ? '' : variables.spec['authentication']['exemptAddresses'] == null ? ' spec.authentication.exemptAddresses' : '')) +
-      (!('externalAuth' in variables.spec) ? '' : variables.spec['externalAuth'] == null ? ' spec.externalAuth' : variables.spec['externalAuth'].filter(k, !(k in ['protocol','backendRef','http','timeout','style','signInUrl'])).map(k, ' spec.externalAuth.' + k).join('') +
-      (!('backendRef' in variables.spec['externalAuth']) ? '' : variables.spec['externalAuth']['backendRef'] == null ? ' spec.externalAuth.backendRef' : variables.spec['externalAuth']['backendRef'].filter(k, !(k in ['name'])).map(k, ' spec.externalAuth.backendRef.' + k).join('')) +
-      (!('http' in variables.spec['externalAuth']) ? '' : variables.spec['externalAuth']['http'] == null ? ' spec.externalAuth.http' : variables.spec['externalAuth']['http'].filter(k, !(k in ['path','pathOverride','allowedHeaders','allowedResponseHeaders'])).map(k, ' spec.externalAuth.http.' + k).join('') +
-      (!('allowedHeaders' in variables.spec['externalAuth']['http']) ? '' : variables.spec['externalAuth']['http']['allowedHeaders'] == null ? ' spec.externalAuth.http.allowedHeaders' : '') +
-      (!('allowedResponseHeaders' in variables.spec['externalAuth']['http']) ? '' : variables.spec['externalAuth']['http']['allowedResponseHeaders'] == null ? ' spec.externalAuth.http.allowedResponseHeaders' : ''))) +
-      (!('access' in variables.spec) ? '' : variables.spec['access'] == null ? ' spec.access' : variables.spec['access'].filter(k, !(k in ['allow'])).map(k, ' spec.access.' + k).join('') +
-      (!('allow' in variables.spec['access']) ? '' : variables.spec['access']['allow'] == null ? ' spec.access.allow' : variables.spec['access']['allow'].map(v17, v17.filter(k, !(k in ['groups','consumers','methods','claims'])).map(k, ' spec.access.allow[].' + k).join('') +
-      (!('groups' in v17) ? '' : v17['groups'] == null ? ' spec.access.allow[].groups' : '') +
-      (!('consumers' in v17) ? '' : v17['consumers'] == null ? ' spec.access.allow[].consumers' : '') +
-      (!('methods' in v17) ? '' : v17['methods'] == null ? ' spec.access.allow[].methods' : '')).join(''))) +
-      (!('limits' in variables.spec) ? '' : variables.spec['limits'] == null ? ' spec.limits' : variables.spec['limits'].filter(k, !(k in ['maxRequestBody'])).map(k, ' spec.limits.' + k).join('')) +
-      (!('script' in variables.spec) ? '' : variables.spec['script'] == null ? ' spec.script' : variables.spec['script'].filter(k, !(k in ['source','maxBody','config','secrets','services','serviceNames','examples'])).map(k, ' spec.script.' + k).join('') +
-      (!('secrets' in variables.spec['script']) ? '' : variables.spec['script']['secrets'] == null ? ' spec.script.secrets' : variables.spec['script']['secrets'].map(v19, variables.spec['script']['secrets'][v19].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.script.secrets.*.' + k).join('') + variables.spec['script']['secrets'][v19].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.script.secrets.*.secretKeyRef.' + k).join('')).join('')) +
-      (!('services' in variables.spec['script']) ? '' : variables.spec['script']['services'] == null ? ' spec.script.services' : '') +
-      (!('examples' in variables.spec['script']) ? '' : variables.spec['script']['examples'] == null ? ' spec.script.examples' : variables.spec['script']['examples'].map(v20, v20.filter(k, !(k in ['name','request','caller','certificate','secrets','calls','response','status','sent','received'])).map(k, ' spec.script.examples[].' + k).join('') +
-      (!('request' in v20) ? '' : v20['request'] == null ? ' spec.script.examples[].request' : v20['request'].filter(k, !(k in ['method','path','headers','body'])).map(k, ' spec.script.examples[].request.' + k).join('')) +
-      (!('certificate' in v20) ? '' : v20['certificate'] == null ? ' spec.script.examples[].certificate' : v20['certificate'].filter(k, !(k in ['subject','uris','dnsNames','sha256'])).map(k, ' spec.script.examples[].certificate.' + k).join('') +
-      (!('uris' in v20['certificate']) ? '' : v20['certificate']['uris'] == null ? ' spec.script.examples[].certificate.uris' : '') +
-      (!('dnsNames' in v20['certificate']) ? '' : v20['certificate']['dnsNames'] == null ? ' spec.script.examples[].certificate.dnsNames' : '')) +
-      (!('calls' in v20) ? '' : v20['calls'] == null ? ' spec.script.examples[].calls' : v20['calls'].map(v28, v28.filter(k, !(k in ['status','headers','body'])).map(k, ' spec.script.examples[].calls[].' + k).join('')).join('')) +
-      (!('response' in v20) ? '' : v20['response'] == null ? ' spec.script.examples[].response' : v20['response'].filter(k, !(k in ['status','headers','body'])).map(k, ' spec.script.examples[].response.' + k).join('')) +
-      (!('sent' in v20) ? '' : v20['sent'] == null ? ' spec.script.examples[].sent' : v20['sent'].filter(k, !(k in ['method','path','headers','body'])).map(k, ' spec.script.examples[].sent.' + k).join('')) +
-      (!('received' in v20) ? '' : v20['received'] == null ? ' spec.script.examples[].received' : v20['received'].filter(k, !(k in ['headers','body'])).map(k, ' spec.script.examples[].received.' + k).join(''))).join(''))) +
-      (!('cache' in variables.spec) ? '' : variables.spec['cache'] == null ? ' spec.cache' : variables.spec['cache'].filter(k, !(k in ['defaultTtl','maxObjectSize','staleWhileRevalidate','staleIfError','perCaller','cookies','query','ignoreHeaders','key','ttlByStatus','forceTtl','useCdnCacheControl'])).map(k, ' spec.cache.' + k).join('') +
-      (!('cookies' in variables.spec['cache']) ? '' : variables.spec['cache']['cookies'] == null ? ' spec.cache.cookies' : variables.spec['cache']['cookies'].filter(k, !(k in ['ignore','only'])).map(k, ' spec.cache.cookies.' + k).join('') +
-      (!('ignore' in variables.spec['cache']['cookies']) ? '' : variables.spec['cache']['cookies']['ignore'] == null ? ' spec.cache.cookies.ignore' : '') +
-      (!('only' in variables.spec['cache']['cookies']) ? '' : variables.spec['cache']['cookies']['only'] == null ? ' spec.cache.cookies.only' : '')) +
-      (!('query' in variables.spec['cache']) ? '' : variables.spec['cache']['query'] == null ? ' spec.cache.query' : variables.spec['cache']['query'].filter(k, !(k in ['ignore','only','sort'])).map(k, ' spec.cache.query.' + k).join('') +
-      (!('ignore' in variables.spec['cache']['query']) ? '' : variables.spec['cache']['query']['ignore'] == null ? ' spec.cache.query.ignore' : '') +
-      (!('only' in variables.spec['cache']['query']) ? '' : variables.spec['cache']['query']['only'] == null ? ' spec.cache.query.only' : '')) +
-      (!('ignoreHeaders' in variables.spec['cache']) ? '' : variables.spec['cache']['ignoreHeaders'] == null ? ' spec.cache.ignoreHeaders' : '') +
-      (!('key' in variables.spec['cache']) ? '' : variables.spec['cache']['key'] == null ? ' spec.cache.key' : variables.spec['cache']['key'].filter(k, !(k in ['headers','cookies'])).map(k, ' spec.cache.key.' + k).join('') +
-      (!('headers' in variables.spec['cache']['key']) ? '' : variables.spec['cache']['key']['headers'] == null ? ' spec.cache.key.headers' : '') +
-      (!('cookies' in variables.spec['cache']['key']) ? '' : variables.spec['cache']['key']['cookies'] == null ? ' spec.cache.key.cookies' : ''))) +
-      (!('cors' in variables.spec) ? '' : variables.spec['cors'] == null ? ' spec.cors' : variables.spec['cors'].filter(k, !(k in ['allowOrigins','allowCredentials','allowMethods','allowHeaders','exposeHeaders','maxAge'])).map(k, ' spec.cors.' + k).join('') +
-      (!('allowOrigins' in variables.spec['cors']) ? '' : variables.spec['cors']['allowOrigins'] == null ? ' spec.cors.allowOrigins' : '') +
-      (!('allowMethods' in variables.spec['cors']) ? '' : variables.spec['cors']['allowMethods'] == null ? ' spec.cors.allowMethods' : '') +
-      (!('allowHeaders' in variables.spec['cors']) ? '' : variables.spec['cors']['allowHeaders'] == null ? ' spec.cors.allowHeaders' : '') +
-      (!('exposeHeaders' in variables.spec['cors']) ? '' : variables.spec['cors']['exposeHeaders'] == null ? ' spec.cors.exposeHeaders' : '')) +
-      (!('securityHeaders' in variables.spec) ? '' : variables.spec['securityHeaders'] == null ? ' spec.securityHeaders' : variables.spec['securityHeaders'].filter(k, !(k in ['strictTransportSecurity','includeSubDomains'])).map(k, ' spec.securityHeaders.' + k).join('')) +
-      (!('compression' in variables.spec) ? '' : variables.spec['compression'] == null ? ' spec.compression' : variables.spec['compression'].filter(k, !(k in ['encodings','minSize','contentTypes'])).map(k, ' spec.compression.' + k).join('') +
-      (!('encodings' in variables.spec['compression']) ? '' : variables.spec['compression']['encodings'] == null ? ' spec.compression.encodings' : '') +
-      (!('contentTypes' in variables.spec['compression']) ? '' : variables.spec['compression']['contentTypes'] == null ? ' spec.compression.contentTypes' : '')) +
-      (!('errorPages' in variables.spec) ? '' : variables.spec['errorPages'] == null ? ' spec.errorPages' : variables.spec['errorPages'].map(v15, v15.filter(k, !(k in ['statusCodes','contentType','body','fromBackend'])).map(k, ' spec.errorPages[].' + k).join('') +
-      (!('statusCodes' in v15) ? '' : v15['statusCodes'] == null ? ' spec.errorPages[].statusCodes' : '')).join('')) +
-      (!('requestHeaderModifier' in variables.spec) ? '' : variables.spec['requestHeaderModifier'] == null ? ' spec.requestHeaderModifier' : variables.spec['requestHeaderModifier'].filter(k, !(k in ['set','add','remove'])).map(k, ' spec.requestHeaderModifier.' + k).join('') +
-      (!('set' in variables.spec['requestHeaderModifier']) ? '' : variables.spec['requestHeaderModifier']['set'] == null ? ' spec.requestHeaderModifier.set' : variables.spec['requestHeaderModifier']['set'].map(v30, v30.filter(k, !(k in ['name','value','template'])).map(k, ' spec.requestHeaderModifier.set[].' + k).join('')).join('')) +
-      (!('add' in variables.spec['requestHeaderModifier']) ? '' : variables.spec['requestHeaderModifier']['add'] == null ? ' spec.requestHeaderModifier.add' : variables.spec['requestHeaderModifier']['add'].map(v30, v30.filter(k, !(k in ['name','value','template'])).map(k, ' spec.requestHeaderModifier.add[].' + k).join('')).join('')) +
-      (!('remove' in variables.spec['requestHeaderModifier']) ? '' : variables.spec['requestHeaderModifier']['remove'] == null ? ' spec.requestHeaderModifier.remove' : '')) +
-      (!('responseHeaderModifier' in variables.spec) ? '' : variables.spec['responseHeaderModifier'] == null ? ' spec.responseHeaderModifier' : variables.spec['responseHeaderModifier'].filter(k, !(k in ['set','add','remove','cookies','location'])).map(k, ' spec.responseHeaderModifier.' + k).join('') +
-      (!('set' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['set'] == null ? ' spec.responseHeaderModifier.set' : variables.spec['responseHeaderModifier']['set'].map(v31, v31.filter(k, !(k in ['name','value','template'])).map(k, ' spec.responseHeaderModifier.set[].' + k).join('')).join('')) +
-      (!('add' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['add'] == null ? ' spec.responseHeaderModifier.add' : variables.spec['responseHeaderModifier']['add'].map(v31, v31.filter(k, !(k in ['name','value','template'])).map(k, ' spec.responseHeaderModifier.add[].' + k).join('')).join('')) +
-      (!('remove' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['remove'] == null ? ' spec.responseHeaderModifier.remove' : '') +
-      (!('cookies' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['cookies'] == null ? ' spec.responseHeaderModifier.cookies' : variables.spec['responseHeaderModifier']['cookies'].filter(k, !(k in ['names','secure','httpOnly','sameSite','domain'])).map(k, ' spec.responseHeaderModifier.cookies.' + k).join('') +
-      (!('names' in variables.spec['responseHeaderModifier']['cookies']) ? '' : variables.spec['responseHeaderModifier']['cookies']['names'] == null ? ' spec.responseHeaderModifier.cookies.names' : '')) +
-      (!('location' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['location'] == null ? ' spec.responseHeaderModifier.location' : variables.spec['responseHeaderModifier']['location'].map(v36, v36.filter(k, !(k in ['from','to'])).map(k, ' spec.responseHeaderModifier.location[].' + k).join('')).join(''))) +
-      (!('offeredTo' in variables.spec) ? '' : variables.spec['offeredTo'] == null ? ' spec.offeredTo' : '')
+      variables.spec.filter(s, s in ['addresses','appliesTo'] && variables.spec[s] != null && variables.spec[s].all(k, variables.spec[s][k] == [])).map(s, ' spec.' + s).join('') + variables.nested
     name: unknown
 ---
 apiVersion: admissionregistration.k8s.io/v1

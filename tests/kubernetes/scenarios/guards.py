@@ -101,7 +101,7 @@ def request_policy():
     assert nodes.statuses("/keyed") == {401}
     misspelt = json.dumps(new("RequestPolicy", "shop/key", spec={"access": {"allow": [{"group": ["a"]}]}}))
     command = ("kubectl", "--kubeconfig", kube.kubeconfig, "apply", "--dry-run=server", "--validate=false", "-f", "-")
-    within(20, lambda: "fields: spec.access.allow[].group;" in run(*command, input=misspelt, check=False))
+    within(20, lambda: "fields: spec.access.allow.group;" in run(*command, input=misspelt, check=False))
     stray = new("RequestPolicy", "shop/key", spec={"authentication": {"apiKey": {}}}) | {"access": {"allow": [{"groups": ["a"]}]}}
     emptied = new("RequestPolicy", "shop/office", spec={"addresses": {"allow": None}})
     for document, field in ((stray, "access"), (emptied, "spec.addresses")):

@@ -365,6 +365,10 @@ impl RuleConverter for Reading<'_> {
     }
 
     fn filter(&mut self, filter: &mut Value, path: &str) -> Result<bool, String> {
+        if self.state.converts_objects && filter["type"] == "ExtensionRef" {
+            *filter = objects::policy_filter(&filter["extensionRef"], &self.namespace)
+                .map_err(|problem| format!("{path}/extensionRef: {problem}"))?;
+        }
         if let Some(backend) = filter.pointer_mut("/requestMirror/backendRef") {
             self.backend(backend, &format!("{path}/requestMirror/backendRef"))?;
         }

@@ -1,7 +1,7 @@
 //! Converts RequestPolicies, BackendPolicies and Consumers for `raftgate check`, which has no Secrets
 //! and no Services to look at.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Fields, NAMESPACE_DEFAULT, resource_name};
 use crate::model::managed::{OBJECT_GROUP, ObjectType, Resolver, digest};
@@ -55,4 +55,18 @@ pub(super) fn resource(ty: ObjectType, fields: Fields) -> Result<(String, String
         spec
     };
     Ok((ty.kind().to_string(), resource_name(namespace, name)?, spec))
+}
+
+/// Returns the filter that an `extensionRef` would become.
+pub(super) fn policy_filter(reference: &Value, namespace: &str) -> Result<Value, String> {
+    let name = match ["group", "kind", "name"].map(|field| reference[field].as_str()) {
+        [Some(OBJECT_GROUP), Some("RequestPolicy"), Some(name)] => resource_name(namespace, name)?,
+        [Some(OBJECT_GROUP), Some("Policy"), Some(name)] => name.to_owned(),
+        _ => {
+            return Err(format!(
+                "expected the group {OBJECT_GROUP}, the kind RequestPolicy or Policy, and a name"
+            ));
+        }
+    };
+    Ok(json!({"type": "Policy", "policy": {"name": name}}))
 }

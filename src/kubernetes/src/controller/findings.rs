@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use super::served::Served;
 use crate::model::managed::{ManagedBy, namespace_prefix};
 use crate::model::{Kind, Name, ResourceKey, State};
 use crate::server::{Id, ObjectKind};
-use crate::table::witness::{Class, Findings};
+use crate::table::witness::Class;
 use crate::translation::Fault;
 
 /// The reason for requests that get around a guard.
 pub(super) const SKIPPED: &str = "GuardSkipped";
+/// The reason for a [block](super::blocks).
+pub(super) const BLOCKED: &str = "RouteBlocked";
+/// The reason for a block in another namespace, which must not make the policy unready.
+pub(super) const OTHER_BLOCKED: &str = "OtherNamespaceBlocked";
 const LOST: &str = "GuardLost";
 
 /// Returns the first finding of each RequestPolicy and guarded route of `discovery`.
-pub(super) fn by_object(
-    findings: &Findings,
-    state: &State,
-    discovery: &Name,
-) -> BTreeMap<Id, Fault> {
+pub(super) fn by_object(served: &Served, state: &State, discovery: &Name) -> BTreeMap<Id, Fault> {
     let owner = |kind, name: &str| {
         let stored = state.get(&ResourceKey::new(kind, Name::new(name).ok()?))?;
         let owner = ManagedBy::of(&stored.spec).filter(|owner| owner.discovery == *discovery)?;
@@ -28,7 +29,7 @@ pub(super) fn by_object(
         Some(Id::new(kind, &owner.namespace, &owner.name))
     };
     let mut faults = BTreeMap::new();
-    for finding in &findings.all {
+    for finding in &served.findings.all {
         let route = owner(finding.guarded.kind, &finding.guarded.name);
         let mut policy = owner(Kind::Policy, finding.policy.as_str());
         // Another namespace must not make an offered policy unready by its own routes.
@@ -56,6 +57,31 @@ pub(super) fn by_object(
             };
             let fault = Fault::new(reason, finding.describe(&name_of));
             faults.entry(id).or_insert(fault);
+        }
+    }
+    for block in served.blocks.iter() {
+        let Some(route) = owner(block.route.kind, block.route.name.as_str()) else {
+            continue;
+        };
+        let policy = owner(Kind::Policy, block.policy.as_str());
+        let name = policy
+            .as_ref()
+            .map_or(format!("Policy {}", block.policy), Id::to_string);
+        for id in policy.into_iter().chain([route.clone()]) {
+            let reason = if id.namespace == route.namespace {
+                BLOCKED
+            } else {
+                OTHER_BLOCKED
+            };
+            if faults
+                .get(&id)
+                .is_none_or(|known| matches!(known.reason, LOST | OTHER_BLOCKED))
+            {
+                faults.insert(
+                    id,
+                    Fault::new(reason, format!("for {route}, {name} {}", block.effect)),
+                );
+            }
         }
     }
     faults

@@ -3,6 +3,7 @@
 //! Only an active leader translates. Every voter that follows the registry keeps the endpoints of
 //! the Gateways' Services current, so that they stay reachable without a quorum.
 
+mod blocks;
 mod busy;
 mod defaults;
 mod events;

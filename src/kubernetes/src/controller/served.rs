@@ -3,7 +3,7 @@
 //! In a cluster the ready pods count, not the members, because a removed ephemeral node stays
 //! ready. Otherwise the members count that have responded recently.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::blocks::{self, Block};
 use crate::api::NodePorts;
 use crate::discovery::Options;
 use crate::model::{Kind, Name, NodeId, Revision};
@@ -45,6 +46,7 @@ pub(super) struct Served {
     pub(super) issuers: BTreeMap<Name, IssuerProblem>,
     /// The requests that get around a guard, or have lost one.
     pub(super) findings: Arc<Findings>,
+    pub(super) blocks: Arc<BTreeSet<Block>>,
 }
 
 /// A handle to the task that follows the proxies.
@@ -114,8 +116,14 @@ async fn track(
         served.issuers = issuer_problems(&options, revision).await;
         let live = Arc::clone(&options.live);
         let state = options.node.state();
-        match tokio::task::spawn_blocking(move || live.examine_guards(&state, None)).await {
-            Ok(findings) => served.findings = findings,
+        let examine = move || {
+            (
+                live.examine_guards(&state, None),
+                blocks::find(&live.load(), &state).into(),
+            )
+        };
+        match tokio::task::spawn_blocking(examine).await {
+            Ok(found) => (served.findings, served.blocks) = found,
             Err(error) => tracing::warn!(%error, "the guards of a revision were not checked"),
         }
         sender.send_if_modified(|it| *std::mem::replace(it, Rc::new(served.clone())) != served);

@@ -90,6 +90,7 @@ impl Writer {
         }
         self.live.store(Arc::new(table.clone()));
         self.served.findings = self.live.examine_guards(state, None);
+        self.served.blocks = super::blocks::find(&self.live.load(), state).into();
         let findings = self
             .statuses
             .findings(&self.served, state, &translation.settings.discovery);

@@ -4,6 +4,7 @@
 //! The API server would drop an unknown field, and a misspelt guard with it. The schemas therefore
 //! preserve unknown fields, and an admission policy rejects them.
 
+use std::collections::BTreeMap;
 use std::{env, fs};
 
 use itertools::Itertools as _;
@@ -60,6 +61,12 @@ fn is_section(ty: &Type) -> bool {
 /// Returns a field's schema. It has no `default`, which the API server would store in each object.
 fn property(field: &Field) -> (String, Value) {
     let mut description = field.description();
+    // An object lists all of its credentials.
+    description.truncate(
+        description
+            .find(" If the list is omitted, the stored")
+            .unwrap_or(usize::MAX),
+    );
     match field.ty.element() {
         Type::Reference(target) if target.kind == Kind::Service => {
             description += " Write a Service and its port, as in `auth:80` or `NAMESPACE/auth:80`.";
@@ -78,54 +85,48 @@ fn property(field: &Field) -> (String, Value) {
     (field.name.to_owned(), schema)
 }
 
-/// Returns a CEL expression for the paths of the unknown and empty fields in `value`, each after a space.
-fn unknown_fields(ty: &Type, value: &str, path: &str) -> Option<String> {
-    let each = format!("v{}", path.len());
-    let except = |value: &str, path: &str, names: &[&str]| {
-        let names = names.iter().format("','");
-        format!("{value}.filter(k, !(k in ['{names}'])).map(k, ' {path}.' + k).join('')")
-    };
-    match ty {
+/// Adds the fields of each section at or below `path`: their names, `*` for a map, or none for a plain list.
+fn list_fields(ty: &Type, path: String, all: &mut BTreeMap<String, String>) {
+    let names = match ty {
         Type::List(element, _) => {
-            let inner = unknown_fields(element, &each, &format!("{path}[]"))?;
-            Some(format!("{value}.map({each}, {inner}).join('')"))
+            all.insert(path.clone(), String::new());
+            return list_fields(element, path, all);
         }
         Type::Map(element, _) => {
-            let inner = unknown_fields(element, &format!("{value}[{each}]"), &format!("{path}.*"))?;
-            Some(format!("{value}.map({each}, {inner}).join('')"))
+            list_fields(element, format!("{path}.*"), all);
+            "*".to_owned()
         }
         Type::Secret(_) => {
-            let (inner, below) = (
-                format!("{value}.secretKeyRef"),
-                format!("{path}.secretKeyRef"),
-            );
-            let own = except(value, path, &["secretKeyRef"]);
-            Some(format!(
-                "{own} + {}",
-                except(&inner, &below, &["name", "key"])
-            ))
+            all.insert(format!("{path}.secretKeyRef"), "name key".to_owned());
+            "secretKeyRef".to_owned()
         }
         Type::Object(_) => {
-            let own = except(value, path, &ty.fields().map(|it| it.name).collect_vec());
-            let below = ty.fields().filter_map(|Field { name, ty, .. }| {
-                let (member, path) = (format!("{value}['{name}']"), format!("{path}.{name}"));
-                let inner = unknown_fields(ty, &member, &path)
-                    .or(is_section(ty).then(|| "''".to_owned()))?;
-                Some(format!(
-                    " +\n(!('{name}' in {value}) ? '' : {member} == null ? ' {path}' : {inner})"
-                ))
-            });
-            // `kubectl apply` drops an empty `allow:` before the API server sees it.
-            let emptied = format!(" +\n({value}.all(k, {value}[k] == []) ? ' {path}' : '')");
-            let own = if matches!(path, "spec.addresses" | "spec.appliesTo") {
-                own + &emptied
-            } else {
-                own
-            };
-            Some(own + &below.collect::<String>())
+            for field in ty.fields() {
+                list_fields(&field.ty, format!("{path}.{}", field.name), all);
+            }
+            ty.fields().map(|field| field.name).join(" ")
         }
-        _ => None,
+        _ => return,
+    };
+    all.insert(path, names);
+}
+
+/// Returns a CEL expression for the paths of the unknown and empty fields in `value`, each after a space.
+/// It looks fields up in a table, because the time to compile an expression grows faster than its size.
+fn unknown_fields(value: &str, path: &str, depth: usize) -> String {
+    if depth == 0 {
+        return "''".to_owned();
     }
+    let [object, key, below] = ["o", "k", "p"].map(|letter| format!("{letter}{depth}"));
+    let names = format!("variables.fields[{path}]");
+    let inner = unknown_fields(&format!("{object}[{key}]"), &below, depth - 1);
+    format!(
+        "dyn(type({value}) == list ? {value} : [{value}]).map({object}, {object}.map({key},\n\
+         [{path} + '.' + ({names} == '*' ? '*' : string({key}))].map({below},\n\
+         {names} != '*' && !({key} in {names}.split(' ')) ? ' ' + {below} :\n\
+         !({below} in variables.fields) ? '' : {object}[{key}] == null ? ' ' + {below} : variables.fields[{below}] == '' ? '' :\n\
+         {inner})[0]).join('')).join('')"
+    )
 }
 
 fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
@@ -144,6 +145,8 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
     let status = json!({
         "type": "object",
         "description": "The condition `Ready` is true when every ready proxy uses this generation. `ancestors` has the conditions for each target.",
+        // Without a status, Helm and Flux would take a new object for ready.
+        "default": {"observedGeneration": -1},
         PRESERVED: true,
     });
     let mut spec = schema(kind.spec());
@@ -169,10 +172,21 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
         }],
     });
     let rule = json!({"apiGroups": [OBJECT_GROUP], "apiVersions": ["v1"], "resources": [plural], "operations": ["CREATE", "UPDATE"]});
-    let unknown = unknown_fields(kind.spec(), "variables.spec", "spec").unwrap();
+    let mut fields = BTreeMap::new();
+    list_fields(kind.spec(), "spec".to_owned(), &mut fields);
+    let objects = fields.iter().filter(|(_, names)| !names.is_empty());
+    let depth = objects
+        .map(|(path, _)| path.split('.').count())
+        .max()
+        .unwrap();
+    let nested = unknown_fields("variables.spec", "'spec'", depth);
+    // `kubectl apply` drops an empty `allow:` before the API server sees it.
+    let emptied = "variables.spec.filter(s, s in ['addresses','appliesTo'] && variables.spec[s] != null && variables.spec[s].all(k, variables.spec[s][k] == []))";
     // A section with too little indentation is next to `spec`.
     let strays = "dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status']))";
-    let unknown = format!("{strays}.map(k, ' ' + k).join('') +\n{unknown}");
+    let unknown = format!(
+        "{strays}.map(k, ' ' + k).join('') +\n{emptied}.map(s, ' spec.' + s).join('') + variables.nested"
+    );
     let is_changed = format!(
         "oldObject == null || object.spec != oldObject.spec || {strays}.exists(k, !(k in dyn(oldObject)))"
     );
@@ -183,6 +197,8 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
         "matchConditions": [{"name": "changed", "expression": is_changed}],
         "variables": [
             {"name": "spec", "expression": "dyn(object.spec)"},
+            {"name": "fields", "expression": format!("{:#}", json!(fields))},
+            {"name": "nested", "expression": nested},
             {"name": "unknown", "expression": unknown},
         ],
         "validations": [{

@@ -27,6 +27,8 @@ pub(crate) struct ObjectReport {
     pub(crate) is_guard: bool,
     /// Whether it has `addresses` without a network, as `kubectl apply` leaves an empty `allow:`.
     pub(crate) has_empty_addresses: bool,
+    /// The first credential of a Consumer that its Secret lacks.
+    pub(crate) missing_credential: Option<Fault>,
 }
 
 /// Resolves the references of one object.
@@ -53,6 +55,48 @@ pub(super) fn labelled_secret<'a>(
         .get(&id)
         .filter(|it| it.label(SECRET_LABEL) == Some("true"));
     secret.ok_or_else(|| format!("{id} does not exist, or needs `kubectl -n {namespace} label secret {name} {SECRET_LABEL}=true`"))
+}
+
+fn secret_text(
+    reader: &Reader<'_>,
+    namespace: &str,
+    name: &str,
+    key: &str,
+) -> Result<String, String> {
+    let secret = labelled_secret(reader, namespace, name)?;
+    let text = entries(secret)
+        .remove(key)
+        .filter(|text| !text.trim().is_empty());
+    text.ok_or_else(|| format!("{} has no entry {key:?} with text", secret.id))
+}
+
+/// Returns an object's spec without the credentials that their Secrets lack, and the first of those.
+fn usable_spec(reader: &Reader<'_>, object: &Object) -> (Value, Option<Fault>) {
+    let mut spec: Value = object.spec();
+    let mut first = None;
+    let problem = |field: &Value| {
+        let [name, key] = ["name", "key"].map(|part| field["secretKeyRef"][part].as_str());
+        secret_text(reader, &object.id.namespace, name?, key?).err()
+    };
+    for (list, label) in [("apiKeys", "name"), ("passwords", "username")] {
+        let Some(Value::Array(credentials)) = spec.get_mut(list) else {
+            continue;
+        };
+        credentials.retain(|credential| {
+            let Some(problem) = credential
+                .as_object()
+                .and_then(|fields| fields.values().find_map(problem))
+            else {
+                return true;
+            };
+            first.get_or_insert(Fault::new(
+                "SecretNotFound",
+                format!("{} in `{list}` is refused: {problem}", credential[label]),
+            ));
+            false
+        });
+    }
+    (spec, first)
 }
 
 impl References<'_> {
@@ -95,12 +139,7 @@ impl References<'_> {
 
 impl Resolver for References<'_> {
     fn secret(&mut self, _: &str, name: &str, key: &str) -> Result<String, String> {
-        let text = labelled_secret(self.reader, &self.object.namespace, name).and_then(|secret| {
-            let text = entries(secret)
-                .remove(key)
-                .filter(|it| !it.trim().is_empty());
-            text.ok_or_else(|| format!("{} has no entry {key:?} with text", secret.id))
-        });
+        let text = secret_text(self.reader, &self.object.namespace, name, key);
         let text = text.inspect_err(|_| self.reason = "SecretNotFound")?;
         self.secrets.push(text.trim().to_owned());
         Ok(text)
@@ -145,7 +184,7 @@ fn convert(
         secrets: Vec::new(),
         reason: INVALID,
     };
-    let converted = ty.convert(&object.spec(), &mut references);
+    let converted = ty.convert(&usable_spec(reader, object).0, &mut references);
     let mut spec =
         converted.map_err(|error| Fault::new(references.reason, format!("/spec{error}")))?;
     let key = reader.key(ty.kind(), id, "")?;
@@ -238,6 +277,7 @@ pub(super) fn translate(
         accepted,
         is_enabled: spec.get("enabled").is_none_or(|it| *it != false),
         is_guard: is_guard(object),
+        missing_credential: usable_spec(reader, object).1,
         has_empty_addresses: spec.get("addresses").is_some_and(lists_nothing),
     })
 }

@@ -32,6 +32,15 @@ impl Translation {
         own.map(|it| &it.policy).collect()
     }
 
+    /// Returns the uses of RequestPolicies that a route gets from other objects.
+    pub(crate) fn inherited_by(&self, route: &Id) -> impl Iterator<Item = &Use> {
+        let footprint = self.footprints.get(&Unit::Route(Rc::new(route.clone())));
+        let uses = footprint.into_iter().flat_map(|footprint| &footprint.uses);
+        uses.filter(move |usage| {
+            usage.target != *route && usage.policy.kind == ObjectKind::RequestPolicy
+        })
+    }
+
     /// Returns the resources that must be served before a policy applies to all of its requests.
     pub(crate) fn enforcing(&self, policy: &Id) -> Vec<ResourceKey> {
         let users = self
@@ -61,6 +70,16 @@ impl Translation {
             effects
                 .objects
                 .extend(self.uses_of(id).map(|it| it.target.clone()));
+            for user in self
+                .uses
+                .get(id)
+                .into_iter()
+                .flat_map(|uses| uses.values().flatten())
+            {
+                if let Unit::Route(route) = user {
+                    effects.objects.insert(Id::clone(route));
+                }
+            }
         }
         match new {
             Some(report) => drop(self.objects.insert(id.clone(), report)),

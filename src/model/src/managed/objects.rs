@@ -185,6 +185,10 @@ impl ObjectType {
         if let Some(field) = self.spec().field(TARGETS) {
             check_targets(field, &targets.unwrap_or_default())?;
         }
+        // An empty list of issuers must not count as a method.
+        if let Some(Value::Object(methods)) = converted.get_mut("authentication") {
+            methods.retain(|name, value| name != "jwt" || *value != json!([]));
+        }
         // An omitted list would keep the stored credentials.
         for list in ["apiKeys", "passwords"]
             .into_iter()

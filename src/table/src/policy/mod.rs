@@ -43,6 +43,7 @@ mod refusal;
 mod session_claims;
 mod session_tokens;
 mod sessions;
+mod strangers;
 mod token_cache;
 mod tokens;
 mod withheld;
@@ -82,6 +83,7 @@ pub use self::sessions::{
     CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, LOGOUT_MARK_PREFIX, Session, SessionCookies, SessionError,
     Sessions, is_cross_origin, login_cookie, login_cookies,
 };
+pub use self::strangers::section_against_strangers;
 pub use self::tokens::Claims;
 use self::tokens::Tokens;
 pub use self::tokens::{Purpose, TokenError, UNKNOWN_KEY, denies_email, unverified_claims};

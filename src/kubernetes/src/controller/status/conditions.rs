@@ -70,6 +70,13 @@ impl Conditions {
         }
     }
 
+    /// Returns true if a condition was met by this or an earlier generation.
+    pub(super) fn was_met(&self, name: &str) -> bool {
+        self.all
+            .iter()
+            .any(|condition| condition["type"] == name && condition["status"] == "True")
+    }
+
     /// Sets a condition that exists only while it is true.
     pub(super) fn flag(&mut self, name: &str, cause: Option<&Fault>) {
         match cause {

@@ -60,11 +60,9 @@ struct Waiting {
 }
 
 impl View<'_> {
-    /// Returns a request that gets around the guard of a policy or a route.
-    fn hole(&self, id: &Id) -> Option<&Fault> {
-        self.findings
-            .get(id)
-            .filter(|fault| fault.reason == SKIPPED)
+    /// Returns the finding about a policy or a route, if it has this reason.
+    fn finding(&self, id: &Id, reason: &str) -> Option<&Fault> {
+        self.findings.get(id).filter(|fault| fault.reason == reason)
     }
 
     /// Returns the revision from which on the object's resources are as planned.
@@ -134,10 +132,10 @@ impl Statuses {
         state: &State,
         discovery: &Name,
     ) -> Rc<BTreeMap<Id, Fault>> {
-        if self.served.findings == served.findings {
+        if self.served.findings == served.findings && self.served.blocks == served.blocks {
             return Rc::clone(&self.findings);
         }
-        Rc::new(findings::by_object(&served.findings, state, discovery))
+        Rc::new(findings::by_object(served, state, discovery))
     }
 
     /// Returns the objects whose status may have changed because of the proxies or the time.
@@ -216,9 +214,7 @@ impl Statuses {
         let stored = object.status();
         let changed = differences.and_then(|it| it.get("conditions"));
         let mut all = conditions::elements(changed.unwrap_or(&stored["conditions"])).iter();
-        let ready = all.find(|it| {
-            it["type"] == "Ready" && it["status"] == "False" && it["reason"] != policies::DISABLED
-        });
+        let ready = all.find(|it| it["type"] == "Ready" && it["status"] == "False");
         // `status` has a notice for a hole, which can be dismissed.
         let ready = ready.filter(|condition| condition["reason"] != SKIPPED);
         let message = ready.and_then(|it| it["message"].as_str());

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::View;
 use super::conditions::{Conditions, elements};
 use super::routes::Entries;
+use crate::controller::findings::{BLOCKED, OTHER_BLOCKED, SKIPPED};
 use crate::model::managed::ManagedBy;
 use crate::model::{Kind, Name, ResourceKey};
 use crate::server::{Id, Object, ObjectKind};
@@ -16,8 +17,8 @@ use crate::table::IssuerProblem;
 use crate::translation::{ANNOTATION, Checked, DETACHED, Fault, ObjectReport, Use, class_id};
 
 const AFFECTED: &str = "raftgate.internal/PolicyAffected";
-/// The reason of an object that is not ready on purpose.
-pub(super) const DISABLED: &str = "Disabled";
+/// The reason of an object that has no effect on purpose.
+const DISABLED: &str = "Disabled";
 
 /// Returns the condition that lists the valid policies of a route or a Gateway, if it has any.
 pub(super) fn affected(view: &View<'_>, target: &Id) -> Option<Fault> {
@@ -69,6 +70,24 @@ pub(super) fn check_valid(view: &View<'_>, target: &Id) -> Checked {
                 _ => Ok(()),
             }
         })
+}
+
+/// Fails if a route's Gateway or Service has a policy that is missing or not valid.
+pub(super) fn check_inherited(view: &View<'_>, route: &Id) -> Checked {
+    let is_broken = |usage: &&Use| {
+        let report = view.translation.objects.get(&usage.policy);
+        match &usage.fault {
+            Some(fault) => usage.is_named && fault.reason != DETACHED,
+            None => report.is_some_and(|report| matches!(report.accepted, Some(Err(_)))),
+        }
+    };
+    let broken = view.translation.inherited_by(route).find(is_broken);
+    broken.map_or(Ok(()), |Use { policy, target, .. }| {
+        Err(Fault::new(
+            "InvalidPolicy",
+            format!("{policy} of {target} is missing or not accepted, so the requests get 500"),
+        ))
+    })
 }
 
 fn reference(target: &Id, section: Option<&str>) -> Value {
@@ -172,7 +191,9 @@ fn obstacle(view: &View<'_>, id: &Id, report: &ObjectReport) -> Checked {
         .filter_map(|usage| usage.fault.as_ref());
     if let Some(fault) = faults
         .find(|fault| report.is_guard && fault.reason == DETACHED)
-        .or(view.hole(id))
+        .or(view.finding(id, SKIPPED))
+        .or(view.finding(id, BLOCKED))
+        .or(report.missing_credential.as_ref())
     {
         return Err(fault.clone());
     }
@@ -230,7 +251,12 @@ pub(super) fn status(
     let (id, translation) = (&object.id, view.translation);
     let report = translation.objects.get(id)?;
     let accepted = report.accepted.as_ref()?;
-    let obstacle = obstacle(view, id, report);
+    // A disabled object counts as ready, but only once the proxies know of that.
+    let obstacle = if report.is_enabled || pending.is_none() {
+        obstacle(view, id, report)
+    } else {
+        Ok(())
+    };
     let fetching = Fault::new("Pending", "the issuer's keys are being fetched");
     let is_fetching = issuer_problem(view, id) == Some(&IssuerProblem::Pending);
     let pending = pending.or(is_fetching.then_some(&fetching));
@@ -239,6 +265,9 @@ pub(super) fn status(
         && targets.is_empty()
         && translation.uses_of(id).next().is_none();
     let remark = is_unused.then_some("no object names this policy, and it has no `targetRefs`");
+    let remark = remark.or(view
+        .finding(id, OTHER_BLOCKED)
+        .map(|fault| fault.message.as_str()));
     let mut entries = Entries::of_ancestors(view, stored);
     let mut add = |reference: Value, attached: Checked, fails_closed: Checked| {
         entries.add(reference, report.generation, |conditions| {
@@ -281,11 +310,17 @@ pub(super) fn status(
         .unwrap_or_else(|| elements(&stored["ancestors"]).to_vec());
     let mut conditions = Conditions::new(stored, report.generation);
     summarise(&ancestors, &targets, report.generation, &mut conditions);
+    // Helm and Flux stop waiting for a stalled object. A missing target or Secret may still arrive.
+    let invalid = accepted
+        .as_ref()
+        .err()
+        .filter(|fault| fault.reason == "Invalid");
+    conditions.flag("Stalled", invalid);
     let shown = targets
         .iter()
         .map(|(target, _)| format!("{}/{}", target.kind, target.name));
     Some(
-        json!({"ancestors": ancestors, "conditions": conditions.finish(), "targets": shown.unique().join(",")}),
+        json!({"observedGeneration": report.generation, "ancestors": ancestors, "conditions": conditions.finish(), "targets": shown.unique().join(",")}),
     )
 }
 
@@ -310,10 +345,20 @@ fn summarise(
         let own = reference(target, section.as_deref());
         ancestors.iter().all(|entry| entry["ancestorRef"] != own)
     };
-    if let Some((_, first)) = unmet.min_by_key(|(_, it)| it["status"] != "False") {
+    if let Some((_, first)) = unmet.min_by_key(|(_, condition)| {
+        (
+            condition["reason"] == DISABLED,
+            condition["status"] != "False",
+        )
+    }) {
+        let status = if first["reason"] == DISABLED {
+            "True".to_owned()
+        } else {
+            text(&first["status"])
+        };
         conditions.set(
             "Ready",
-            &text(&first["status"]),
+            &status,
             &text(&first["reason"]),
             &text(&first["message"]),
         );

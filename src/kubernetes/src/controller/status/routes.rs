@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::conditions::{Conditions, elements};
 use super::{View, policies};
+use crate::controller::findings::{BLOCKED, SKIPPED};
 use crate::server::{GATEWAY_GROUP, Id};
 use crate::translation::Fault;
 
@@ -90,13 +91,25 @@ pub(super) fn route(
                 report.generation,
                 |conditions| {
                     let accepted = accepted.clone().and(active.clone());
-                    conditions.check_served("Accepted", &accepted, pending);
+                    // external-dns removes the records of a route that is not accepted. The condition
+                    // keeps the generation that all proxies serve.
+                    let lag =
+                        pending.filter(|_| accepted.is_ok() && conditions.was_met("Accepted"));
+                    if lag.is_none() {
+                        conditions.check_served("Accepted", &accepted, pending);
+                    }
+                    conditions.flag("raftgate.internal/Lagging", lag);
                     conditions.check(
                         "ResolvedRefs",
-                        &report.resolved.clone().and(policies::check_valid(view, id)),
+                        &report
+                            .resolved
+                            .clone()
+                            .and(policies::check_valid(view, id))
+                            .and(policies::check_inherited(view, id)),
                     );
                     policies::flag_affected(view, id, pending, conditions);
-                    conditions.flag("raftgate.internal/GuardSkipped", view.hole(id));
+                    conditions.flag("raftgate.internal/GuardSkipped", view.finding(id, SKIPPED));
+                    conditions.flag("raftgate.internal/Blocked", view.finding(id, BLOCKED));
                     conditions.flag(
                         "PartiallyInvalid",
                         partial.as_ref().filter(|_| accepted.is_ok()),

@@ -104,10 +104,10 @@
 - proxies: {obstacle: late}
 - delete Service web
 - wait 5
-- status HTTPRoute app == edge[Accepted !ResolvedRefs(BackendNotFound)]
+- status HTTPRoute app == edge[Accepted !ResolvedRefs(BackendNotFound) raftgate.internal/Lagging(Pending)]
 - HTTPRoute app: {parentRefs: [{name: edge}, {name: edge, port: 81}], rules: [{backendRefs: [{name: admin, port: 80}]}]}
 - wait 5
-- status HTTPRoute app == edge[?Accepted(Pending) ResolvedRefs] edge[!Accepted(NoMatchingParent) ResolvedRefs]
+- status HTTPRoute app == edge[Accepted ResolvedRefs raftgate.internal/Lagging(Pending)] edge[!Accepted(NoMatchingParent) ResolvedRefs]
 # A port that a node cannot bind.
 - proxies: {failures: {k8s_shop_edge_http: in use}}
 - status Gateway edge == Accepted !Programmed(NoResources) ResolvedRefs

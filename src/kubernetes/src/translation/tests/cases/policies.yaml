@@ -133,7 +133,7 @@
 - Secret keys: {acme: Zr8sLq2vXw9pKd4nTy7b}
 - Consumer acme: {apiKeys: [{name: ci, key: {secretKeyRef: {name: keys, key: acme}}}]}
 - object Consumer acme /status/conditions/0/message => kubectl -n shop label secret keys raftgate.internal/secret=true
-- resources Consumer == none
+- resource Consumer k8s_shop_acme => no name:ci
 - LabelledSecret keys: {acme: "Zr8sLq2vXw9pKd4nTy7b\r\n", short: tiny1}
 - object Consumer acme /status/conditions/0/status == True
 - resources Consumer == k8s_shop_acme
