@@ -41,8 +41,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: raftgate-proxies
+  annotations: {"argocd.argoproj.io/sync-options":"ServerSideApply=true"}
 spec:
   type: LoadBalancer
+  ipFamilyPolicy: SingleStack
   # Keeps the addresses of clients.
   externalTrafficPolicy: Local
   selector: {app.kubernetes.io/name: raftgate-proxies}
@@ -63,6 +65,7 @@ spec:
       # The hash replaces the pods if their file changes.
       annotations: {"raftgate.internal/file":"5a007ff220e94953"}
     spec:
+      serviceAccountName: default
       automountServiceAccountToken: false
       # After SIGTERM, a node serves for `shutdown_delay`, and then finishes its requests.
       terminationGracePeriodSeconds: 60

@@ -51,8 +51,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: raftgate
+  annotations: {"argocd.argoproj.io/sync-options":"ServerSideApply=true"}
 spec:
   type: LoadBalancer
+  ipFamilyPolicy: SingleStack
   # Keeps the addresses of clients.
   externalTrafficPolicy: Local
   selector: {app.kubernetes.io/name: raftgate}
@@ -78,6 +80,7 @@ spec:
       # The hash replaces the pods if their file changes.
       annotations: {"raftgate.internal/file":"d46462de04e9d9ca"}
     spec:
+      serviceAccountName: default
       automountServiceAccountToken: false
       # After SIGTERM, a node serves for `shutdown_delay`, and then finishes its requests.
       terminationGracePeriodSeconds: 60

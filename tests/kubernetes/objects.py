@@ -8,6 +8,8 @@ VERSIONS = {
     "Service": "v1",
     "Secret": "v1",
     "ConfigMap": "v1",
+    "PersistentVolumeClaim": "v1",
+    **dict.fromkeys(("Issuer", "Certificate"), "cert-manager.io/v1"),
     "EndpointSlice": "discovery.k8s.io/v1",
     "Ingress": "networking.k8s.io/v1",
     "IngressClass": "networking.k8s.io/v1",

@@ -75,17 +75,14 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .name }}
-  {{- with .values.annotations }}
-  annotations: {{ toJson . }}
-  {{- end }}
+  annotations: {{ merge (deepCopy (.values.annotations | default dict)) (dict "argocd.argoproj.io/sync-options" "ServerSideApply=true") | toJson }}
 spec:
   type: {{ .values.type }}
   {{- with .values.loadBalancerClass }}
   loadBalancerClass: {{ quote . }}
   {{- end }}
-  {{- with .top.Values.ipFamilyPolicy }}
-  ipFamilyPolicy: {{ . }}
-  {{- end }}
+  {{- /* If this were omitted, a Service would keep its former policy. */}}
+  ipFamilyPolicy: {{ .top.Values.ipFamilyPolicy | default "SingleStack" }}
   {{- if ne .values.type "ClusterIP" }}
   # Keeps the addresses of clients.
   externalTrafficPolicy: Local
@@ -148,6 +145,8 @@ spec:
   {{- if $top.Values.discovery.enabled }}
   serviceAccountName: {{ .name }}
   {{- else }}
+  {{- /* If this were omitted, the pods would keep their former account, which is deleted. */}}
+  serviceAccountName: default
   automountServiceAccountToken: false
   {{- end }}
   # After SIGTERM, a node serves for `shutdown_delay`, and then finishes its requests.

@@ -1,34 +1,14 @@
 """A listener's certificate from Pebble, next to a redirect to HTTPS and to the route with which cert-manager solves a challenge."""
 
-import json
-import pathlib
-import subprocess
-
-from checks import certificate, fetch, run, within
+import pebble
+from checks import run, within
 from nodes import Nodes, apply, start_backend, start_control_plane
 from objects import await_condition, backend, get, listener, put, reference, route, rule
 
 kube = start_control_plane()
 start_backend()
 nodes = Nodes(kube.kubeconfig)
-ca = certificate("localhost")[0]
-settings = {"listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000", "httpPort": 80, "tlsPort": 443}
-pathlib.Path("pebble.json").write_text(json.dumps({"pebble": {**settings, "certificate": "localhost.crt", "privateKey": "localhost.key"}}))
-subprocess.Popen(
-    [
-        "dnsmasq",
-        "--no-daemon",
-        "--conf-file=/dev/null",
-        "--no-resolv",
-        "--listen-address=127.0.0.1",
-        "--bind-interfaces",
-        "--address=/test/127.0.1.2",
-    ]
-)
-subprocess.Popen(
-    ["env", "PEBBLE_VA_NOSLEEP=1", "pebble", "-config", "pebble.json", "-dnsserver", "127.0.0.1:53"], stdout=subprocess.DEVNULL
-)
-within(30, lambda: pathlib.Path("root.pem").write_text(fetch("127.0.0.1", "/roots/0", 15000, "localhost", "localhost.crt")[1]) > 0)
+ca = pebble.start("127.0.1.2")
 
 https = listener("https", 443, protocol="HTTPS", hostname="shop.test", tls={"options": {"raftgate.internal/acme-issuer": "pebble"}})
 nodes.control(kube, listener(), https)
