@@ -7,8 +7,9 @@ use std::process::Command;
 fn main() {
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit());
     // A process reads all of its relocations at the start, and they then stay in its memory.
-    // Packing them saves 2.5 MiB.
-    if can_load_packed_relocations() {
+    // Packing them saves 2.5 MiB, but the program then does not start with an older glibc.
+    println!("cargo:rerun-if-env-changed=BUILD_PORTABLE");
+    if env::var_os("BUILD_PORTABLE").is_none() && can_load_packed_relocations() {
         println!("cargo:rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
 }

@@ -14,7 +14,7 @@ benches/train.sh --check
 
 # Usage: build DIRECTORY RUSTFLAGS. With --target, the flags do not apply to build scripts and macros.
 build() {
-    RUSTFLAGS=$2 cargo build -p raftgate --profile dist --locked --bin raftgate --target "$host" --target-dir "$target/$1" >&2
+    BUILD_PORTABLE=1 RUSTFLAGS=$2 cargo build -p raftgate --profile dist --locked --bin raftgate --target "$host" --target-dir "$target/$1" >&2
 }
 build counting "-Cprofile-generate=$target/counts"
 rm -rf "$target/counts"

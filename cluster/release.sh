@@ -21,6 +21,9 @@ grep -qx "## $version" "$top/CHANGELOG.md" || fail "CHANGELOG.md needs a section
 [ -n "${PROGRAM:-}" ] || PROGRAM=$("$top/benches/optimize.sh")
 built=$("$PROGRAM" --version | cut -d' ' -f2)
 [ "$built" = "$version" ] || fail "$PROGRAM has version $built, but Cargo.toml has $version; build it again"
+# Ubuntu 22.04 and RHEL 9 must be able to run it. Packed relocations need 2.36.
+glibc=$(objdump -p "$PROGRAM" | sed -n 's/GLIBC_ABI_DT_RELR/GLIBC_2.36/; s/.* GLIBC_2\.\([0-9]*\).*/\1/p' | sort -n | tail -n 1)
+((glibc <= 34)) || fail "$PROGRAM needs glibc 2.$glibc, but the limit is 2.34; build it with BUILD_PORTABLE=1"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
