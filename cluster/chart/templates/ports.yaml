@@ -38,7 +38,7 @@ spec:
     - {apiGroups: [""], apiVersions: [v1], resources: [services], operations: [UPDATE], resourceNames: {{ toJson $services -}} }
   validations:
   - expression: >-
-      object.spec.ports.exists(port, port.name == 'https') || !oldObject.spec.ports.exists(port, port.name == 'https') ||
+      object.spec.ports.exists(port, port.port == 443 && port.protocol == 'TCP') || !oldObject.spec.ports.exists(port, port.port == 443 && port.protocol == 'TCP') ||
       !(object.spec.ports + oldObject.spec.ports).exists(port, port.protocol == 'UDP')
     message: this client-side patch would remove TCP port 443; use --server-side=true, with Helm 4 or kubectl
 ---
