@@ -94,7 +94,7 @@ assert not upgrade(HELM_3, ["policies.enabled=true"])
 kube.kubectl("wait", "--for=condition=Established", "crd/consumers.raftgate.internal")
 claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
 KEPT = {"Consumer": ("default/own", {"spec": {}}), "Secret": ("default/raftgate-ca", {}), "PersistentVolumeClaim": ("default/data-raftgate-1", {"spec": claim})}
-kept = [put(kube, new(kind, name, **fields)) for kind, (name, fields) in KEPT.items()]
+kept = [put(kube, new(kind, name, **fields))["metadata"] for kind, (name, fields) in KEPT.items()]
 
 SCHEMA = json.loads((CHART / "values.schema.json").read_text())
 defaults = json.loads(run(HELM_3, "get", "values", "--all", "-o", "json", "raftgate")) | {"policies": {"enabled": False}}
@@ -133,7 +133,8 @@ for start, end in (((), HTTP3), (HTTP3, ())):
     kube.kubectl("delete", "service", "raftgate-proxies")
     assert not switch(HELM_3, start)
     assert not switch(HELM_4, end, "--server-side=true")
-    assert "would remove TCP" in run(HELM_3, "rollback", "raftgate", check=False)
+    result(run(HELM_3, "rollback", "raftgate", check=False))
+    assert (443, "TCP") in [(port["port"], port["protocol"]) for port in get(kube, "Service", "default/raftgate-proxies")["spec"]["ports"]]
 assert not differences, "\n".join(differences)
-assert kept == [get(kube, kind, name) for kind, (name, _) in KEPT.items()]
+assert kept == [get(kube, kind, name)["metadata"] for kind, (name, _) in KEPT.items()]
 result(f"{sum(map(len, cases.values()))} values")
