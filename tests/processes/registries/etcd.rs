@@ -162,7 +162,11 @@ async fn compaction_and_a_restored_backup_are_followed() {
     let (mut scenario, first) =
         Scenario::start(Kind::Etcd, 1, json!({"guard": {"hold": "0s"}})).await;
     let second = Backend::start("second").await;
-    run(&scenario, "etcdctl snapshot save saved").await;
+    run(
+        &scenario,
+        "etcdctl snapshot save saved && cp -r registry/0/data copy",
+    )
+    .await;
     for node in 0..3 {
         scenario.leave_out(node).await;
     }
@@ -194,7 +198,8 @@ async fn compaction_and_a_restored_backup_are_followed() {
     scenario.registry.kill_and_erase();
     run(
         &scenario,
-        "etcdctl snapshot restore saved --data-dir registry/0/data",
+        // Debian's etcdctl can restore only its own version.
+"if etcd --version | grep -qF ': 3.4.'; then etcdctl snapshot restore saved --data-dir registry/0/data; else mkdir -p registry/0 && mv -T copy registry/0/data; fi",
     )
     .await;
     scenario.registry.start().await;
