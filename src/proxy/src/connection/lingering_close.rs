@@ -25,9 +25,9 @@ use crate::observe::{AccessEntry, Completed};
 const LINGER: Duration = Duration::from_secs(2);
 /// How long the client may keep sending. Many clients read the response only after sending the
 /// whole request.
-const LINGER_MAX: Duration = Duration::from_secs(30);
+pub(super) const LINGER_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of bytes that are read and discarded.
-const LINGER_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(super) const LINGER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Writes any pending error response, closes the sending side, and drains the input if the client
 /// may still be sending.

@@ -21,7 +21,7 @@ const ALPN_HTTP3: &[u8] = b"h3";
 /// The maximum number of a client's unidirectional streams, of which HTTP/3 needs three.
 const UNIDIRECTIONAL_STREAMS_MAX: u32 = 8;
 /// The bytes that a client may send ahead on one stream.
-const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
+const STREAM_WINDOW_BYTES: u32 = 1536 * 1024;
 /// The bytes that a client may send ahead on all streams.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// The maximum number of bytes of responses that a client has not acknowledged.
@@ -69,7 +69,8 @@ pub(super) fn server(
 fn transport(options: &ListenerOptions) -> TransportConfig {
     let mut config = TransportConfig::default();
     config
-        .max_concurrent_bidi_streams(STREAMS_MAX.into())
+        // quinn announces freed streams only once they exceed an eighth of the limit.
+        .max_concurrent_bidi_streams((STREAMS_MAX * 8 / 7).into())
         .max_concurrent_uni_streams(UNIDIRECTIONAL_STREAMS_MAX.into())
         .stream_receive_window(STREAM_WINDOW_BYTES.into())
         .receive_window(CONNECTION_WINDOW_BYTES.into())

@@ -483,3 +483,42 @@ fn small_frames_that_wait_for_clients_end_no_connection() {
         count += data.payload.len();
     }
 }
+
+#[test]
+fn an_upload_gets_a_large_window_and_its_stall_leaves_room_for_another() {
+    // The backend's handshake never ends, so nothing is forwarded.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut gateway = Gateway::with(crate::ListenerOptions::default(), &Backend::responding(""));
+    gateway.put(&[(crate::model::Kind::Service, "s", serde_json::json!({"protocol": "h2c", "connectTimeout": "30s", "endpoints": [{"address": silent.local_addr().unwrap()}]}))]);
+    super::http2::block_on(async {
+        let socket = tokio::net::TcpStream::connect(gateway.address)
+            .await
+            .unwrap();
+        let (client, connection) = h2::client::handshake(socket).await.unwrap();
+        tokio::spawn(connection);
+        let mut stalled = Vec::new();
+        for _ in 0..2 {
+            let request = http::Request::post("http://a/").body(()).unwrap();
+            let (response, mut body) = client
+                .clone()
+                .ready()
+                .await
+                .unwrap()
+                .send_request(request, false)
+                .unwrap();
+            let mut left = 1536 * 1024;
+            while left > 0 {
+                body.reserve_capacity(left);
+                let room = std::future::poll_fn(|cx| body.poll_capacity(cx));
+                let room = tokio::time::timeout(Duration::from_secs(10), room)
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .unwrap();
+                body.send_data(vec![0; room].into(), false).unwrap();
+                left -= room;
+            }
+            stalled.push((response, body));
+        }
+    });
+}

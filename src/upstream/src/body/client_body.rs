@@ -92,7 +92,14 @@ impl Remainder {
     /// Waits until the body's reader is dropped, then reads and discards the rest until the body or
     /// the stream ends.
     pub async fn discard(&mut self) {
-        while let Some(Ok(_)) = poll_fn(|cx| self.poll_frame(cx)).await {}
+        while self.discard_frame().await.is_some() {}
+    }
+
+    /// Discards one frame, and returns its size. Returns `None` at the end.
+    #[doc(hidden)]
+    pub async fn discard_frame(&mut self) -> Option<usize> {
+        let frame = poll_fn(|cx| self.poll_frame(cx)).await?.ok()?;
+        Some(frame.data_ref().map_or(0, Bytes::len))
     }
 
     fn poll_frame(

@@ -20,6 +20,9 @@ use crate::wire::Http2Io;
 
 /// The flow-control window of one response.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
+/// The round trip for which that window suffices. A more distant endpoint gets a multiple.
+const NEAR_MILLIS: u128 = 8;
+const WINDOW_FACTOR_MAX: u128 = 24;
 /// The flow-control window of a connection. It is large enough for all streams, so that a stalled
 /// client cannot block other clients' responses.
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX;
@@ -183,6 +186,8 @@ where
         outbox: outbox.clone(),
         state: Rc::clone(&state),
         settings_sender: Some(settings_sender),
+        started: Instant::now(),
+        window_factor: 1,
     };
     let watched = (outbox.clone(), Rc::clone(&state));
     tokio::task::spawn_local(async move {
@@ -212,6 +217,9 @@ struct Driver<I: AsyncRead + AsyncWrite + Unpin> {
     state: Rc<State>,
     /// Notifies the handshake when the endpoint's settings arrive.
     settings_sender: Option<oneshot::Sender<Result<(), h2::Error>>>,
+    started: Instant,
+    /// The factor by which the windows still have to grow.
+    window_factor: u32,
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
@@ -229,6 +237,21 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
         {
             // The receiver is gone if the handshake timed out.
             let _ = settings_sender.send(Ok(()));
+            this.window_factor =
+                (this.started.elapsed().as_millis() / NEAR_MILLIS).min(WINDOW_FACTOR_MAX) as u32;
+        }
+        // This fails until the endpoint has acknowledged the first settings.
+        if this.window_factor > 1
+            && polled.is_pending()
+            && this
+                .connection
+                .set_initial_window_size(this.window_factor * STREAM_WINDOW_BYTES)
+                .is_ok()
+        {
+            this.connection
+                .set_target_window_size(this.window_factor * CONNECTION_WINDOW_BYTES);
+            this.window_factor = 1;
+            cx.waker().wake_by_ref();
         }
         let sent = this.outbox.poll_send(cx);
         let backed_up_since = this.state.backed_up_since.take();

@@ -48,6 +48,10 @@ use crate::wire::Http2Io;
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 /// The flow-control window shared by all requests on a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
+/// The two windows once the client uploads. They start small, because so many tiny frames would exceed
+/// [`SMALL_FRAMES_MAX`].
+const UPLOAD_STREAM_WINDOW_BYTES: u32 = 1536 * 1024;
+const UPLOAD_CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// The maximum number of bytes buffered for the client per response.
 const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The budget for small DATA frames that are waiting to be forwarded to a backend. Each frame costs
@@ -211,6 +215,7 @@ where
     let mut requests: server::Connection<_, _> = handshake.await?;
     let mut grace_timer = None;
     let mut is_ended = false;
+    let mut has_grown = false;
     let mut next = poll_fn(|cx| {
         if connection.is_leaving.get() {
             let grace_timer = grace_timer.get_or_insert_with(|| {
@@ -223,6 +228,17 @@ where
             }
         }
         let accepted = requests.poll_accept(cx);
+        // This fails until the client has acknowledged the first settings.
+        if !has_grown
+            && findings.has_upload.get()
+            && requests
+                .set_initial_window_size(UPLOAD_STREAM_WINDOW_BYTES)
+                .is_ok()
+        {
+            has_grown = true;
+            requests.set_target_window_size(UPLOAD_CONNECTION_WINDOW_BYTES);
+            cx.waker().wake_by_ref();
+        }
         let Some(reason) = findings
             .end()
             .filter(|_| accepted.is_pending() && !std::mem::replace(&mut is_ended, true))

@@ -19,18 +19,22 @@ use super::frames::{self, Code, DATA, HEADERS, Piece};
 use super::messages::{self, Flaw, Section};
 use super::reader::Reader;
 use super::{Gone, Session};
+use crate::connection::lingering_close::{LINGER_BYTES_MAX, LINGER_MAX};
 use crate::connection::streams::{
     RESET_AFTER, clear, complete, linger, note_cancelled, run_exchange, while_draining,
 };
 use crate::connection::{ClientConnection, Phase};
 use crate::exchange::respond::body::ResponseBody;
 use crate::framing::HEAD_LONG;
-use crate::upstream::{ClientBody, GoAhead, StreamBody};
+use crate::upstream::{ClientBody, GoAhead, Remainder, StreamBody};
 
 /// The time without a packet from the client after which its response no longer delays a drain.
 const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The number of those intervals for which a client that does not acknowledge a response keeps its task.
 const DELIVERY_CHECKS_MAX: usize = 100;
+
+/// The time for which a request without a length waits for its end or its body.
+const END_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// The reason why a stream ends without a complete response.
 enum Ending {
@@ -259,9 +263,19 @@ async fn respond(
     reply.finish()?;
     if let Some(mut remainder) = remainder.filter(|it| !it.is_empty()) {
         stream.enter(Phase::Ending);
-        let _ = Box::pin(timeout(RESET_AFTER, remainder.discard())).await;
+        let _ = Box::pin(timeout(LINGER_MAX, discard(&mut remainder))).await;
     }
     Ok(())
+}
+
+/// Discards the rest of an upload while it keeps arriving. After STOP_SENDING, Chromium would never show the response.
+async fn discard(remainder: &mut Remainder) {
+    let mut total = 0;
+    while total < LINGER_BYTES_MAX
+        && let Ok(Some(bytes)) = timeout(RESET_AFTER, remainder.discard_frame()).await
+    {
+        total += bytes;
+    }
 }
 
 /// Reads the headers of a request. Returns `None` if they are far too large.
@@ -280,7 +294,7 @@ async fn receive(mut reader: Reader) -> Result<Option<(Request<()>, Frames)>, En
         Err(Flaw::TooLarge) => return Ok(None),
         Err(Flaw::Undecodable) => Err(session.fail(Code::DecompressionFailed))?,
     };
-    let (request, length) = request.ok_or(Ending::Reset(Code::MessageError))?;
+    let (mut request, length) = request.ok_or(Ending::Reset(Code::MessageError))?;
     session.note_received();
     let mut body = Frames::new(reader, length);
     // The end of a stream can arrive after its headers. Without waiting for it, a GET would seem to have
@@ -288,11 +302,20 @@ async fn receive(mut reader: Reader) -> Result<Option<(Request<()>, Frames)>, En
     let method = request.method();
     let is_bodyless = length.map_or(method.is_safe() || method == Method::DELETE, |it| it == 0);
     let waits = is_bodyless && !request.headers().contains_key(EXPECT);
-    poll_fn(|cx| match body.poll_first(cx) {
-        Poll::Pending if waits => Poll::Pending,
-        _ => Poll::Ready(()),
-    })
-    .await;
+    let may_be_empty = length.is_none() && !is_bodyless;
+    let mut first = poll_fn(|cx| body.poll_first(cx));
+    if waits {
+        first.await;
+    } else if may_be_empty {
+        let _ = Box::pin(timeout(END_TIMEOUT, first)).await;
+    } else {
+        let _ = poll_fn(|cx| Poll::Ready(Pin::new(&mut first).poll(cx))).await;
+    }
+    if may_be_empty && body.is_end_stream() {
+        request
+            .headers_mut()
+            .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+    }
     match body.is_malformed.get() {
         true => Err(Ending::Reset(Code::MessageError)),
         false => Ok(Some((request, body))),

@@ -26,6 +26,8 @@ use crate::wire::frames::{FrameHead, Frames, Part, stream_of};
 
 /// The size of the priority fields that precede the block in a HEADERS frame.
 const PRIORITY_BYTES: usize = 5;
+/// The size from which a DATA frame suggests an upload.
+const UPLOAD_FRAME_BYTES: usize = 1_000;
 /// The maximum number of unclaimed notes. A note is never claimed if h2 refuses its stream.
 const NOTES_MAX: usize = 256;
 /// The maximum size of a block, as a multiple of the header limit. h2 fails once the decoded
@@ -41,6 +43,8 @@ pub(super) struct Findings {
     targets: RefCell<VecDeque<(u32, Rc<PathAndQuery>)>>,
     /// Whether the inspection has lost track of the connection and cannot check further frames.
     is_exhausted: Cell<bool>,
+    /// Whether the client has sent a large DATA frame.
+    pub(super) has_upload: Cell<bool>,
     /// The reason to close the connection, if h2 would keep it open.
     end: Cell<Option<Reason>>,
     /// The number of rapidly reset requests not yet charged to the flood limit.
@@ -260,6 +264,9 @@ impl Blocks {
                 // h2 ignores an empty frame on an unknown stream.
                 DATA if is_idle(head.stream, *last_opened) => idle = Some(part.end),
                 _ => flood_limit.spend(),
+            }
+            if head.kind == DATA && part.bytes.len() >= UPLOAD_FRAME_BYTES {
+                self.assembler.findings.has_upload.set(true);
             }
             if let Some(patch) = self.assembler.take(head, part, &mut refuse) {
                 self.patcher.add(part.end, patch);
