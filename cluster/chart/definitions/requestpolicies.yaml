@@ -69,18 +69,8 @@ spec:
                         methods:
                           description: The request must have one of these methods.
                           items:
-                            enum:
-                            - GET
-                            - HEAD
-                            - POST
-                            - PUT
-                            - DELETE
-                            - CONNECT
-                            - OPTIONS
-                            - TRACE
-                            - PATCH
                             type: string
-                          maxItems: 9
+                          maxItems: 64
                           nullable: true
                           type: array
                       type: object
@@ -174,7 +164,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   certificate:
-                    description: Accepts the client certificates of consumers. Write `{}`.
+                    description: Accepts any client certificate from the listener's CA. Write `{}`.
                     nullable: true
                     properties: {}
                     type: object
@@ -607,21 +597,10 @@ spec:
                     nullable: true
                     type: array
                   allowMethods:
-                    description: The allowed methods.
+                    description: The allowed methods, or `*`.
                     items:
-                      enum:
-                      - GET
-                      - HEAD
-                      - POST
-                      - PUT
-                      - DELETE
-                      - CONNECT
-                      - OPTIONS
-                      - TRACE
-                      - PATCH
-                      - '*'
                       type: string
-                    maxItems: 9
+                    maxItems: 64
                     nullable: true
                     type: array
                   allowOrigins:

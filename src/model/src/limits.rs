@@ -48,10 +48,13 @@ use std::time::Duration;
 /// | 37 | a policy's `appliesTo`; the guards of detached Kubernetes routes |
 /// | 38 | a credential's `expiresAt`; `oidc.revokeRefreshToken`; compressed tokens in cookies |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    39
+    40
 } else {
-    38
+    39
 };
+
+/// The feature level required for `literalPath`, and for any method in `access` and `cors`.
+pub const LITERAL_LEVEL: u32 = 39;
 
 /// The feature level required for `expiresAt`, `revokeRefreshToken` and compressed tokens in cookies.
 pub const EXPIRY_LEVEL: u32 = 38;

@@ -122,6 +122,17 @@ pub fn normalize(path: &str, slashes: EscapedSlashes) -> Result<Cow<'_, str>, Pa
     Ok(Cow::Owned(normal))
 }
 
+/// Returns the normal form of a path, but with its dot segments.
+#[doc(hidden)]
+pub fn literal(path: &str) -> Result<String, PathError> {
+    let mut literal = String::with_capacity(path.len());
+    for element in escaped_for_clients(path).split('/').skip(1) {
+        literal.push('/');
+        push_element(&mut literal, element, EscapedSlashes::Keep)?;
+    }
+    Ok(literal)
+}
+
 /// The reason why a rule with `preservePath` refuses a path for which [`has_dot_segment`] is true.
 pub const PRESERVED_DOTS: &str =
     "the path has a dot segment, which a rule with preservePath refuses";

@@ -92,6 +92,7 @@ mod snapshot;
 mod streams;
 mod teams;
 pub mod trial;
+pub mod troubles;
 mod unreadable;
 pub mod witness;
 

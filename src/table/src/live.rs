@@ -15,6 +15,7 @@ use super::trial::Trials;
 use crate::model::managed::ManagedBy;
 use crate::model::{Endpoints, Published, Revision, State};
 use crate::secrets::Keyring;
+use crate::troubles::Troubles;
 use crate::witness::Monitor;
 
 /// The number of recent publications whose time is recorded.
@@ -50,6 +51,7 @@ pub struct Live {
     harmful_objects: watch::Sender<Vec<(ManagedBy, String)>>,
     pub(crate) guard_monitor: Monitor,
     issuer_results: IssuerResults,
+    troubles: Troubles,
     held: OnceLock<Revision>,
     has_publisher_failed: AtomicBool,
 }
@@ -77,6 +79,7 @@ impl Live {
             harmful_objects: watch::Sender::default(),
             guard_monitor: Monitor::default(),
             issuer_results: IssuerResults::default(),
+            troubles: Troubles::default(),
             held: OnceLock::new(),
             has_publisher_failed: AtomicBool::new(false),
         }
@@ -226,6 +229,12 @@ impl Live {
     #[doc(hidden)]
     pub fn issuer_results(&self) -> &IssuerResults {
         &self.issuer_results
+    }
+
+    /// Returns the problems that the parts of this node have noticed.
+    #[doc(hidden)]
+    pub fn troubles(&self) -> &Troubles {
+        &self.troubles
     }
 }
 

@@ -8,7 +8,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, StatusCode};
 
-use crate::model::spec::{CacheSettings, is_never_cached};
+use crate::model::spec::{CacheSettings, NameFilter, is_never_cached};
 use crate::policy::Audience;
 
 /// The value for a number of seconds that is too large (RFC 9111 §1.2.2).
@@ -187,7 +187,12 @@ fn sharing(
         _ if is_private => Err("private"),
         Audience::Identified(_) => Err("identity"),
         Audience::WithCookies => Err("cookie"),
-        Audience::Anonymous if has_lifetime => Ok(Sharing::Unidentified),
+        // The cookies in `only` are known to matter.
+        Audience::Anonymous
+            if has_lifetime && !matches!(settings.key.cookies, Some(NameFilter::Only(_))) =>
+        {
+            Ok(Sharing::Unidentified)
+        }
         Audience::Anonymous => Ok(Sharing::Anonymous),
     }
 }
@@ -195,6 +200,7 @@ fn sharing(
 /// Returns the lifetime of a response, and whether `forceTtl` has made it longer than the stated one.
 fn lifetime(
     stated: Option<Duration>,
+    age: Duration,
     status: StatusCode,
     audience: Audience,
     settings: &CacheSettings,
@@ -202,10 +208,11 @@ fn lifetime(
     let own = settings.ttl_for(status.as_u16());
     match (stated, own) {
         (_, Some(forced)) if settings.forced_ttl.is_some() && audience == Audience::Anonymous => {
-            Ok((forced, forced > stated.unwrap_or_default()))
+            let is_extended = forced > stated.unwrap_or_default().saturating_sub(age);
+            Ok((if is_extended { forced } else { age + forced }, is_extended))
         }
         (Some(stated), Some(forced)) if settings.forced_ttl.is_some() => {
-            Ok((stated.min(forced), false))
+            Ok((stated.min(age + forced), false))
         }
         (Some(stated), _) => Ok((stated, false)),
         (None, None | Some(Duration::ZERO)) => Err("no-lifetime"),
@@ -281,25 +288,26 @@ impl Terms {
             .or_else(|| directives.time("s-maxage"))
             .or_else(|| directives.time("max-age"))
             .or_else(by_dates);
-        let (lifetime, is_extended) = lifetime(stated, status, audience, settings)?;
+        let (lifetime, is_extended) = lifetime(stated, age(headers), status, audience, settings)?;
         // Only the backend can vouch that a response suits requests with cookies or an identity.
         let sharing = match sharing(&directives, stated.is_some(), audience, settings)? {
             _ if is_extended => Sharing::Anonymous,
             sharing => sharing,
         };
-        let stale = |name, default| match is_unsure
-            || directives.has("must-revalidate")
-            || directives.has("proxy-revalidate")
-        {
-            true => Duration::ZERO,
+        // `forceTtl` overrides a prohibition of stale copies, and a copy that it ends early is not stale yet.
+        let unused = if is_extended {
+            Duration::MAX
+        } else {
+            stated.unwrap_or_default().saturating_sub(lifetime)
+        };
+        let is_forbidden =
+            is_unsure || directives.has("must-revalidate") || directives.has("proxy-revalidate");
+        let stale = |name, default: Duration| match directives.time(name) {
+            Some(own) if !is_forbidden => own,
+            _ if lifetime.is_zero() => Duration::ZERO,
             // `s-maxage` forbids stale copies, unless the backend itself allows them.
-            false => directives.time(name).unwrap_or(
-                if directives.has("s-maxage") || lifetime.is_zero() {
-                    Duration::ZERO
-                } else {
-                    default
-                },
-            ),
+            _ if is_forbidden || directives.has("s-maxage") => default.min(unused),
+            _ => default,
         };
         let terms = Terms {
             sharing,

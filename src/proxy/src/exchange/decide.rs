@@ -1,5 +1,6 @@
 //! Gets the table's decision for a request, and builds the responses that need no backend.
 
+use http::header::ALT_SVC;
 use http::{StatusCode, request};
 
 use super::prepare::backend::Backend;
@@ -78,6 +79,9 @@ impl Exchange<'_> {
         if let Some(cors) = filter::cors(&rule.filters) {
             self.response_headers.share_by_rule(cors, head);
         }
+        if routed.connection.listener().has_http3 {
+            self.response_headers.has_own_offer = changes_offer(routed, decision);
+        }
         if !decision.meets_guards {
             self.response_headers
                 .note_places(&matched.snapshot, &routed.admitted.view(head));
@@ -128,7 +132,8 @@ fn error_of(obstacle: &Obstacle<'_>) -> ProxyError {
         Obstacle::NotFound => ProxyError::no_route(),
         Obstacle::EscapedSlash(_) => ProxyError::escaped_slash(SlashRefusal::Elsewhere),
         Obstacle::PreservedDots => ProxyError::bad_request(PRESERVED_DOTS),
-        Obstacle::Ambiguous(_) => ProxyError::ambiguous_path(),
+        Obstacle::Slash(refusal) => ProxyError::escaped_slash(*refusal),
+        Obstacle::Ambiguous(_) | Obstacle::Literal => ProxyError::ambiguous_path(),
         Obstacle::GuardedCall(..) => {
             ProxyError::forbidden("this method can be called only with gRPC")
         }
@@ -172,4 +177,39 @@ fn redirected(
     let mut reply = Reply::redirect(redirect.status_code, location)?;
     request.modify_own_response(of_backend, reply.head.headers_mut());
     Ok(reply)
+}
+
+/// Returns true if a filter or a policy decides on the response's `Alt-Svc`.
+fn changes_offer(Routed { matched, .. }: Routed<'_>, decision: &Decision<'_>) -> bool {
+    let of_backend = decision
+        .target
+        .iter()
+        .flat_map(|target| target.reference.filters.iter());
+    let modifiers = decision
+        .policies
+        .iter()
+        .filter_map(|policy| matched.snapshot.modifiers_of(policy));
+    let of_policies = modifiers.flat_map(|modifiers| modifiers.filters.iter());
+    matched
+        .rule
+        .rule
+        .filters
+        .iter()
+        .chain(of_backend)
+        .chain(of_policies)
+        .any(|filter| {
+            let Filter::ResponseHeaderModifier(modifier) = filter else {
+                return false;
+            };
+            let written = modifier
+                .set
+                .iter()
+                .chain(&modifier.add)
+                .map(|header| &header.name);
+            let templates = modifier.templates.iter().map(|template| &template.name);
+            written
+                .chain(templates)
+                .chain(&modifier.remove)
+                .any(|name| name == ALT_SVC)
+        })
 }

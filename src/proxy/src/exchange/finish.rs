@@ -113,8 +113,10 @@ impl Exchange<'_> {
             }
             Content::Whole(_) | Content::Tunnel(_) => None,
         };
-        if let Some(port) = asked.http3_port {
-            // This replaces the backend's offer. A route's filter may still change it.
+        if let Some(port) = asked.http3_port
+            && !response_headers.has_own_offer
+        {
+            // This replaces the backend's offer.
             head.headers_mut().insert(ALT_SVC, alt_svc(port));
         }
         response_headers.write(head.headers_mut());

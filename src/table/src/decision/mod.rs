@@ -11,11 +11,13 @@
 //! | module | purpose |
 //! |---|---|
 //! | `obstacle` | lists the reasons for a refusal |
+//! | `literal` | applies `literalPath` |
 //! | `places` | applies `appliesTo` |
 //! | `protection` | compares the guards and the backends of two decisions |
 //! | `detours` | refuses a request that belongs to a guarded rule which cannot take it |
 
 mod detours;
+mod literal;
 mod obstacle;
 mod places;
 mod protection;
@@ -31,7 +33,7 @@ pub use self::obstacle::Obstacle;
 pub(crate) use self::protection::lost_guards;
 use crate::model::Name;
 use crate::model::accept::prefers_html;
-use crate::model::path::has_dot_segment;
+use crate::model::path::{check_slashes, has_dot_segment};
 use crate::model::spec::{
     BackendRef, Files, Filter, PathModifier, RequestRedirect, ServiceOptions,
 };
@@ -180,6 +182,9 @@ impl Matched {
             decision.meets_guards = false;
             decision.ending = obstacle.into();
         }
+        if self.has_literal_path() && !self.keeps_all_readings(request, facts, &decision) {
+            return Decision::before_guards(Obstacle::Literal.into(), Vec::new());
+        }
         decision
     }
 
@@ -263,13 +268,16 @@ impl Matched {
         if let Some(reason) = self.rule.unservable() {
             return Err(Obstacle::Unservable(&self.rule.route, reason));
         }
+        if facts.has_checked_slash && !self.has_literal_path() {
+            check_slashes(request.path).map_err(Obstacle::Slash)?;
+        }
         if facts.has_checked_slash && self.leads_elsewhere(request) {
             return Err(Obstacle::EscapedSlash(self.foreign_reading(request)));
         }
         let preserves_path = self
             .rule
             .options()
-            .is_some_and(|options| options.preserves_path);
+            .is_some_and(|options| options.preserves_path && !options.has_literal_path);
         if preserves_path && has_dot_segment(facts.sent_path.unwrap_or(request.path)) {
             return Err(Obstacle::PreservedDots);
         }

@@ -21,6 +21,14 @@ pub enum Obstacle<'t> {
     /// The rule has `preservePath`, and the path has a dot segment.
     #[error("{PRESERVED_DOTS}")]
     PreservedDots,
+    /// The path has a backslash, or a dot segment next to `%2F`.
+    #[error("{}", .0.detail())]
+    Slash(SlashRefusal),
+    /// The rule has `literalPath`, but the path is not safe.
+    #[error(
+        "a reading of the path leaves the rule or its policies, or the rule has a script, `externalAuth` or files"
+    )]
+    Literal,
     /// A backend could read the path as one that has a guard.
     #[error("{0}")]
     Ambiguous(Bypass),
@@ -68,9 +76,11 @@ impl Obstacle<'_> {
     /// Returns the status of the response.
     pub fn status(&self) -> StatusCode {
         match self {
-            Self::EscapedSlash(_) | Self::PreservedDots | Self::Ambiguous(_) => {
-                StatusCode::BAD_REQUEST
-            }
+            Self::EscapedSlash(_)
+            | Self::Slash(_)
+            | Self::Literal
+            | Self::PreservedDots
+            | Self::Ambiguous(_) => StatusCode::BAD_REQUEST,
             Self::GuardedCall(..) => StatusCode::FORBIDDEN,
             Self::NotFound => StatusCode::NOT_FOUND,
             Self::FileMethod => StatusCode::METHOD_NOT_ALLOWED,

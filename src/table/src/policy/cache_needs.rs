@@ -100,7 +100,8 @@ pub fn keeping_needed_headers<'a>(
 /// Changes `settings` so that the backend gets this header.
 pub fn keep_header(settings: &mut Arc<CacheSettings>, name: &HeaderName) {
     if name == COOKIE && settings.key.cookies.is_some() {
-        Arc::make_mut(settings).key.cookies = None;
+        let cookies = &mut Arc::make_mut(settings).key.cookies;
+        *cookies = matches!(cookies, Some(NameFilter::Only(_))).then(NameFilter::all);
     } else if settings.key.ignored_headers.contains(name) {
         let key = &mut Arc::make_mut(settings).key;
         key.ignored_headers.retain(|ignored| ignored != name);

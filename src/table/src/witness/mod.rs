@@ -15,6 +15,7 @@
 //! | `changes` | lists the matches whose requests a change may affect |
 //! | `search` | builds the witnesses of those matches, and of their overlaps with others |
 //! | `judge` | decides whether one witness shows a finding |
+//! | `openings` | decides whether it passes without a credential |
 //! | `finding` | describes the result |
 //! | `monitor` | keeps the findings of the live table |
 
@@ -23,6 +24,7 @@ mod finding;
 mod judge;
 mod language;
 mod monitor;
+mod openings;
 mod request;
 mod search;
 #[cfg(test)]
@@ -30,5 +32,6 @@ mod tests;
 
 pub use self::finding::{Class, Finding, Findings};
 pub(crate) use self::monitor::Monitor;
+pub use self::openings::Openings;
 pub use self::request::{FileListener, Witness};
-pub use self::search::examine;
+pub use self::search::{examine, openings};

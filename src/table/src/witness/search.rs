@@ -12,6 +12,7 @@ use super::changes::{Area, ByHost, Changes, areas_of, common_host};
 use super::finding::{Class, Finding, Findings};
 use super::judge::example_host;
 use super::language::{FILLER, Solver, prefix};
+use super::openings::{OPENINGS_MAX, Openings};
 use super::request::{Entrance, FileListener, Site, Witness};
 use crate::decision::CALL_TYPE;
 use crate::impact::RouteId;
@@ -88,6 +89,7 @@ pub(super) fn examine_with(
         changes: &changes,
         solver: &solver,
         found: BTreeMap::new(),
+        openings: None,
     };
     let is_complete = search.run().is_some();
     Findings {
@@ -103,6 +105,29 @@ pub(super) fn examine_with(
     }
 }
 
+/// Returns the rules that pass a stranger's request to a backend, and whether there may be more.
+pub fn openings(table: &Arc<Snapshot>, listeners: &[FileListener]) -> (Openings, bool) {
+    let suspects = BTreeSet::new();
+    let changes = Changes::between(table, table, &suspects);
+    let [site, _] = sites([table; 2], listeners);
+    let solver = Solver::new(4 * WRITE_BUDGET);
+    let mut search = Search {
+        old: &site,
+        new: &site,
+        changes: &changes,
+        solver: &solver,
+        found: BTreeMap::new(),
+        openings: Some(Openings::new()),
+    };
+    let end = changes
+        .all_areas(|_| true)
+        .try_for_each(|area| search.try_overlap(&[area]));
+    (
+        search.openings.unwrap_or_default(),
+        end.is_none() || solver.is_incomplete(),
+    )
+}
+
 /// One examination. Its methods return `None` once it has reached a limit.
 struct Search<'a> {
     old: &'a Site<'a>,
@@ -110,6 +135,8 @@ struct Search<'a> {
     changes: &'a Changes<'a>,
     solver: &'a Solver,
     found: BTreeMap<(Class, Name, RouteId, u32, RouteId), Finding>,
+    /// The rules that strangers pass, if the search is for those.
+    openings: Option<Openings>,
 }
 
 fn rewrites<'t>(area: &Area<'t>) -> impl Iterator<Item = &'t UrlRewrite> {
@@ -288,7 +315,10 @@ impl<'a> Search<'a> {
         self.solver.spend(WITNESS_COST)?;
         let before = self.old.receive(witness);
         let after = self.new.receive(witness);
-        if let Some(after) = &after {
+        if let (Some(after), Some(openings)) = (&after, &mut self.openings) {
+            after.note_openings(openings);
+            (openings.len() < OPENINGS_MAX).then_some(())?;
+        } else if let Some(after) = &after {
             let decisions = after.decisions();
             let mut findings = self.new.holes_at(witness, after, &decisions, self.solver);
             if !findings.is_empty() {

@@ -39,6 +39,11 @@ pub enum NameFilter {
 }
 
 impl NameFilter {
+    /// Returns the filter for which all names matter.
+    pub fn all() -> NameFilter {
+        NameFilter::Only(vec![NamePattern("*".to_owned())])
+    }
+
     /// Returns true if the backend gets the cookie or parameter.
     pub fn keeps(&self, name: &[u8]) -> bool {
         match self {
@@ -66,6 +71,24 @@ pub struct KeySettings {
 }
 
 impl KeySettings {
+    /// Returns true if a query has a parameter that signs it, so that any change would make it invalid.
+    pub fn is_signed(query: &str) -> bool {
+        const NAMES: [&str; 8] = [
+            "signature",
+            "sig",
+            "x-amz-signature",
+            "x-goog-signature",
+            "x-oss-signature",
+            "q-signature",
+            "oauth_signature",
+            "temp_url_sig",
+        ];
+        let mut parameters = query
+            .split('&')
+            .filter_map(|parameter| parameter.split_once('='));
+        parameters.any(|(name, _)| NAMES.iter().any(|known| name.eq_ignore_ascii_case(known)))
+    }
+
     /// Returns a path and query without the ignored parameters, and in the order of the key.
     pub fn target<'a>(&self, target: &'a str) -> Cow<'a, str> {
         self.target_keeping(target, &|_, _| false)
@@ -82,7 +105,9 @@ impl KeySettings {
             .query
             .as_ref()
             .and_then(|filter| Some((filter, target.split_once('?')?)));
-        let Some((filter, (path, query))) = split else {
+        let Some((filter, (path, query))) =
+            split.filter(|(_, (_, query))| !KeySettings::is_signed(query))
+        else {
             return target.into();
         };
         let name_of = |parameter: &'a str| {

@@ -8,8 +8,8 @@ use super::parse::has_spaced_group;
 use super::parse::jwt::ENCODINGS;
 use super::{error_pages, modifiers};
 use crate::Kind;
-use crate::kinds::route::fields::{backend, cors, method};
-use crate::kinds::route::parse::matches::METHODS;
+use crate::kinds::route::fields::{backend, capitalise, cors, methods};
+
 use crate::kinds::service::fields::tls;
 use crate::limits::{
     LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, RENEWAL_LEVEL, SHARED_SECRET_LEVEL,
@@ -203,7 +203,7 @@ fn authentication() -> Type {
         Field::new(
             "certificate",
             Type::object([]),
-            "Accepts the client certificates of consumers. Write `{}`.",
+            "Accepts any client certificate from the listener's CA. Write `{}`.",
         )
         .harmless(),
         Field::new(
@@ -442,12 +442,7 @@ fn access() -> Type {
             Type::reference(Kind::Consumer, if_missing).list(ENTRIES_MAX),
             "The caller must be one of these consumers.",
         ),
-        Field::new(
-            "methods",
-            method().list(METHODS.len()),
-            "The request must have one of these methods.",
-        )
-        .harmless(),
+        methods("methods", "The request must have one of these methods."),
         Field::new(
             "claims",
             TEXT.list(ENTRIES_MAX).map(ENTRIES_MAX),
@@ -455,7 +450,8 @@ fn access() -> Type {
              [\"orders:write\"]}`.",
         )
         .harmless(),
-    ]);
+    ])
+    .respelled_by(|rule| capitalise(rule.get_mut("methods")));
     Type::object([Field::required(
         "allow",
         rule.list(ENTRIES_MAX),

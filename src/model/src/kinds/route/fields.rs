@@ -70,6 +70,10 @@ pub(super) fn spec() -> Type {
         .or(false)
         .reach(Reach::PastGuards)
         .since(APPLICATIONS_LEVEL),
+        Field::new("literalPath", Type::Bool, "If `true`, `preservePath` also passes dot segments and backslashes, as in the keys of an object store. Every reading of the path must stay within this rule and its policies.")
+            .or(false)
+            .reach(Reach::PastGuards)
+            .since(crate::limits::LITERAL_LEVEL),
         Field::new("notFound", Type::Bool, "If `true`, the rule has no backend, and requests that pass its policies get 404.")
             .harmless()
             .or(false)
@@ -435,7 +439,7 @@ pub(crate) fn prefix_options() -> [Field; 2] {
 pub(crate) fn cors() -> Type {
     let entries =
         |name, doc| Field::new(name, Type::text(ENTRY_BYTES_MAX).list(64), doc).harmless();
-    let methods = METHODS.iter().map(|(name, _)| *name).chain(["*"]);
+
     Type::object([
         entries(
             "allowOrigins",
@@ -451,12 +455,7 @@ pub(crate) fn cors() -> Type {
         )
         .harmless()
         .or(false),
-        Field::new(
-            "allowMethods",
-            Type::choice_since(methods.map(|name| (name, 0))).list(METHODS.len()),
-            "The allowed methods.",
-        )
-        .harmless(),
+        methods("allowMethods", "The allowed methods, or `*`."),
         entries("allowHeaders", "The allowed request headers, or `*`."),
         entries(
             "exposeHeaders",
@@ -470,7 +469,10 @@ pub(crate) fn cors() -> Type {
         .harmless()
         .or(5),
     ])
-    .respelled_by(max_age_in_seconds)
+    .respelled_by(|cors| {
+        max_age_in_seconds(cors);
+        capitalise(cors.get_mut("allowMethods"));
+    })
 }
 
 /// Converts a `maxAge` that is written as a duration, such as `1h`.
@@ -582,4 +584,26 @@ fn limits() -> Type {
         "The maximum size of a request's body. Defaults to the listener's `body_bytes_max`.",
     )
     .harmless()])
+}
+
+/// Declares a list of any methods.
+pub(crate) fn methods(name: &'static str, doc: &'static str) -> Field {
+    let is_new = |value: &Document<'_>| match value {
+        Document::Array(all) => all.len() > METHODS.len(),
+        other => other
+            .as_str()
+            .is_some_and(|text| text != "*" && METHODS.iter().all(|(known, _)| *known != text)),
+    };
+    Field::new(name, Type::text(32).list(64), doc)
+        .harmless()
+        .since_if((is_new, name), crate::limits::LITERAL_LEVEL)
+}
+
+/// Converts a list of methods to capital letters.
+pub(crate) fn capitalise(methods: Option<&mut Value>) {
+    for method in methods.and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Value::String(name) = method {
+            name.make_ascii_uppercase();
+        }
+    }
 }

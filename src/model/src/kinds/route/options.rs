@@ -30,6 +30,8 @@ pub struct RuleOptions {
     pub idle_timeout: Option<Duration>,
     /// Whether the backend receives the path as the client sent it.
     pub preserves_path: bool,
+    /// Whether that path may have dot segments and backslashes.
+    pub has_literal_path: bool,
     /// The filter `QueryModifier`. An empty header modifier has its place among the rule's filters.
     pub query: Option<QueryModifier>,
     /// The edits of the filter `ResponseHeaderModifier`.

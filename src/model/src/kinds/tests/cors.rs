@@ -185,7 +185,7 @@ fn invalid_cors_filters_are_reported() {
         (
             json!({"allowMethods": ["get"]}),
             "/allowMethods/0",
-            "valid values are GET, HEAD",
+            "in capital letters",
         ),
         (
             json!({"allowMethods": ["GET", "*"]}),

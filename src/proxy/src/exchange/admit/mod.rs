@@ -134,7 +134,7 @@ fn unusual_path(
         return Err(ProxyError::escaped_slash(SlashRefusal::Listener));
     }
     let normal = path::normalize(&path, EscapedSlashes::Keep).map_err(invalid)?;
-    path::check_slashes(&normal).map_err(ProxyError::escaped_slash)?;
+
     *has_checked_slash = true;
     Ok(normal.into_owned())
 }
@@ -206,6 +206,13 @@ pub(super) fn set_client_headers(
     present: HeaderSet,
 ) {
     let is_trusted = connection.is_trusted();
+    if present.has(HeaderSet::FORWARDING) && !is_trusted {
+        connection
+            .worker()
+            .live
+            .troubles()
+            .note_claim(connection.peer(), &head.headers);
+    }
     let secured = connection.secured();
     let client = secured
         .and_then(|secured| secured.client.as_ref())

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use http::header::{
-    AGE, CACHE_CONTROL, CONTENT_RANGE, DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
-    LAST_MODIFIED, RANGE,
+    AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_RANGE, DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH,
+    IF_RANGE, LAST_MODIFIED, RANGE,
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
@@ -26,6 +26,7 @@ use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
+use crate::model::spec::KeySettings;
 use crate::observe::KnownBug;
 use crate::policy::Audience;
 use crate::table::Matched;
@@ -220,7 +221,7 @@ impl Fetch<'_> {
 
     /// Replaces the client's conditions with those of the stale entry. Returns true if it has any.
     fn add_conditions(&self, request: &mut Request<RequestBody>) -> bool {
-        let Some((_, entry)) = self.stale else {
+        let Some((_, entry)) = self.stale.filter(|_| !has_signed_conditions(request)) else {
             return false;
         };
         let headers = request.headers_mut();
@@ -306,6 +307,13 @@ impl Fetch<'_> {
             );
         });
     }
+}
+
+/// Returns true if the request has conditions that its signature may cover.
+pub(super) fn has_signed_conditions<B>(request: &Request<B>) -> bool {
+    let has = |name| request.headers().contains_key(name);
+    (has(IF_NONE_MATCH) || has(IF_MODIFIED_SINCE))
+        && (has(AUTHORIZATION) || request.uri().query().is_some_and(KeySettings::is_signed))
 }
 
 /// Removes the conditions to which the cache responds itself.

@@ -18,7 +18,9 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Body as _;
 
-use self::fetch::{Fetch, Fetched, is_outage, remove_conditions, whole_range};
+use self::fetch::{
+    Fetch, Fetched, has_signed_conditions, is_outage, remove_conditions, whole_range,
+};
 use self::lookup::{Found, Lookup};
 use super::Routed;
 use super::exchange_record::ExchangeRecord;
@@ -282,7 +284,9 @@ impl Cached<'_> {
                         return Ok(self.reuse(&entry, "hit", "hit"));
                     }
                     // A 304 would leave the cache empty.
-                    remove_conditions(request.headers_mut());
+                    if !has_signed_conditions(&request) {
+                        remove_conditions(request.headers_mut());
+                    }
                     flight
                 }
                 Turn::Alone(flight) => flight,

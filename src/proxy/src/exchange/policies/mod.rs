@@ -49,6 +49,8 @@ pub(super) struct ResponseHeaders {
     /// The cookies set by authorization services, and by the renewal of a session.
     cookies: Vec<HeaderValue>,
     limits: Vec<LimitState>,
+    /// Whether a filter sets or removes `Alt-Svc`.
+    pub(super) has_own_offer: bool,
     /// The error pages, or `None` if no policies were looked up.
     pub(super) error_pages: Option<Vec<Arc<ErrorPage>>>,
 }

@@ -64,6 +64,11 @@ pub(super) fn a_policy_chooses_the_key_and_the_lifetimes() {
 }
 
 #[test]
+fn object_stores_get_their_requests_unchanged() {
+    run(include_str!("object_stores.script"));
+}
+
+#[test]
 pub(super) fn scripts_change_requests_and_responses() {
     run(include_str!("scripts.script"));
 }

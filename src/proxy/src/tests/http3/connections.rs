@@ -271,3 +271,59 @@ fn a_listener_that_is_created_again_takes_over_the_port_of_the_deleted_one() {
         assert_eq!(receiver.outcome().await, Status(200));
     });
 }
+
+#[test]
+fn a_filter_removes_the_offer() {
+    let backend = Backend::responding(OK);
+    let mut gateway = gateway(&backend);
+    assert!(offer(&gateway, "a.example").is_some());
+    let filter = serde_json::json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["Alt-Svc"]}});
+    gateway.put(&[(
+        crate::model::Kind::Route,
+        "r",
+        serde_json::json!({"rules": [{"filters": [filter], "backendRefs": [{"name": "s"}]}]}),
+    )]);
+    assert_eq!(offer(&gateway, "a.example"), None);
+}
+
+#[test]
+fn the_last_of_128_streams_can_be_used_repeatedly() {
+    let backend = Backend::responding(OK);
+    let gateway = gateway(&backend);
+    block_on(async {
+        let client = Client::connect(gateway.address).await;
+        let mut open = Vec::new();
+        for _ in 0..127 {
+            open.push(client.begin(&request("GET", "/", &[])).await.unwrap());
+        }
+        for _ in 0..40 {
+            assert_eq!(
+                tokio::time::timeout(Duration::from_secs(5), client.get("/")).await,
+                Ok(Status(200))
+            );
+        }
+    });
+}
+
+#[test]
+fn an_empty_request_has_a_length_and_a_refused_upload_is_read_to_its_end() {
+    let backend = Backend::with(|_, seen, stream| {
+        field(&seen.bytes, "content-length") == Some("0") && stream.write_all(OK.as_bytes()).is_ok()
+    });
+    let gateway = gateway(&backend);
+    block_on(async {
+        let client = Client::connect(gateway.address).await;
+        assert_eq!(
+            client.send(&request("PROPFIND", "/", &[])).await,
+            Status(200)
+        );
+        let (mut sending, mut receiver) =
+            client.begin(&request("POST", "/%00", &[])).await.unwrap();
+        assert_eq!(receiver.outcome().await, Status(400));
+        let mut pace = tokio::time::interval(Duration::from_millis(100));
+        for _ in 0..30 {
+            pace.tick().await;
+            sending.write_all(&frame(DATA, &[0; 1000])).await.unwrap();
+        }
+    });
+}

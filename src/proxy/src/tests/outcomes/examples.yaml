@@ -72,6 +72,7 @@ Route.rules:
   limits: [{maxRequestBody: 2}]
   sessionPersistence: "excused: it only replaces the weighted choice, which is an input"
   preservePath: [true]
+  literalPath: [true]
   notFound: [true]
 Route.rules.matches:
   path: generated

@@ -11,7 +11,7 @@ use crate::config::LocalConfig;
 use crate::listeners::Listener;
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{
-    EscapedSlashes, PathError, check_slashes, escaped_for_clients, is_whole_server, normalize,
+    EscapedSlashes, PathError, escaped_for_clients, is_whole_server, normalize,
 };
 use crate::model::redirect::HttpsRedirect;
 use crate::model::spec::FieldError;
@@ -107,9 +107,7 @@ impl Question {
             false => normal,
         };
         let path = path.map_err(|error| at("/url", error.to_string()))?;
-        if has_checked_slash {
-            check_slashes(&path).map_err(|refusal| at("/url", refusal.detail()))?;
-        }
+
         Ok(Question {
             listener: listener.open.clone(),
             is_accepted: taking.is_some(),

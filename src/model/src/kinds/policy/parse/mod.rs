@@ -8,12 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::uri::PathAndQuery;
-use http::{HeaderName, HeaderValue, Method, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 
 use super::networks::{Networks, parse_network};
 use super::{KIND, error_pages, is_section};
 use crate::Name;
-use crate::kinds::route::parse::matches::{METHODS, header_name};
+use crate::kinds::route::parse::cors::method;
+use crate::kinds::route::parse::matches::header_name;
 use crate::kinds::route::parse::{backend, cors};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::document::Document;
@@ -322,11 +323,11 @@ fn access_rule(cursor: &Cursor<'_>, report: &mut Report) -> Option<AccessRule> {
     let methods = object.list("methods", report);
     let methods = methods
         .iter()
-        .filter_map(|field| field.choice(&METHODS, report));
+        .filter_map(|field| field.read(method, report));
     let rule = AccessRule {
         groups,
         consumers,
-        methods: methods.map(Method::clone).collect(),
+        methods: methods.collect(),
         claims: claims(&object, report)?,
     };
     let lists = ["groups", "consumers", "methods", "claims"].map(|name| object.get(name));

@@ -4,7 +4,8 @@ use std::net::Ipv4Addr;
 
 use http::{HeaderValue, Method};
 
-use super::matches::{METHODS, header_name};
+use super::matches::header_name;
+use crate::method::MethodRefusal;
 use crate::schema::cursor::{Cursor, Object, Pointer};
 use crate::schema::host;
 use crate::schema::report::{Report, shown};
@@ -163,19 +164,19 @@ fn listed<T: AsRef<str>>(entries: Entries<T>) -> Listed {
     }
 }
 
-fn method(text: &str) -> Result<Method, String> {
-    METHODS
-        .iter()
-        .find(|(name, _)| *name == text)
-        .map(|(_, method)| (*method).clone())
-        .ok_or_else(|| {
-            let known: Vec<&str> = METHODS.iter().map(|(name, _)| *name).collect();
-            format!(
-                "unknown method {}; valid values are {} and *",
-                shown(text),
-                known.join(", ")
-            )
-        })
+pub(crate) fn method(text: &str) -> Result<Method, String> {
+    let method = text.parse().ok().filter(|method| {
+        matches!(
+            MethodRefusal::of(method),
+            None | Some(MethodRefusal::Connect)
+        )
+    });
+    method.ok_or_else(|| {
+        format!(
+            "unknown method {}; write one name in capital letters, such as GET or PROPFIND",
+            shown(text)
+        )
+    })
 }
 
 /// Returns true for the origin of an application, such as `capacitor://localhost`.

@@ -182,6 +182,15 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
     options.idle_timeout = idle.and_then(|field| field.duration(report));
     let of_backends = backend_refs.iter().flat_map(|backend| &backend.filters);
     options.preserves_path = preserves_path(&object, filters.iter().chain(of_backends), report);
+    if let Some(field) = object
+        .get("literalPath")
+        .filter(|field| field.boolean(report) == Some(true))
+    {
+        options.has_literal_path = true;
+        if !options.preserves_path {
+            field.fail(report, "needs `preservePath: true`");
+        }
+    }
     seen.keep(options);
     let retry = object.optional("retry", |field| retry::retry(field, report).map(Box::new))?;
     let limits = object.optional("limits", |field| limits(field, report).map(Box::new));

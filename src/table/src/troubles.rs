@@ -1,0 +1,77 @@
+//! The problems that a node's parts notice while they run, for `status` and the metrics.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use http::HeaderMap;
+
+use crate::policy::client_address;
+
+/// The time for which a claimed address is remembered.
+const CLAIM_LIFETIME: Duration = Duration::from_secs(600);
+const CLAIMS_MAX: usize = 16;
+
+/// A kind of problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Trouble {
+    /// The node does not use all of its file.
+    Reload,
+    /// The keys of an issuer cannot be renewed.
+    Issuer,
+}
+
+/// The current problems of this node.
+#[derive(Debug, Default)]
+pub struct Troubles {
+    texts: Mutex<BTreeMap<Trouble, Vec<String>>>,
+    /// The latest public client that each untrusted private peer has named.
+    claims: Mutex<BTreeMap<IpAddr, (IpAddr, Instant)>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn is_private(address: IpAddr) -> bool {
+    address.is_loopback()
+        || match address {
+            IpAddr::V4(address) => address.is_private(),
+            IpAddr::V6(address) => address.is_unique_local(),
+        }
+}
+
+impl Troubles {
+    /// Replaces the problems of one kind.
+    pub fn set(&self, kind: Trouble, texts: Vec<String>) {
+        lock(&self.texts).insert(kind, texts);
+    }
+
+    /// Returns the problems of one kind.
+    pub fn get(&self, kind: Trouble) -> Vec<String> {
+        lock(&self.texts).get(&kind).cloned().unwrap_or_default()
+    }
+
+    /// Records a peer that looks like a load balancer, although it is not trusted.
+    #[cold]
+    pub fn note_claim(&self, peer: IpAddr, headers: &HeaderMap) {
+        if is_private(peer)
+            && let Some(client) = client_address(headers, &[]).filter(|client| !is_private(*client))
+            && let Ok(mut claims) = self.claims.try_lock()
+            && (claims.len() < CLAIMS_MAX || claims.contains_key(&peer))
+        {
+            claims.insert(peer, (client, Instant::now()));
+        }
+    }
+
+    /// Returns such recent peers, each with a client that it has named.
+    pub fn claims(&self) -> Vec<[IpAddr; 2]> {
+        let mut claims = lock(&self.claims);
+        claims.retain(|_, (_, at)| at.elapsed() < CLAIM_LIFETIME);
+        claims
+            .iter()
+            .map(|(peer, (client, _))| [*peer, *client])
+            .collect()
+    }
+}
