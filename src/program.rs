@@ -57,6 +57,11 @@ pub(crate) fn run(
         Command::Restore(arguments) => restore(&arguments),
         Command::Secrets(command) => ctl::run_secrets(&command),
         Command::Certs(command) => ctl::run_certs(&command).map(|()| ExitCode::SUCCESS),
+        Command::Client(ctl::arguments::ClientCommand::Lint { files, output, .. })
+            if !files.is_empty() =>
+        {
+            ctl::lint_files(&files, output, raftgate_admin::lint_resources)
+        }
         Command::Client(command) => on_runtime(ctl::run(connection, command)),
         Command::Completions { shell } => {
             ctl::print_completions(shell);
@@ -79,7 +84,7 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
         preflight::check_data_dir(&config, file)?;
     }
     observe::logging::init_in_background(&config.log)?;
-    for warning in config.warnings() {
+    for warning in config.warnings().into_iter().chain(config.advice()) {
         tracing::warn!("{warning}");
     }
     if let Some(problem) = config.local.problem_of_kernel() {
@@ -151,6 +156,7 @@ fn check_configuration(file: &Path, is_strict: bool) -> anyhow::Result<()> {
         .next()
         .map_or(Ok(()), Err)?;
     observe::logging::check(&config.log)?;
+    config.advice().inspect(|text| ctl::print_advice(text));
     let mut warnings = config.warnings();
     warnings.extend(config.local.problem_of_kernel());
     ctl::report_warnings(&warnings, is_strict)?;

@@ -254,3 +254,15 @@ groups:
         annotations:
           summary: "A node lacks an encryption key, or a change of the key has not finished"
           remedy: docs/tls.md#change-the-encryption-key
+      - alert: RaftgateReloadIncomplete
+        expr: raftgate_reload_incomplete > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not use all of its configuration file"
+          remedy: docs/configuration.md#reload
+      - alert: RaftgateIssuerFailing
+        expr: raftgate_issuers_failing > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot fetch an issuer's keys"
+          remedy: docs/authentication.md#how-nodes-get-an-issuers-keys

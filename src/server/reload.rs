@@ -6,7 +6,7 @@
 //! reserved ports.
 //!
 //! The node's own certificates are reloaded immediately instead of at the next poll
-//! ([`certificates`](super::certificates)). Changes to other settings are only logged, because they
+//! ([`certificates`](super::certificates)). Changes to other settings are only reported, because they
 //! require a restart.
 
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use std::time::SystemTime;
 use raftgate_base::config::{ConfigError, LocalConfig, LocalSettings};
 use raftgate_model::Timestamp;
 use raftgate_proxy::BoundListener;
+use raftgate_table::troubles::Trouble;
 use raftgate_upstream::EndpointRegistry;
 use thiserror::Error;
 use tokio::task;
@@ -68,6 +69,11 @@ impl Server {
                     error = &error as &dyn std::error::Error,
                     "configuration refused: the listeners stay as they are, and so do the tokens"
                 );
+                let reason = format!(
+                    "The reload was refused, so the former listeners and tokens still apply: {:#}. Fix that, and reload again.",
+                    anyhow::Error::new(error)
+                );
+                self.live.troubles().set(Trouble::Reload, vec![reason]);
                 "refused"
             }
         };
@@ -148,12 +154,19 @@ impl Server {
                 "admin tokens replaced"
             );
         }
+        let mut waiting = Vec::new();
         for key in self.config.differences(&config) {
+            waiting.push(format!("`{key}`"));
             warn!(
                 key,
                 "configuration key changed, but the change takes effect only after a restart"
             );
         }
+        let restart =
+            (!waiting.is_empty()).then(|| format!("Restart it to apply {}.", waiting.join(", ")));
+        self.live
+            .troubles()
+            .set(Trouble::Reload, Vec::from_iter(restart));
         self.config.listeners = config.listeners;
         self.config.acme = config.acme;
         self.config.local = config.local;

@@ -17,7 +17,7 @@ async fn single_node(more_config: &str) -> Cluster {
     cluster
 }
 
-fn check(file: &Path, options: &[&str]) -> (Option<i32>, String) {
+pub(crate) fn check(file: &Path, options: &[&str]) -> (Option<i32>, String) {
     let output = bare(env!("CARGO_BIN_EXE_raftgate"))
         .arg("check")
         .args(options)

@@ -69,6 +69,7 @@ mod spellings;
 mod start;
 mod targets;
 mod teams;
+mod traps;
 mod trials;
 mod uploads;
 mod verify;

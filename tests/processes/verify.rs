@@ -3,7 +3,7 @@
 use crate::harness::{Backend, Cluster, eventually};
 use crate::impact::{BRISK, Shop};
 
-async fn expect(shop: &Shop, steps: &[(&str, i32, &str)]) {
+pub(crate) async fn expect(shop: &Shop, steps: &[(&str, i32, &str)]) {
     for (command, code, part) in steps {
         let command = command.replace("LAST", &shop.revision().await.to_string());
         let (found, output) = shop.run(&command).await;

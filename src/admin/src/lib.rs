@@ -29,6 +29,7 @@
 //! node is the leader.
 
 mod access;
+mod advice;
 mod calls;
 mod cluster;
 mod console;
@@ -84,7 +85,7 @@ pub use self::cluster::Phase;
 pub use self::handlers::health::starting_router;
 pub use self::server::{Secured, serve};
 pub use cluster::Cluster;
-pub use write::offline::check_resources;
+pub use write::offline::{check_resources, lint_resources};
 
 use self::access::audit::Audit;
 use self::access::budget::Budget;

@@ -15,6 +15,7 @@
 //! [`documents`] reads resources from JSON and YAML.
 
 mod access;
+mod advice;
 mod certificates;
 mod cluster;
 pub mod documents;
@@ -46,6 +47,7 @@ use serde::de::{DeserializeOwned, Error as _, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 
 pub use self::access::*;
+pub use self::advice::*;
 pub use self::certificates::*;
 pub use self::cluster::*;
 pub use self::endpoints::*;

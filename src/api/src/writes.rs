@@ -111,6 +111,9 @@ pub struct WriteResult {
     /// Advice that never fails `strict`, such as a request that just misses a guard.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The advice that the write newly causes. It never fails `strict`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub advice: Vec<crate::Advice>,
     /// True for a dry run, and otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dry_run: Option<bool>,

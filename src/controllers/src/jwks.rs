@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use crate::model::spec::{KeySource, issuer_of_tenant};
 use crate::observe::Metrics;
 use crate::policy::{IssuerKeys, KeySet, Provider};
+use crate::table::troubles::Trouble;
 use crate::table::{IssuerProblem, Live, Snapshot};
 use crate::upstream::IssuerClient;
 
@@ -28,6 +29,8 @@ use crate::upstream::IssuerClient;
 const INTERVAL: Duration = Duration::from_secs(300);
 /// The delay before retrying a failed fetch.
 const RETRY: Duration = Duration::from_secs(10);
+/// The number of failed fetches in a row from which `status` reports an issuer.
+const REPORTED_FAILURES: u64 = 3;
 /// The interval at which the table is checked for new issuers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REDIRECTS_MAX: usize = 3;
@@ -66,6 +69,7 @@ impl Issuers {
     /// Fetches keys until the future is dropped, and caches them in `file`.
     pub async fn follow(self, file: PathBuf) {
         let mut stored = read(&file);
+        let mut failures: BTreeMap<KeySource, (u64, String)> = BTreeMap::new();
         let mut due: BTreeMap<KeySource, Instant> = BTreeMap::new();
         let mut running = JoinSet::new();
         let mut asking = self.keys.asking();
@@ -96,6 +100,14 @@ impl Issuers {
                     });
                 }
             }
+            failures.retain(|source, _| due.contains_key(source));
+            let lasting = failures
+                .values()
+                .filter(|(count, _)| *count >= REPORTED_FAILURES);
+            self.live.troubles().set(
+                Trouble::Issuer,
+                lasting.map(|(_, reason)| reason.clone()).collect(),
+            );
             for source in self.keys.take_asked() {
                 if let Some(next) = due.get_mut(&source) {
                     *next = Instant::now();
@@ -121,6 +133,8 @@ impl Issuers {
                         (Some(_), Some(next)) => *next = (*next).min(Instant::now() + RETRY),
                         (Some(_), None) => {}
                     }
+                    let count = failures.remove(&source).map_or(1, |(count, _)| count + 1);
+                    failures.extend(failure.clone().map(|reason| (source.clone(), (count, reason))));
                     let no_keys = failure.filter(|_| self.keys.get(&source).is_none());
                     let problem = refused.map(IssuerProblem::RefusedHost);
                     let problem = problem.or(no_keys.map(IssuerProblem::NoKeys));

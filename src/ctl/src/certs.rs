@@ -116,6 +116,9 @@ pub fn run(command: &CertsCommand) -> anyhow::Result<()> {
                 *days,
             )?;
             out(for_caller(&common.dir, &pair));
+            crate::print_advice(
+                "this certificate is a full admin, and only a new CA revokes it; to limit it, set `admin.tls.clients = \"accounts\"` on the nodes",
+            );
             Ok(())
         }
     }

@@ -7,7 +7,7 @@ use anyhow::bail;
 use itertools::Itertools as _;
 use serde_json::Value;
 
-use super::arguments::CheckArguments;
+use super::arguments::{CheckArguments, GatewayArgument};
 use super::documents::{ItemReceiver as _, read_files};
 use super::print::{check_strict, out, warning};
 use super::reading::{Reading, lock};
@@ -23,7 +23,26 @@ pub fn check_resources(
     arguments: &CheckArguments,
     validate: impl FnOnce(&mut dyn Iterator<Item = Value>) -> Result<Vec<String>, Vec<FieldError>>,
 ) -> anyhow::Result<()> {
-    let (own_paths, gateways) = (paths.to_vec(), arguments.gateways.clone());
+    let count = validate_files(
+        paths,
+        arguments.gateways.clone(),
+        arguments.strict,
+        validate,
+    )?;
+    let names = paths.iter().map(|path| path.display()).join(", ");
+    let noun = if count == 1 { "resource" } else { "resources" };
+    out(format!("{names}: {} valid {noun}", count));
+    Ok(())
+}
+
+/// Prints the warnings of `validate`, or fails with its errors. Returns the number of resources.
+pub(super) fn validate_files(
+    paths: &[PathBuf],
+    gateways: Vec<GatewayArgument>,
+    is_strict: bool,
+    validate: impl FnOnce(&mut dyn Iterator<Item = Value>) -> Result<Vec<String>, Vec<FieldError>>,
+) -> anyhow::Result<usize> {
+    let own_paths = paths.to_vec();
     let mut reading = Reading::by(move |batches| {
         batches.with_files(|files| {
             files.select_gateways(gateways);
@@ -48,7 +67,7 @@ pub fn check_resources(
             warnings
                 .iter()
                 .for_each(|text| warning(&files.locate_warning(text, &items)));
-            check_strict(arguments.strict, files.warnings().count() + warnings.len())?;
+            check_strict(is_strict, files.warnings().count() + warnings.len())?;
         }
         Err(errors) => {
             bail!(
@@ -63,14 +82,7 @@ pub fn check_resources(
             )
         }
     }
-    let names = paths.iter().map(|path| path.display()).join(", ");
-    let noun = if items.len() == 1 {
-        "resource"
-    } else {
-        "resources"
-    };
-    out(format!("{names}: {} valid {noun}", items.len()));
-    Ok(())
+    Ok(items.len())
 }
 
 /// Prints the warnings about a node's configuration.

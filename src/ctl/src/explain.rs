@@ -54,6 +54,22 @@ pub(super) fn without_host(url: &str, headers: &[(String, String)]) -> Option<St
     (!has_host).then(|| format!("{url} has no host, so the proxy would respond with 400; {help}"))
 }
 
+/// Returns `url` with the host of the header `Host`, as curl would send it. The port still selects the listener.
+pub(super) fn with_host(url: String, headers: &[(String, String)]) -> String {
+    let replaced = || {
+        let (_, value) = headers
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case("host"))?;
+        let host = crate::model::hostname::host_of(value).unwrap_or(value);
+        Some(url.replacen(
+            &format!("//{}", url.parse::<http::Uri>().ok()?.host()?),
+            &format!("//{host}"),
+            1,
+        ))
+    };
+    replaced().unwrap_or(url)
+}
+
 /// Runs `explain URL`.
 pub(super) async fn explain(
     client: &Client,

@@ -149,6 +149,10 @@ pub(super) fn print_findings(response: &WriteResult) {
         .lost_guards
         .iter()
         .for_each(|text| warning(&printable(text)));
+    response
+        .advice
+        .iter()
+        .for_each(|advice| crate::print_advice(&advice.to_string()));
     for text in &response.notes {
         note(format!("{} {}", styled(WARN, "note:"), printable(text)));
     }

@@ -37,6 +37,7 @@ mod ingress;
 mod init;
 mod invalidations;
 mod kubernetes;
+mod lint;
 mod node_warning;
 mod overview;
 mod pages;
@@ -73,6 +74,7 @@ pub use completions::{complete, print_completions};
 pub use describe::{describe, print_schema};
 pub use ingress::run as run_ingress;
 pub use init::{announce_standalone, init};
+pub use lint::{lint_files, print_advice};
 pub use prompt::{confirm, say};
 pub use script::run as run_script;
 pub use secrets::run_secrets;
@@ -245,7 +247,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             revision,
             output,
         } => {
-            let url = explain::whole_url(&url);
+            let url = explain::with_host(explain::whole_url(&url), &headers);
             if let Some(error) = explain::without_host(&url, &headers) {
                 anyhow::bail!(error);
             }
@@ -278,7 +280,14 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             verify::run(&client, Revision(revision), &connection.verification).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        ClientCommand::Dismiss { revision } => impact::dismiss(&client, revision).await,
+        ClientCommand::Dismiss { subject, resource } => match (subject.parse(), resource) {
+            (Ok(revision), None) => impact::dismiss(&client, revision).await,
+            (_, resource) => lint::dismiss(&client, subject, resource).await,
+        },
+        ClientCommand::Lint {
+            open: true, output, ..
+        } => lint::open(&client, output).await,
+        ClientCommand::Lint { output, .. } => return lint::run(&client, output).await,
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
         }

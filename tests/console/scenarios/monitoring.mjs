@@ -50,6 +50,8 @@ const CASES = {
   CertificateExpiring: [['raftgate_certificate_expiry_seconds{certificate="a"}', FAR, SOON]],
   CertificateNotRenewed: [['raftgate_acme_certificate_expiry_seconds{certificate="a"}', FAR, '0+0x20']],
   CredentialExpiring: [['raftgate_credentials_expiring', '0+0x20', '1+0x20']],
+  ReloadIncomplete: [['raftgate_reload_incomplete', '0+0x20', '1+0x20']],
+  IssuerFailing: [['raftgate_issuers_failing', '0+0x20', '1+0x20']],
   EncryptionKeysDiffer: [['raftgate_encryption_keys_differ', '0+0x20', '1+0x20']],
   TokenExpiring: [['raftgate_token_expiry_timestamp_seconds{account="a"}', FAR, SOON]],
 };

@@ -4,6 +4,7 @@
 //! query parameters. The tests check the responses against the document.
 
 mod access;
+mod advice;
 mod certificates;
 mod invalidations;
 mod overview;

@@ -28,6 +28,7 @@ pub(super) fn entries() -> Vec<Entry> {
         of_endpoints,
         certificates::entries,
         invalidations::entries,
+        super::advice::entries,
         super::trials::entries,
         overview::entries,
         access::entries,

@@ -392,7 +392,7 @@ impl Reader {
             checked.map_err(|problem| Halt::Forbidden(Box::new(problem)))?;
         }
         self.wanted.named.change(key);
-        if self.wanted.is_pruning() && risks::is_relevant(key) {
+        if risks::is_relevant(key) {
             self.risky.push(operation.clone());
         }
         if self.draft.error_count() > 0 {
@@ -432,6 +432,11 @@ impl Reader {
         }
         if self.draft.error_count() > 0 {
             return Err(self.into_problem());
+        }
+        if !self.wanted.is_pruning() {
+            self.wanted
+                .warnings
+                .append(risks::of_consumers(&self.wanted.base, &self.risky));
         }
         if let Some(pruned) = self.wanted.pruned.clone()
             && let Err(halt) = self.prune(&pruned)

@@ -48,7 +48,7 @@ use crate::protocol::problem::Problem;
 use crate::trials;
 use crate::write::scoped::unchanged;
 use crate::write::secret_use::first_key;
-use crate::write::warnings::guards;
+use crate::write::warnings::examine;
 use crate::write::warnings::risks::Present;
 use crate::write::warnings::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::write::write_result::{WriteResult, deleted};
@@ -126,7 +126,7 @@ pub(crate) async fn put(
         all_warnings.add([warning.to_owned()]);
     }
     let is_whole = upload.chunk_count == 0 && desired.omitted == 0;
-    let of_guards = guards::check(
+    let of_guards = examine(
         &shared,
         &call,
         &base,

@@ -14,6 +14,7 @@ use crate::observe::Metrics;
 use crate::policy::limit_usage;
 use crate::protocol::body::offload;
 use crate::table::Snapshot;
+use crate::table::troubles::Trouble;
 
 /// The maximum number of excluded endpoints, and of tokens, that get their own series.
 const SERIES_MAX: usize = 1_000;
@@ -27,6 +28,12 @@ pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
     let rendered = shared.admin.metrics.render_sampled(|metrics| {
         sample_cluster(&shared, metrics);
         sample_proxy(&shared, &table, metrics);
+        for (gauge, kind) in [
+            (&metrics.reload_incomplete, Trouble::Reload),
+            (&metrics.issuers_failing, Trouble::Issuer),
+        ] {
+            gauge.set(shared.admin.live.troubles().get(kind).len() as i64);
+        }
         metrics
             .encryption_keys_differ
             .set(keys::problem(&shared).is_some().into());

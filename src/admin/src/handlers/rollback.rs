@@ -26,7 +26,7 @@ use crate::protocol::call::Call;
 use crate::protocol::headers::state_condition;
 use crate::protocol::problem::Problem;
 use crate::write::warnings::Warnings;
-use crate::write::warnings::guards;
+use crate::write::warnings::examine;
 use crate::write::warnings::risks::Present;
 use crate::write::write_result::WriteResult;
 use crate::write::{Shape, WriteOptions, dry_run};
@@ -77,7 +77,7 @@ async fn roll_back(
         } = planned.map_err(|problem| problem.at(state.revision()))?;
         searched = dangling;
         let is_whole = operations.len() <= TRANSACTION_OPERATIONS_MAX;
-        warnings.append(guards::check(shared, call, &state, &operations, is_whole).await);
+        warnings.append(examine(shared, call, &state, &operations, is_whole).await);
         options.check_warnings(&warnings)?;
         if options.dry_run {
             return Ok((

@@ -17,7 +17,7 @@ use crate::listeners::Listener;
 use crate::model::secret_text::HIDDEN;
 use crate::model::spec::{BackendRef, Filter, RouteMatch, format_duration};
 use crate::model::{Kind, Name, ResourceKey, hostname};
-use crate::policy::steps;
+use crate::policy::{Section, section_against_strangers, steps};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
@@ -75,25 +75,7 @@ pub(super) fn protection(
         .map(|rule| view.rule(rule))
         .filter(|it| !it.redirects)
         .collect_vec();
-    let is_guard = |policy: &api::PathPolicy| {
-        let restricts = |section: &String| {
-            ["addresses", "authentication", "externalAuth", "access"].contains(&section.as_str())
-        };
-        policy.state == "applies" && policy.sections.iter().any(restricts)
-    };
-    let is_guarded = |rule: &&api::PathRule| {
-        rule.policies.iter().any(is_guard)
-            || (!rule.backends.is_empty()
-                && rule
-                    .backends
-                    .iter()
-                    .all(|it| it.policies.iter().any(is_guard)))
-    };
-    let guarded = match rules.iter().filter(is_guarded).count() {
-        0 => "none",
-        count if count < rules.len() => "some",
-        _ => "all",
-    };
+    let guarded = guarded(&view, table.rules_of(route)?);
     let policies = rules.iter().flat_map(|rule| {
         rule.policies
             .iter()
@@ -106,6 +88,50 @@ pub(super) fn protection(
         policies: policies.unique().collect(),
         guarded: guarded.to_owned(),
     })
+}
+
+/// Returns whether `all`, `some` or `none` of the rules' requests have a guard against strangers.
+fn guarded(view: &View<'_>, rules: &[Arc<CompiledRule>]) -> &'static str {
+    let table = view.table;
+    let of_chain = |chain: Vec<AttachedPolicy>| {
+        let guards = chain.iter().filter(|policy| {
+            policy
+                .spec()
+                .and_then(section_against_strangers)
+                .is_some_and(|section| section != Section::Respond)
+        });
+        guards
+            .map(|policy| table.place_of(&policy.name).is_none())
+            .max()
+            .map_or("none", |is_whole| if is_whole { "all" } else { "some" })
+    };
+    let forwarding = rules.iter().filter(|rule| {
+        !rule
+            .rule
+            .filters
+            .iter()
+            .any(|filter| matches!(filter, Filter::RequestRedirect(_)))
+    });
+    let chains = forwarding.flat_map(|rule| {
+        let listeners = view
+            .listeners
+            .iter()
+            .filter(|listener| listener.redirect_to_https.is_none())
+            .map(|listener| listener.name.as_str());
+        let services = rule
+            .rule
+            .backend_refs
+            .iter()
+            .map(|backend| table.service(&backend.name).map(Arc::as_ref));
+        let pairs = services
+            .pad_using(1, |_| None)
+            .cartesian_product(listeners.pad_using(1, |_| ""));
+        pairs.map(|(service, listener)| table.policy_chain(rule, listener, service))
+    });
+    chains
+        .map(of_chain)
+        .reduce(|one, other| if one == other { one } else { "some" })
+        .unwrap_or("none")
 }
 
 /// Returns true if `listener` can pass a request to the route of `rule`.

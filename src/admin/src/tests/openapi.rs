@@ -86,6 +86,13 @@ async fn every_described_response_of_every_call_occurs() {
         ("POST /v1/acme-accounts", json!({"issuer": "a"})),
         ("POST /v1/explain", json!({"url": "http://a.example/"})),
         ("PUT /v1/services/a/endpoints/1", registration.clone()),
+        ("GET /v1/advice", Value::Null),
+        ("GET /v1/exposure", Value::Null),
+        ("GET /v1/services/a/users", Value::Null),
+        (
+            "POST /v1/advice/dismissals",
+            json!({"rule": "sticky-drain", "kind": "Service", "name": "a"}),
+        ),
         ("PUT /v1/services/a/endpoints/1?wait=live", registration),
         ("POST /v1/transactions", json!({"operations": operations})),
         ("PUT /v1/config", api.get("/v1/config").await.body),

@@ -39,7 +39,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::content::{Content, check_limits};
 use self::warnings::Warnings;
-use self::warnings::guards;
+use self::warnings::examine;
 use self::warnings::write_warnings::check_against_table;
 use self::write_result::{Served, WriteResult, deleted};
 use super::Shared;
@@ -226,7 +226,11 @@ pub(crate) async fn transact(
     check_limits(&content.operations)?;
     let options = options.guarded(shared, content.findings.had_plain_secret);
     let (content, mut warnings) = check_against_table(shared, call, content).await?;
-    let of_guards = guards::check(
+    warnings.append(self::warnings::risks::of_consumers(
+        &shared.admin.cluster.state(),
+        &content.operations,
+    ));
+    let of_guards = examine(
         shared,
         call,
         &shared.admin.cluster.state(),

@@ -31,20 +31,7 @@ const ERRORS_MAX: usize = 100;
 pub fn check_resources(
     resources: &mut dyn Iterator<Item = Value>,
 ) -> Result<Vec<String>, Vec<FieldError>> {
-    let sealer = Sealer::new(Arc::new(Keyring::for_dry_runs()), State::default());
-    let mut check = Check {
-        sealer,
-        findings: Findings::default(),
-        seen: BTreeSet::new(),
-        operations: Vec::new(),
-    };
-    let errors = resources
-        .enumerate()
-        .filter_map(|(index, resource)| check.add(&resource, index).err());
-    let errors: Vec<FieldError> = errors.flatten().take(ERRORS_MAX).collect();
-    if !errors.is_empty() {
-        return Err(errors);
-    }
+    let mut check = Check::of(resources, TRANSACTION_OPERATIONS_MAX)?;
     let mut warnings = check.findings.own_warnings();
     let table = Snapshot::empty();
     warnings.add(check.findings.of_routes(&table, None));
@@ -58,15 +45,56 @@ pub fn check_resources(
     Ok(warnings.lines())
 }
 
+/// Returns the advice about resources, as if a cluster had no others.
+///
+/// # Errors
+///
+/// Returns the errors of [`check_resources`].
+pub fn lint_resources(
+    resources: &mut dyn Iterator<Item = Value>,
+) -> Result<Vec<crate::api::Advice>, Vec<FieldError>> {
+    let check = Check::of(resources, usize::MAX)?;
+    Ok(crate::advice::all(
+        &State::default(),
+        &[check.operations, check.unchecked].concat(),
+    ))
+}
+
 struct Check {
     sealer: Sealer,
     findings: Findings,
     seen: BTreeSet<ResourceKey>,
-    /// The resources, as far as they fit into one transaction, and one more.
+    /// The resources, up to one more than the limit.
     operations: Vec<Operation>,
+    operations_max: usize,
+    /// The resources that only a node can validate.
+    unchecked: Vec<Operation>,
 }
 
 impl Check {
+    fn of(
+        resources: &mut dyn Iterator<Item = Value>,
+        operations_max: usize,
+    ) -> Result<Check, Vec<FieldError>> {
+        let sealer = Sealer::new(Arc::new(Keyring::for_dry_runs()), State::default());
+        let mut check = Check {
+            sealer,
+            operations_max,
+            findings: Findings::default(),
+            seen: BTreeSet::new(),
+            operations: Vec::new(),
+            unchecked: Vec::new(),
+        };
+        let errors = resources
+            .enumerate()
+            .filter_map(|(index, resource)| check.add(&resource, index).err());
+        let errors: Vec<FieldError> = errors.flatten().take(ERRORS_MAX).collect();
+        if !errors.is_empty() {
+            return Err(errors);
+        }
+        Ok(check)
+    }
+
     fn add(&mut self, resource: &Value, index: usize) -> Result<(), Vec<FieldError>> {
         let fields = Fields::read(
             resource,
@@ -80,12 +108,16 @@ impl Check {
             return Err(vec![at(fields.path("name"), format!("duplicate {key}"))]);
         }
         if keeps_stored_secrets(key.kind, spec) {
+            self.unchecked.push(Operation::Put {
+                key: key.clone(),
+                spec: spec.to_string().into(),
+            });
             return check_placeholders(key.kind, spec).map_err(|errors| under(&pointer, errors));
         }
         let document = document(&self.sealer, &key, spec, &pointer)?;
         let spec = self.findings.add(&key, document, &pointer);
         let bytes = spec.len();
-        if self.operations.len() <= TRANSACTION_OPERATIONS_MAX {
+        if self.operations.len() <= self.operations_max {
             self.operations.push(Operation::Put { key, spec });
         }
         if bytes > DOCUMENT_BYTES_MAX {

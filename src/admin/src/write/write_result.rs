@@ -212,6 +212,7 @@ impl WriteResult {
         let risks = warnings.risks();
         let lost_guards = warnings.lost_guards.clone();
         let notes = warnings.notes.clone();
+        let advice = warnings.advice.clone();
         let is_dry_run = self.difference.is_some();
         let body = api::WriteResult {
             revision: self.revision,
@@ -221,6 +222,7 @@ impl WriteResult {
             risks,
             lost_guards,
             notes,
+            advice,
             dry_run: is_dry_run.then_some(true),
             changes: self.difference.clone(),
             impact: self.impact.clone(),

@@ -128,6 +128,18 @@ impl NodeConfig {
             .collect()
     }
 
+    /// Returns a remark that does not fail a strict check.
+    #[doc(hidden)]
+    pub fn advice(&self) -> Option<String> {
+        let index = self
+            .listeners
+            .iter()
+            .position(|listener| listener.drain_timeout < self.shutdown_delay)?;
+        Some(format!(
+            "`shutdown_delay` is shortened to `listener[{index}].drain_timeout`; raise that too"
+        ))
+    }
+
     /// Returns a warning if the audit lines are written nowhere.
     pub fn audit_warning(&self) -> Option<String> {
         let is_dropped =

@@ -31,15 +31,15 @@ pub type Histogram = prometheus::Histogram;
 /// A [`Histogram`] for each set of label values.
 pub type HistogramVec = prometheus::HistogramVec;
 
-/// The default buckets, from 100 microseconds to 10 seconds.
-const SECONDS_BUCKETS: [f64; 16] = [
+/// The default buckets, from 100 microseconds to 10 minutes.
+const SECONDS_BUCKETS: [f64; 19] = [
     0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
-    5.0, 10.0,
+    5.0, 10.0, 30.0, 120.0, 600.0,
 ];
 
-/// The buckets for families with many histograms, from 1 millisecond to 10 seconds.
-pub(super) const COARSE_BUCKETS: [f64; 11] = [
-    0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0,
+/// The buckets for families with many histograms, from 1 millisecond to 10 minutes.
+pub(super) const COARSE_BUCKETS: [f64; 14] = [
+    0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0, 120.0, 600.0,
 ];
 
 /// The maximum number of routes whose latency is reported by name.
@@ -202,6 +202,10 @@ families! {
     login_failures: CounterVec = "raftgate_login_failures_total" ["policy"];
     /// 1 if this node lacks an encryption key, has one that others lack, or still needs an old one.
     encryption_keys_differ: Gauge = "raftgate_encryption_keys_differ";
+    /// 1 if the last reload was refused, or has changed a key that needs a restart.
+    reload_incomplete: Gauge = "raftgate_reload_incomplete";
+    /// Issuers whose keys could not be fetched three times in a row.
+    issuers_failing: Gauge = "raftgate_issuers_failing";
     /// Consumers' keys and passwords that are in use, and expire within 7 days.
     credentials_expiring: Gauge = "raftgate_credentials_expiring";
     /// Back-channel logouts that got 400.

@@ -135,10 +135,26 @@ pub enum ClientCommand {
         /// Revision to judge
         revision: u64,
     },
-    /// Stop reporting a revision's harm, holes and lost guards, because they are intended
+    /// Stop reporting a revision's harm, holes and lost guards, or a piece of advice, because they are intended
     Dismiss {
-        /// Revision that `status` names
-        revision: u64,
+        /// Revision that `status` names, or rule that `lint` names
+        #[arg(value_name = "REVISION|RULE")]
+        subject: String,
+        /// Resource for which the rule is dismissed
+        #[arg(value_name = "KIND/NAME", value_parser = resource)]
+        resource: Option<ResourceKey>,
+    },
+    /// Show advice about settings that are valid, but probably unintended; exit with 3 if there is any
+    Lint {
+        /// Check these files or directories instead of the cluster
+        #[arg(long = "file", short = 'f', value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// List the requests that reach a backend without any credential
+        #[arg(long, conflicts_with = "files")]
+        open: bool,
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
     },
     /// Print each revision as soon as a node serves it, until Ctrl-C
     Watch {

@@ -40,7 +40,12 @@ fn share_cell(share: f64, part_of_gateway: Option<f64>) -> String {
 }
 
 fn milliseconds(seconds: f64) -> String {
-    format!("{:.1}ms", seconds * 1000.0)
+    match seconds {
+        // A quantile is at most the last bound.
+        _ if crate::observe::BUCKET_BOUNDS.last() == Some(&seconds) => format!(">{seconds}s"),
+        10.0.. => format!("{seconds:.1}s"),
+        _ => format!("{:.1}ms", seconds * 1000.0),
+    }
 }
 
 fn warn_missing(missing: &[MissingNode]) {

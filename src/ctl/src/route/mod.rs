@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::ensure;
 use reqwest::Method;
+use serde_json::Value;
 
 use self::change::{change_route, change_service};
 use self::shares::Share;
@@ -19,8 +20,9 @@ use super::client::{CallError, Client, with_query};
 use super::impact::{Checked, Confirms};
 use super::node_warning::in_flags;
 use super::print::out;
+use super::prompt::{confirm_warnings, should_prompt};
 use super::stored::{add_if_unchanged, find, put};
-use crate::api::Transaction;
+use crate::api::{Transaction, Users};
 use crate::model::Name;
 
 /// The maximum number of read-modify-write attempts.
@@ -107,7 +109,8 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
     );
     let mut attempt = 1;
     loop {
-        let Write { body, parts } = Write::of(client, arguments, target.as_ref()).await?;
+        let Write { body, parts, risks } = Write::of(client, arguments, target.as_ref()).await?;
+        confirm_warnings(&risks, arguments.dry_run || !should_prompt(arguments.yes))?;
         let dry_run = async |impact: ImpactArguments| {
             let path = with_query(
                 "/v1/transactions",
@@ -152,6 +155,8 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
 struct Write {
     body: Transaction,
     parts: Vec<String>,
+    /// The effects beyond the route.
+    risks: Vec<String>,
 }
 
 impl Write {
@@ -164,6 +169,7 @@ impl Write {
         let mut write = Write {
             body: Transaction::default(),
             parts: Vec::new(),
+            risks: Vec::new(),
         };
         let service = match target {
             None => None,
@@ -176,6 +182,9 @@ impl Write {
                     address,
                     &mut write.parts,
                 );
+                if let Some(stored) = stored.as_ref().filter(|stored| stored.spec != spec) {
+                    write.risks = risks_of_replacing(client, name, &stored.spec).await?;
+                }
                 add_if_unchanged(&mut write.body, put("Service", name, spec), stored.as_ref());
                 Some(name.as_str())
             }
@@ -190,6 +199,30 @@ impl Write {
         add_if_unchanged(&mut write.body, put("Route", name, spec), stored.as_ref());
         Ok(write)
     }
+}
+
+/// Returns the reasons to think twice before the endpoints of service `name` are replaced.
+async fn risks_of_replacing(
+    client: &Client,
+    name: &str,
+    spec: &Value,
+) -> anyhow::Result<Vec<String>> {
+    let count = spec["endpoints"].as_array().map_or(0, Vec::len);
+    let mut risks = Vec::from_iter((count > 1).then(|| {
+        format!(
+            "this replaces all {count} endpoints of Service {name}; to keep them, use --to {name}"
+        )
+    }));
+    let users: Vec<String> = match client.get(&format!("/v1/services/{name}/users")).await {
+        // An older node lacks the call.
+        Err(CallError::Refused(problem)) if problem.status == 404 => Vec::new(),
+        result => result.map(|users: Users| users.items)?,
+    };
+    let other = users
+        .iter()
+        .find(|user| **user != format!("Route {name:?}"));
+    risks.extend(other.map(|user| format!("this changes Service {name}, which {user} uses too; to keep it, give the route another name")));
+    Ok(risks)
 }
 
 #[cfg(test)]

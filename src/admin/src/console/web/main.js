@@ -11,6 +11,7 @@ import { place } from './core/place.js';
 import { redraw, start } from './core/store.js';
 import { failure, notFound } from './parts/states.js';
 import { accessView } from './views/access.js';
+import { adviceView } from './views/advice.js';
 import { auditView } from './views/audit.js';
 import { newResourceView } from './views/editor.js';
 import { explainView } from './views/explain.js';
@@ -32,6 +33,7 @@ const VIEWS = new Map([
   ['', overviewView],
   ['live', liveView],
   ['history', historyView],
+  ['advice', adviceView],
   ['trials', trialsView],
   ['nodes', nodesView],
   ['access', accessView],

@@ -19,3 +19,4 @@ pub(crate) mod status;
 pub(crate) mod tail;
 mod tolerance;
 pub(crate) mod traffic;
+mod troubles;

@@ -48,6 +48,8 @@ pub(crate) enum Rule {
     TokenExpiring,
     CredentialExpiring,
     EncryptionKeysDiffer,
+    ReloadIncomplete,
+    IssuerFailing,
 }
 
 impl Rule {

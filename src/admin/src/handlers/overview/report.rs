@@ -84,6 +84,11 @@ impl NodeReport {
         );
         problems.extend(serving_problems(shared, &table));
         problems.extend(
+            super::troubles::problems(shared, &table)
+                .into_iter()
+                .take(LISTED_MAX),
+        );
+        problems.extend(
             super::local_problems::of(shared.admin.settings.get(), &table)
                 .into_iter()
                 .take(LISTED_MAX),

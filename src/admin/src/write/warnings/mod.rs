@@ -14,11 +14,45 @@ pub(crate) mod risks;
 pub(crate) mod streams;
 pub(crate) mod write_warnings;
 
+use crate::Shared;
 use crate::access::Principal;
 use crate::model::secret_text::masked;
+use crate::model::{Operation, State};
+use crate::protocol::body::offload;
+use crate::protocol::call::Call;
 
 /// The maximum number of warnings listed in a response.
 const LISTED_MAX: usize = 100;
+
+/// Returns the findings about guards, and the advice, for `operations` on `state`. `is_whole` is false if the
+/// write has more. The future can run while the write is committed.
+pub(crate) fn examine(
+    shared: &Shared,
+    call: &Call,
+    state: &State,
+    operations: &[Operation],
+    is_whole: bool,
+) -> impl Future<Output = Warnings> + use<> {
+    let of_guards = guards::check(shared, call, state, operations, is_whole);
+    let advice = is_whole
+        .then(|| crate::advice::of_write(state, operations, &call.principal))
+        .flatten();
+    async move {
+        let mut warnings = of_guards.await;
+        if let Some(advice) = advice {
+            warnings.advice = offload(usize::MAX, || Ok(advice()))
+                .await
+                .unwrap_or_default();
+        }
+        if warnings.advice.len() > LISTED_MAX {
+            warnings.advice.truncate(LISTED_MAX);
+            warnings
+                .notes
+                .push("there is more advice; see `raftgate lint`".to_owned());
+        }
+        warnings
+    }
+}
 
 /// A collector of warnings that uses bounded memory.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -29,6 +63,7 @@ pub(crate) struct Warnings {
     /// The findings about guards that do not fail a strict write.
     pub(super) lost_guards: Vec<String>,
     pub(crate) notes: Vec<String>,
+    pub(super) advice: Vec<crate::api::Advice>,
     /// The number of warnings beyond [`LISTED_MAX`].
     omitted: usize,
     /// Whether there may be further warnings that were not counted.
@@ -81,6 +116,7 @@ impl Warnings {
         self.risks.extend(others.risks);
         self.lost_guards.extend(others.lost_guards);
         self.notes.extend(others.notes);
+        self.advice.extend(others.advice);
         self.omitted += others.omitted;
         self.is_truncated |= others.is_truncated;
     }

@@ -1,6 +1,7 @@
 //! Finds the effects of a prune or rollback that are easy to overlook and hard to repair: losing a
 //! certificate, a consumer or most resources, and bringing back an older certificate or a revoked credential.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -67,14 +68,20 @@ impl Present<'_> {
         let of_tls = of_kind(Kind::Certificate).chain(of_kind(Kind::AcmeIssuer));
         let mut risks = self.lost_certificates(of_tls.collect(), is_changed);
         risks.extend(of_kind(Kind::Certificate).filter_map(|it| self.older_certificate(it)));
-        let past = self.past_consumers();
+        let past = past_consumers(self.state);
         risks.extend(of_kind(Kind::Consumer).filter_map(|operation| {
             let key = operation.key();
             match operation.spec() {
                 None => Some(format!(
                     "{key}: this deletes it, so its credentials stop working"
                 )),
-                Some(spec) => self.revived_credentials(key, spec, past.get(&key.name)?),
+                Some(spec) => {
+                    let present = self
+                        .state
+                        .get(key)
+                        .map(|stored| credentials(&stored.spec, Some(now())));
+                    revived_credentials(key, spec, present, past.get(&key.name)?)
+                }
             }
         }));
         Warnings::of_risks(risks)
@@ -140,45 +147,58 @@ impl Present<'_> {
             )
         })
     }
+}
 
-    /// Returns the earlier specs of each consumer, as far as the history retains them.
-    fn past_consumers(&self) -> BTreeMap<&Name, Vec<&Bytes>> {
-        let mut past: BTreeMap<&Name, Vec<&Bytes>> = BTreeMap::new();
-        let changes = self.state.history().flat_map(|entry| &entry.changes);
-        for change in changes.filter(|change| change.key.kind == Kind::Consumer) {
-            let specs = change.before.iter().map(|version| &version.spec);
-            past.entry(&change.key.name).or_default().extend(specs);
-        }
-        past
-    }
+/// Returns the revoked credentials that an ordinary write brings back. Enabling a consumer or extending a key is deliberate.
+pub(crate) fn of_consumers(state: &State, operations: &[Operation]) -> Warnings {
+    let past = LazyCell::new(|| past_consumers(state));
+    let consumers = operations
+        .iter()
+        .filter(|operation| operation.key().kind == Kind::Consumer);
+    let risks = consumers.filter_map(|operation| {
+        let key = operation.key();
+        let present = state.get(key).map(|stored| credentials(&stored.spec, None));
+        revived_credentials(key, operation.spec()?, present, past.get(&key.name)?)
+    });
+    Warnings::of_risks(risks.collect())
+}
 
-    fn revived_credentials(
-        &self,
-        key: &ResourceKey,
-        spec: &[u8],
-        past: &[&Bytes],
-    ) -> Option<String> {
-        let mut added = credentials(spec, now());
-        let present = self.state.get(key).map(|it| credentials(&it.spec, now()));
-        added.retain(|identity, _| present.as_ref().is_none_or(|it| !it.contains_key(identity)));
-        let mut revived = Vec::new();
-        for earlier in past.iter().rev() {
-            if added.is_empty() {
-                break;
-            }
-            revived.extend(
-                credentials(earlier, Timestamp(0))
-                    .keys()
-                    .filter_map(|it| added.remove(it)),
-            );
-        }
-        (!revived.is_empty()).then(|| {
-            format!(
-                "{key}: this brings back credentials that were revoked since: {}",
-                revived.join(", ")
-            )
-        })
+/// Returns the earlier specs of each consumer, as far as the history retains them.
+fn past_consumers(state: &State) -> BTreeMap<&Name, Vec<&Bytes>> {
+    let mut past: BTreeMap<&Name, Vec<&Bytes>> = BTreeMap::new();
+    let changes = state.history().flat_map(|entry| &entry.changes);
+    for change in changes.filter(|change| change.key.kind == Kind::Consumer) {
+        let specs = change.before.iter().map(|version| &version.spec);
+        past.entry(&change.key.name).or_default().extend(specs);
     }
+    past
+}
+
+fn revived_credentials(
+    key: &ResourceKey,
+    spec: &[u8],
+    present: Option<BTreeMap<String, String>>,
+    past: &[&Bytes],
+) -> Option<String> {
+    let mut added = credentials(spec, Some(now()));
+    added.retain(|identity, _| present.as_ref().is_none_or(|it| !it.contains_key(identity)));
+    let mut revived = Vec::new();
+    for earlier in past.iter().rev() {
+        if added.is_empty() {
+            break;
+        }
+        revived.extend(
+            credentials(earlier, Some(Timestamp(0)))
+                .keys()
+                .filter_map(|it| added.remove(it)),
+        );
+    }
+    (!revived.is_empty()).then(|| {
+        format!(
+            "{key}: this brings back credentials that were revoked since: {}",
+            revived.join(", ")
+        )
+    })
 }
 
 fn chain(spec: &Bytes) -> Option<Chain> {
@@ -186,18 +206,18 @@ fn chain(spec: &Bytes) -> Option<Chain> {
     Chain::read(spec["certificate"].as_str()?).ok()
 }
 
-/// Returns the credentials of a stored consumer that work at a time, each with its description.
-fn credentials(spec: &[u8], at: Timestamp) -> BTreeMap<String, String> {
+/// Returns the credentials of a stored consumer that work at a time, or else all, each with its description.
+fn credentials(spec: &[u8], at: Option<Timestamp>) -> BTreeMap<String, String> {
     let spec: Value = serde_json::from_slice(spec).unwrap_or_default();
     let mut found = BTreeMap::new();
-    if spec["enabled"] == false {
+    if spec["enabled"] == false && at.is_some() {
         return found;
     }
     for (list, noun, label, secret) in CREDENTIALS {
         for entry in spec[list].as_array().into_iter().flatten() {
             if entry["expiresAt"]
                 .as_str()
-                .is_some_and(|text| parse_expiry(text).is_ok_and(|end| end < at))
+                .is_some_and(|text| parse_expiry(text).is_ok_and(|end| Some(end) < at))
             {
                 continue;
             }

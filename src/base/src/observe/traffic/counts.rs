@@ -9,16 +9,16 @@ use crate::observe::Histogram;
 use crate::observe::metrics::COARSE_BUCKETS;
 
 /// The upper bounds of all duration buckets except the last, in seconds.
-pub const BUCKET_BOUNDS: [f64; 11] = COARSE_BUCKETS;
+pub const BUCKET_BOUNDS: [f64; 14] = COARSE_BUCKETS;
 
 /// The number of requests in each duration bucket.
-pub(in crate::observe) type Buckets = [u64; 12];
+pub(in crate::observe) type Buckets = [u64; 15];
 
 /// The requests of one slot. The numbers have 32 bits to save memory.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Slot {
     statuses: [u32; 4],
-    buckets: [u32; 12],
+    buckets: [u32; 15],
 }
 
 impl AddAssign for Slot {
@@ -42,6 +42,7 @@ impl From<Counts> for Slot {
 
 /// The requests of a period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Reported", into = "Reported")]
 pub struct Counts {
     /// The responses with a status below 300, and with 3xx, 4xx and 5xx.
     pub statuses: [u64; 4],
@@ -49,6 +50,54 @@ pub struct Counts {
     pub buckets: Buckets,
     /// The part of the period in which a node was running.
     pub millis: u64,
+}
+
+/// The form of [`Counts`] between members. Older ones have a single bucket above 10 seconds.
+#[derive(Serialize, Deserialize)]
+struct Reported {
+    statuses: [u64; 4],
+    buckets: [u64; 12],
+    millis: u64,
+    /// The parts of the last bucket that belong to later ones.
+    #[serde(default)]
+    later: [u64; 3],
+}
+
+impl From<Counts> for Reported {
+    fn from(
+        Counts {
+            statuses,
+            buckets: all,
+            millis,
+        }: Counts,
+    ) -> Reported {
+        let [mut buckets @ .., first, second, third] = all;
+        let later = [first, second, third];
+        buckets[11] = later.into_iter().fold(buckets[11], u64::saturating_add);
+        Reported {
+            statuses,
+            buckets,
+            millis,
+            later,
+        }
+    }
+}
+
+impl From<Reported> for Counts {
+    fn from(reported: Reported) -> Counts {
+        let mut buckets = Buckets::default();
+        buckets[..12].copy_from_slice(&reported.buckets);
+        buckets[12..].copy_from_slice(&reported.later);
+        buckets[11] = reported
+            .later
+            .into_iter()
+            .fold(buckets[11], u64::saturating_sub);
+        Counts {
+            statuses: reported.statuses,
+            buckets,
+            millis: reported.millis,
+        }
+    }
 }
 
 /// Combines the requests of different routes or nodes in the same period.

@@ -88,3 +88,13 @@ fn a_pair_loses_its_ring_only_if_it_is_idle_or_another_fails() {
         assert_eq!((requests, traffic.pairs.len()), (expected, PAIRS_MAX));
     }
 }
+
+#[test]
+fn long_requests_keep_their_buckets_and_older_members_can_read_them() {
+    let mut counts = Counts::default();
+    counts.buckets[13] = 2;
+    assert_eq!(counts.quantile(0.5), Some(360.0));
+    let sent = serde_json::to_value(counts).unwrap();
+    assert_eq!(sent["buckets"].as_array().unwrap()[11..], [2]);
+    assert_eq!(serde_json::from_value::<Counts>(sent).unwrap(), counts);
+}

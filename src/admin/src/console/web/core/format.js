@@ -21,6 +21,8 @@ export const percent = (share) => (share * 100).toFixed(share === 0 || share ===
  */
 export function durationParts(seconds) {
   if (seconds === null || seconds === undefined) return ['–', ''];
+  // A quantile is at most the bound of the last bucket.
+  if (seconds === 600) return ['>600', 's'];
   return seconds >= 0.9995 ? [seconds.toFixed(1), 's'] : [(seconds * 1000).toFixed(seconds < 0.00995 ? 1 : 0), 'ms'];
 }
 

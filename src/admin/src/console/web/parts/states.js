@@ -79,7 +79,7 @@ export function verdict({ data, error, isCurrent }) {
 export function findings({ data, error }) {
   if (error?.status === 503 && status().data?.leader === null) return banner('bad', 'The cluster has no quorum, so changes are not possible now.');
   if (error?.errors.length) return error.errors.map(({ path, message }) => banner('bad', path && [h('code', path), ' '], message));
-  return error ? banner('bad', sentence(error.message)) : data && [...data.warnings, ...(data.lostGuards ?? []), ...(data.notes ?? []), ...(data.impact?.risks ?? [])].map((warning) => banner('warning', warning));
+  return error ? banner('bad', sentence(error.message)) : data && [...data.warnings, ...(data.lostGuards ?? []), ...(data.notes ?? []), ...(data.advice ?? []).map(({ kind, name, text }) => `${kind} ${name}: ${text}`), ...(data.impact?.risks ?? [])].map((warning) => banner('warning', warning));
 }
 
 /**

@@ -76,6 +76,7 @@ function sidebar(client) {
     item('', 'overview', 'Overview'),
     item('live', 'pulse', 'Live requests'),
     item('history', 'history', 'History'),
+    item('advice', 'list', 'Advice'),
     h('p.small', 'Configuration'),
     declared.map(({ name, plural }) => item(plural, looks(name).icon, titleOf(name), data?.counts[name])),
     h('p.small', 'Cluster'),

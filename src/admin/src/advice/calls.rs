@@ -1,0 +1,157 @@
+//! The calls of `raftgate lint`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State as Shares};
+use axum::response::Response;
+use http::StatusCode;
+use itertools::Itertools as _;
+
+use super::{Dismissed, RULES, all, visible};
+use crate::handlers::invalidations::{current_state, read};
+use crate::handlers::target::Segments;
+use crate::impact::guards::listeners;
+use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges, Stored as _};
+use crate::protocol::body::offload;
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::json_at;
+use crate::table::witness::openings;
+use crate::write::{Shape, propose, result_of};
+use crate::{Shared, api};
+
+/// `GET /v1/advice`
+pub(crate) async fn list(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let state = call.read(&shared).await?;
+    offload(usize::MAX, move || {
+        let items = visible(all(&state, &[]), &call.principal);
+        Ok(json_at(
+            StatusCode::OK,
+            state.revision(),
+            &api::AllAdvice { items },
+        ))
+    })
+    .await
+}
+
+/// `GET /v1/exposure`
+pub(crate) async fn exposure(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let table = shared.admin.live.load();
+    offload(usize::MAX, move || {
+        let (found, incomplete) = openings(&table, &listeners(&shared));
+        let own = found
+            .into_iter()
+            .filter(|((route, ..), _)| call.principal.sees(route.name.as_str()));
+        let items = own.map(|((route, rule, service), example)| api::OpenRule {
+            kind: route.kind.to_string(),
+            name: route.name.to_string(),
+            rule,
+            service: service.to_string(),
+            example,
+        });
+        Ok(json_at(
+            StatusCode::OK,
+            table.revision,
+            &api::Exposure {
+                items: items.collect(),
+                incomplete,
+            },
+        ))
+    })
+    .await
+}
+
+/// `GET /v1/services/{name}/users`
+pub(crate) async fn users(
+    Shares(shared): Shares<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    call.principal.check_name(Kind::Service, &name)?;
+    let table = shared.admin.live.load();
+    offload(usize::MAX, move || {
+        let service = BTreeSet::from_iter(key_of(Kind::Service.as_str(), &name));
+        let users = table
+            .users_of(&service, |_| false)
+            .into_values()
+            .flat_map(|users| users.named);
+        let items = users
+            .map(|user| call.principal.censor(&user.to_string()))
+            .collect();
+        Ok(json_at(
+            StatusCode::OK,
+            table.revision,
+            &api::Users { items },
+        ))
+    })
+    .await
+}
+
+fn key_of(kind: &str, name: &str) -> Option<ResourceKey> {
+    Some(ResourceKey::new(kind.parse().ok()?, Name::new(name).ok()?))
+}
+
+/// `POST /v1/advice/dismissals`
+pub(crate) async fn dismiss(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let body: api::AdviceDismissal = read(&shared, &call, request).await?;
+    let not_found = || {
+        Problem::not_found(format!(
+            "{} {:?} does not exist; see `raftgate lint`",
+            body.kind, body.name
+        ))
+    };
+    let key = key_of(&body.kind, &body.name).ok_or_else(not_found)?;
+    call.principal.check_name(key.kind, &body.name)?;
+    let rules = RULES
+        .iter()
+        .filter(|rule| rule.subjects.iter().any(|(kind, _)| *kind == key.kind));
+    let Some(rule) = rules.clone().find(|rule| rule.name == body.rule) else {
+        let valid = rules
+            .map(|rule| rule.name)
+            .pad_using(1, |_| "none")
+            .join(", ");
+        return Err(Problem::invalid_at(
+            "/rule".to_owned(),
+            format!("valid values for a {} are {valid}", key.kind),
+        ));
+    };
+    let state = current_state(&shared, &call).await?;
+    let created_revision = state.get(&key).ok_or_else(not_found)?.created_revision;
+    call.trail.resource(key.kind, &body.name);
+    let resource = |id: &str| {
+        let (_, kind, name) = id.split('/').collect_tuple()?;
+        state.get(&key_of(kind, name)?)
+    };
+    let outdated = Dismissed::all(state.status())
+        .filter(|(id, _)| resource(id).is_none())
+        .map(|(id, _)| Dismissed::remove(id));
+    let documents = outdated
+        .chain([Dismissed { created_revision }.put(&rule.id(&key))])
+        .collect();
+    let outcome = propose(
+        &shared,
+        &call,
+        CommandBody::ChangeStatus(StatusChanges {
+            term: None,
+            documents,
+        }),
+    )
+    .await?;
+    Ok(json_at(
+        StatusCode::OK,
+        result_of(outcome, Shape::Single)?.revision,
+        &body,
+    ))
+}

@@ -1,0 +1,58 @@
+//! The calls that review a configuration.
+
+use http::Method;
+
+use super::parameters::NAME;
+use super::{Entry, Group};
+use crate::advice::calls;
+use crate::api;
+use crate::api::openapi::Right;
+
+pub(super) fn entries() -> Vec<Entry> {
+    let group = Group {
+        tag: "advice",
+        right: Right::Read,
+    };
+    vec![
+        group
+            .call(
+                Method::GET,
+                "/v1/advice",
+                calls::list,
+                "listAdvice",
+                "List the settings that are probably unintended",
+            )
+            .returns::<api::AllAdvice>(200, "The advice."),
+        group
+            .call(
+                Method::GET,
+                "/v1/exposure",
+                calls::exposure,
+                "getExposure",
+                "List the rules that need no credential",
+            )
+            .returns::<api::Exposure>(200, "The rules."),
+        group
+            .call(
+                Method::GET,
+                "/v1/services/{name}/users",
+                calls::users,
+                "getServiceUsers",
+                "Name the first resources that use a service",
+            )
+            .accepts(&[NAME])
+            .returns::<api::Users>(200, "The resources."),
+        group
+            .needing(Right::Write)
+            .call(
+                Method::POST,
+                "/v1/advice/dismissals",
+                calls::dismiss,
+                "dismissAdvice",
+                "Stop giving one rule's advice about a resource",
+            )
+            .body::<api::AdviceDismissal>()
+            .returns::<api::AdviceDismissal>(200, "The dismissal is committed.")
+            .fails(&[404, 409, 504]),
+    ]
+}

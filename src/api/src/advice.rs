@@ -1,0 +1,84 @@
+//! Advice about valid settings, and the requests that need no credential.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A setting that is valid, but probably unintended.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Advice {
+    /// The rule's stable name.
+    pub rule: String,
+    /// The resource's kind.
+    pub kind: String,
+    /// The resource's name.
+    pub name: String,
+    /// The effect, and its fix.
+    pub text: String,
+}
+
+impl fmt::Display for Advice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} {}: {} [{}]",
+            self.kind, self.name, self.text, self.rule
+        )
+    }
+}
+
+/// The advice about a whole configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AllAdvice {
+    /// The advice that is not dismissed.
+    pub items: Vec<Advice>,
+}
+
+/// A request to stop giving the advice of one rule about one resource.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct AdviceDismissal {
+    /// The rule's stable name.
+    pub rule: String,
+    /// The resource's kind.
+    pub kind: String,
+    /// The resource's name.
+    pub name: String,
+}
+
+/// The rules through which a client without a credential reaches a backend.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Exposure {
+    /// One entry for each rule and service.
+    pub items: Vec<OpenRule>,
+    /// Whether the search has reached a limit.
+    pub incomplete: bool,
+}
+
+/// A rule that passes the requests of strangers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OpenRule {
+    /// The route's kind.
+    pub kind: String,
+    /// The route's name.
+    pub name: String,
+    /// The rule's index.
+    pub rule: u32,
+    /// The service that is reached.
+    pub service: String,
+    /// One such request.
+    pub example: String,
+}
+
+/// The resources that refer to a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Users {
+    /// The kinds and names of the first three.
+    pub items: Vec<String>,
+}
