@@ -19,7 +19,16 @@ import time
 
 FAR, ONE_WAY_SECONDS, BODY = "10.77.0.2", 0.1, bytes(4_000_000)
 TUNSETIFF, TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
-NODE = 'node_id = 1\ndata_dir = "data"\n[[listener]]\naddress = "0.0.0.0:8441"\ntls = true\nhttp3 = true\n'
+NODE = """node_id = 1
+data_dir = "data"
+cluster.peer_address = "127.0.0.1:7081"
+cluster.initial_members.1 = "127.0.0.1:7081"
+admin.address = "127.0.0.1:9081"
+[[listener]]
+address = "0.0.0.0:8441"
+tls = true
+http3 = true
+"""
 CADDY = f"""{{\n admin off\n auto_https off\n servers :9002 {{\n protocols h1 h2c\n }}\n}}
 :9002 {{\n file_server\n}}
 :8442 {{\n tls cert.pem key.pem\n reverse_proxy /body h2c://{FAR}:9002\n reverse_proxy 127.0.0.1:9001\n}}"""

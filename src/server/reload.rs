@@ -70,8 +70,7 @@ impl Server {
                     "configuration refused: the listeners stay as they are, and so do the tokens"
                 );
                 let reason = format!(
-                    "The reload was refused, so the former listeners and tokens still apply: {:#}. Fix that, and reload again.",
-                    anyhow::Error::new(error)
+                    "The reload was refused, so the former listeners and tokens still apply: {error}. Fix that, and reload again."
                 );
                 self.live.troubles().set(Trouble::Reload, vec![reason]);
                 "refused"

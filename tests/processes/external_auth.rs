@@ -58,7 +58,7 @@ impl Site {
         let wiki = Backend::serve("127.0.0.1:0", Router::new().fallback(echo)).await;
         let resources = blocks(PAGE, "yaml")[0]
             .replace("127.0.0.1:4180", &address)
-            .replace("127.0.0.1:9001", &wiki.address);
+            .replace("127.0.0.1:9003", &wiki.address);
         cluster.write("site.yaml", &resources);
         let (code, text) = cluster
             .command(

@@ -26,6 +26,7 @@ async fn advice_fails_only_lint_and_can_be_dismissed() {
             ("status --check", 0, ""),
             ("lint", 3, advice),
             ("dismiss unknown policy/dav", 1, "unknown-method"),
+            ("dismiss open-login policy/dav", 1, "has no advice"),
             ("dismiss unknown-method policy/dav", 0, "dismissed"),
             ("lint", 0, "no advice"),
             ("delete policy dav", 0, ""),

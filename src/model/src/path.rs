@@ -135,7 +135,7 @@ pub fn literal(path: &str) -> Result<String, PathError> {
 
 /// The reason why a rule with `preservePath` refuses a path for which [`has_dot_segment`] is true.
 pub const PRESERVED_DOTS: &str =
-    "the path has a dot segment, which a rule with preservePath refuses";
+    "the path has a dot segment, which a rule with preservePath refuses without literalPath";
 
 /// Returns true if a backend could read a part of `path` as `.` or `..`.
 pub fn has_dot_segment(path: &str) -> bool {
@@ -165,10 +165,10 @@ impl SlashRefusal {
                 "the path has an escaped slash or a backslash, and the listener has escaped_slashes = refuse"
             }
             SlashRefusal::Backslash => {
-                "the path has a backslash, which needs escaped_slashes = keep"
+                "the path has a backslash, which needs escaped_slashes = keep or literalPath"
             }
             SlashRefusal::DotSegment => {
-                "with %2F decoded, the path has a dot segment, which needs escaped_slashes = keep"
+                "with %2F decoded, the path has a dot segment, which needs escaped_slashes = keep or literalPath"
             }
             SlashRefusal::Elsewhere => {
                 "with %2F decoded, the path reaches another route, service or guard; \

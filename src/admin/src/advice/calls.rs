@@ -9,7 +9,7 @@ use axum::response::Response;
 use http::StatusCode;
 use itertools::Itertools as _;
 
-use super::{Dismissed, RULES, all, visible};
+use super::{Config, Dismissed, RULES, Subject, all, visible};
 use crate::handlers::invalidations::{current_state, read};
 use crate::handlers::target::Segments;
 use crate::impact::guards::listeners;
@@ -129,6 +129,19 @@ pub(crate) async fn dismiss(
     };
     let state = current_state(&shared, &call).await?;
     let created_revision = state.get(&key).ok_or_else(not_found)?.created_revision;
+    let config = &Config::new(&state, &[]);
+    if (rule.check)(&Subject {
+        key: &key,
+        spec: config.get(&key),
+        config,
+    })
+    .is_none()
+    {
+        return Err(Problem::not_found(format!(
+            "{key} has no advice {}; see `raftgate lint`",
+            rule.name
+        )));
+    }
     call.trail.resource(key.kind, &body.name);
     let resource = |id: &str| {
         let (_, kind, name) = id.split('/').collect_tuple()?;

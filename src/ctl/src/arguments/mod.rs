@@ -56,7 +56,7 @@ const VERIFIED: [&str; 9] = [
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences, 4 --max-harm is exceeded, a trial is aborted or --verify finds harm."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences or `lint` has advice, 4 --max-harm is exceeded, a trial is aborted or --verify finds harm."
 )]
 pub struct Arguments {
     /// The command to run.

@@ -310,7 +310,10 @@ impl Reading<'_> {
                  one set of endpoints, so create a Service for each port"
             ));
         }
-        self.ignore(path, "each endpoint of a Service has its own port");
+        // Kubernetes requires the port, so a mere check must accept it.
+        if !self.state.converts_objects {
+            self.ignore(path, "each endpoint of a Service has its own port");
+        }
         Ok(())
     }
 
@@ -343,6 +346,7 @@ impl RuleConverter for Reading<'_> {
                          Service in the core group"
                     ));
                 }
+                Some(_) if self.state.converts_objects => {}
                 Some(_) => self.ignore(&format!("{path}/{field}"), "a backend is always a Service"),
                 None => {}
             }

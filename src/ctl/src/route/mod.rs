@@ -218,10 +218,16 @@ async fn risks_of_replacing(
         Err(CallError::Refused(problem)) if problem.status == 404 => Vec::new(),
         result => result.map(|users: Users| users.items)?,
     };
-    let other = users
+    let others: Vec<_> = users
         .iter()
-        .find(|user| **user != format!("Route {name:?}"));
-    risks.extend(other.map(|user| format!("this changes Service {name}, which {user} uses too; to keep it, give the route another name")));
+        .filter(|user| **user != format!("Route {name:?}"))
+        .collect();
+    let verb = if others.len() > 1 {
+        "and others use"
+    } else {
+        "uses"
+    };
+    risks.extend(others.first().map(|user| format!("this changes Service {name}, which {user} {verb} too; to keep it, give the route another name")));
     Ok(risks)
 }
 

@@ -133,7 +133,10 @@ fn error_of(obstacle: &Obstacle<'_>) -> ProxyError {
         Obstacle::EscapedSlash(_) => ProxyError::escaped_slash(SlashRefusal::Elsewhere),
         Obstacle::PreservedDots => ProxyError::bad_request(PRESERVED_DOTS),
         Obstacle::Slash(refusal) => ProxyError::escaped_slash(*refusal),
-        Obstacle::Ambiguous(_) | Obstacle::Literal => ProxyError::ambiguous_path(),
+        Obstacle::Ambiguous(_) => ProxyError::ambiguous_path(),
+        Obstacle::Literal => ProxyError::bad_request(
+            "the path is ambiguous: with literalPath, its dot segments and backslashes must stay within the rule",
+        ),
         Obstacle::GuardedCall(..) => {
             ProxyError::forbidden("this method can be called only with gRPC")
         }

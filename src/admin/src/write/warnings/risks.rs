@@ -195,7 +195,7 @@ fn revived_credentials(
     }
     (!revived.is_empty()).then(|| {
         format!(
-            "{key}: this brings back credentials that were revoked since: {}",
+            "{key}: this brings back credentials that were revoked since: {}; remove them to keep them revoked",
             revived.join(", ")
         )
     })
