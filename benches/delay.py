@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Times 4 MB over a link with a round trip of 200 ms, next to Caddy. Needs root, caddy, curl, gtlsclient and openssl.
+"""Times 4 MB over a link with a round trip of 200 ms, next to Caddy, as the best of five. Needs root, caddy, curl, gtlsclient and openssl.
 
 Usage: benches/delay.py PROGRAM
 
@@ -10,7 +10,6 @@ import fcntl
 import json
 import os
 import pathlib
-import statistics
 import struct
 import subprocess
 import sys
@@ -79,7 +78,7 @@ async def measure(program: str) -> None:
     for command in ("apply -f far.json", "route set far --path /body --to far", "route set near --to 127.0.0.1:9001", "certificate set a --cert cert.pem --key key.pem"):
         await shell(f"{program} {command}")
     for name, command in LOADS.items():
-        own, peer = [statistics.median([await shell(command.replace("PORT", port)) for _ in range(3)]) for port in ("8441", "8442")]
+        own, peer = [min([await shell(command.replace("PORT", port)) for _ in range(5)]) for port in ("8441", "8442")]
         print(f"{name}: {own:.2f} s, Caddy {peer:.2f} s, ratio {own / peer:.2f}", flush=True)
 
 

@@ -84,7 +84,7 @@ async fn commands_name_their_surprising_effects() {
             (
                 "route set api --to 127.0.0.1:3 --dry-run",
                 0,
-                "Route \"admin\" uses too",
+                "Route \"admin\" and others use too",
             ),
             ("explain 127.0.0.1/admin -H Host:shop.test", 0, "keys"),
         ],
@@ -94,7 +94,7 @@ async fn commands_name_their_surprising_effects() {
         !shop
             .succeed("route set two --to 127.0.0.1:4")
             .await
-            .contains("uses too")
+            .contains("and others use too")
     );
     for (path, status) in [("/b/a%5Cb", 200), ("/b/..%5Capi", 400), ("/api/a%5Cb", 400)] {
         let request = shop
