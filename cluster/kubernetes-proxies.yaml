@@ -90,6 +90,9 @@ spec:
         image: "raftgate"
         imagePullPolicy: IfNotPresent
         securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+        env:
+        - name: RAFTGATE_ZONE
+          valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
         ports:
         - {name: peer, containerPort: 7081}
         - {name: admin, containerPort: 9081}

@@ -106,6 +106,8 @@ spec:
         imagePullPolicy: IfNotPresent
         securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
         env:
+        - name: RAFTGATE_ZONE
+          valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
         - name: RAFTGATE_NODE_ID
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
         - {name: RAFTGATE_CLUSTER__TLS__CERT, value: /etc/raftgate/node$(RAFTGATE_NODE_ID).pem}

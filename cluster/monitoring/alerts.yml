@@ -260,6 +260,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not use all of its configuration file"
           remedy: docs/configuration.md#reload
+      - alert: RaftgateFallbackInUse
+        expr: max by (job) (raftgate_fallbacks_in_use) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A service fails, and its fallback gets the requests"
+          remedy: docs/failover.md
       - alert: RaftgateIssuerFailing
         expr: raftgate_issuers_failing > 0
         labels: {severity: warning}

@@ -21,6 +21,7 @@ mod disk;
 mod dns_server;
 mod ephemeral;
 mod external_auth;
+mod failover;
 mod fairness;
 mod files;
 mod first_start;

@@ -69,6 +69,61 @@ spec:
               connectTimeout:
                 description: 'The time limit for opening a connection, including the TLS handshake. Type: duration, 1ms to 10m. Default: `"1s"`.'
                 type: string
+              credentials:
+                description: Secrets for the endpoints, whose own address then is the `Host`.
+                nullable: true
+                properties:
+                  allowRegistrations:
+                    description: 'Whether endpoints may register themselves, and so get the secrets. Default: `false`.'
+                    type: boolean
+                  headers:
+                    additionalProperties:
+                      properties:
+                        secretKeyRef:
+                          description: An entry of a Secret that has the label `raftgate.internal/secret=true`.
+                          properties:
+                            key:
+                              type: string
+                            name:
+                              type: string
+                          required:
+                          - name
+                          - key
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                      required:
+                      - secretKeyRef
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The headers that replace the client's, such as `Authorization`.
+                    type: object
+                required:
+                - headers
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              fallback:
+                description: Another service, which is used if no endpoint can be reached or the breaker is open.
+                nullable: true
+                properties:
+                  codes:
+                    description: The statuses that lead to the fallback if they remain after the retries.
+                    items:
+                      maximum: 599
+                      minimum: 400
+                      type: integer
+                    maxItems: 200
+                    nullable: true
+                    type: array
+                  service:
+                    description: The service that gets the request. Write a Service and its port, as in `auth:80` or `NAMESPACE/auth:80`.
+                    type: string
+                required:
+                - service
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              grpcWeb:
+                description: Whether calls in gRPC-Web are translated to gRPC. Needs `h2c` or `h2`.
+                type: boolean
               healthCheck:
                 description: The checks that take endpoints out of use.
                 nullable: true
@@ -221,6 +276,9 @@ spec:
                     - PeakEwma
                     - ConsistentHash
                     type: string
+                  preferZone:
+                    description: Whether a node keeps requests in its own zone, as far as that overloads no endpoint.
+                    type: boolean
                   slowStart:
                     description: 'The time in which the weight of a new or recovered endpoint rises from 10% to 100%. Type: duration, 0s to 1h.'
                     type: string
@@ -241,6 +299,9 @@ spec:
                 - v1
                 - v2
                 type: string
+              retryBuffer:
+                description: 'The size up to which a body is kept for retries and the fallback. Defaults to 1 MiB, and is at most 32 MiB. Type: size.'
+                x-kubernetes-int-or-string: true
               targetRefs:
                 description: The objects in this namespace to which the policy applies.
                 items:
@@ -346,8 +407,14 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader loadBalancing connectTimeout healthCheck limits breaker",
+        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader fallback retryBuffer credentials grpcWeb loadBalancing connectTimeout healthCheck limits breaker",
         "spec.breaker": "errorPercent window minRequests openFor probes",
+        "spec.credentials": "headers allowRegistrations",
+        "spec.credentials.headers": "*",
+        "spec.credentials.headers.*": "secretKeyRef",
+        "spec.credentials.headers.*.secretKeyRef": "name key",
+        "spec.fallback": "service codes",
+        "spec.fallback.codes": "",
         "spec.healthCheck": "active passive panicPercent",
         "spec.healthCheck.active": "type path host expectedStatuses service headers port interval timeout healthyAfter unhealthyAfter",
         "spec.healthCheck.active.expectedStatuses": "",
@@ -355,16 +422,20 @@ spec:
         "spec.healthCheck.passive": "consecutiveErrors ejectFor maxEjectedPercent statuses",
         "spec.healthCheck.passive.statuses": "",
         "spec.limits": "maxConnections maxRequests maxPending retryBudgetPercent",
-        "spec.loadBalancing": "policy hashOn slowStart",
+        "spec.loadBalancing": "policy hashOn slowStart preferZone",
         "spec.targetRefs": "group kind name sectionName",
         "spec.tls": "hostname caCertificates clientCertificate minVersion insecureSkipVerify subjectAltNames",
         "spec.tls.subjectAltNames": ""
       }
     name: fields
   - expression: |-
-      dyn(type(variables.spec) == list ? variables.spec : [variables.spec]).map(o4, o4.map(k4,
-      ['spec' + '.' + (variables.fields['spec'] == '*' ? '*' : string(k4))].map(p4,
-      variables.fields['spec'] != '*' && !(k4 in variables.fields['spec'].split(' ')) ? ' ' + p4 :
+      dyn(type(variables.spec) == list ? variables.spec : [variables.spec]).map(o5, o5.map(k5,
+      ['spec' + '.' + (variables.fields['spec'] == '*' ? '*' : string(k5))].map(p5,
+      variables.fields['spec'] != '*' && !(k5 in variables.fields['spec'].split(' ')) ? ' ' + p5 :
+      !(p5 in variables.fields) ? '' : o5[k5] == null ? ' ' + p5 : variables.fields[p5] == '' ? '' :
+      dyn(type(o5[k5]) == list ? o5[k5] : [o5[k5]]).map(o4, o4.map(k4,
+      [p5 + '.' + (variables.fields[p5] == '*' ? '*' : string(k4))].map(p4,
+      variables.fields[p5] != '*' && !(k4 in variables.fields[p5].split(' ')) ? ' ' + p4 :
       !(p4 in variables.fields) ? '' : o4[k4] == null ? ' ' + p4 : variables.fields[p4] == '' ? '' :
       dyn(type(o4[k4]) == list ? o4[k4] : [o4[k4]]).map(o3, o3.map(k3,
       [p4 + '.' + (variables.fields[p4] == '*' ? '*' : string(k3))].map(p3,
@@ -378,7 +449,7 @@ spec:
       [p2 + '.' + (variables.fields[p2] == '*' ? '*' : string(k1))].map(p1,
       variables.fields[p2] != '*' && !(k1 in variables.fields[p2].split(' ')) ? ' ' + p1 :
       !(p1 in variables.fields) ? '' : o1[k1] == null ? ' ' + p1 : variables.fields[p1] == '' ? '' :
-      '')[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join('')
+      '')[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join(''))[0]).join('')).join('')
     name: nested
   - expression: |-
       dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status'])).map(k, ' ' + k).join('') +

@@ -146,6 +146,13 @@ spec:
                       header:
                         description: 'The header that carries the key. In `Authorization`, the key must follow `Bearer`. Default: `"X-API-Key"`.'
                         type: string
+                      headers:
+                        description: Several headers that may carry the key, instead of `header`. They may be shared with `jwt`.
+                        items:
+                          type: string
+                        maxItems: 8
+                        nullable: true
+                        type: array
                       queryParam:
                         description: A query parameter that may carry the key instead.
                         type: string
@@ -450,6 +457,19 @@ spec:
                     required:
                     - issuer
                     - clientId
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  resourceMetadata:
+                    description: Publishes the issuers of `jwt` (RFC 9728), so that MCP clients can log in. Write at least `{}`.
+                    nullable: true
+                    properties:
+                      scopes:
+                        description: The scopes that clients should request.
+                        items:
+                          type: string
+                        maxItems: 32
+                        nullable: true
+                        type: array
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
@@ -1268,8 +1288,9 @@ spec:
         "spec.appliesTo.exceptPaths": "",
         "spec.appliesTo.hostnames": "",
         "spec.appliesTo.paths": "",
-        "spec.authentication": "apiKey basic jwt oidc certificate anonymous exemptAddresses exemptPreflights",
-        "spec.authentication.apiKey": "header queryParam forward",
+        "spec.authentication": "apiKey basic jwt oidc resourceMetadata certificate anonymous exemptAddresses exemptPreflights",
+        "spec.authentication.apiKey": "header headers queryParam forward",
+        "spec.authentication.apiKey.headers": "",
         "spec.authentication.basic": "realm forward",
         "spec.authentication.certificate": "",
         "spec.authentication.exemptAddresses": "",
@@ -1294,6 +1315,8 @@ spec:
         "spec.authentication.oidc.scopes": "",
         "spec.authentication.oidc.tenants": "",
         "spec.authentication.oidc.tls": "hostname caCertificates clientCertificate minVersion insecureSkipVerify",
+        "spec.authentication.resourceMetadata": "scopes",
+        "spec.authentication.resourceMetadata.scopes": "",
         "spec.cache": "defaultTtl maxObjectSize staleWhileRevalidate staleIfError perCaller cookies query ignoreHeaders key ttlByStatus forceTtl useCdnCacheControl",
         "spec.cache.cookies": "ignore only",
         "spec.cache.cookies.ignore": "",

@@ -178,8 +178,9 @@ spec:
     {{- with .values.extraEnvFrom }}
     envFrom: {{ toJson . }}
     {{- end }}
-    {{- if or .env $variables $top.Values.certificates.enabled }}
     env:
+    - name: RAFTGATE_ZONE
+      valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
     {{- with .env }}
     {{- nindent 4 . }}
     {{- end }}
@@ -194,7 +195,6 @@ spec:
     {{- end }}
     {{- range $variables }}
     - {{ toJson . }}
-    {{- end }}
     {{- end }}
     ports:
     - {name: peer, containerPort: 7081}

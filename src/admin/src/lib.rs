@@ -43,6 +43,7 @@ mod responder;
 mod server;
 mod trials;
 mod write;
+mod zones;
 
 #[cfg(test)]
 mod tests;
@@ -233,6 +234,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
     });
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(judge::run(Arc::downgrade(&shared)));
+        runtime.spawn(zones::run(Arc::downgrade(&shared)));
         runtime.spawn(trials::controller::run(Arc::downgrade(&shared)));
         runtime.spawn(impact::guards::run(Arc::downgrade(&shared)));
         runtime.spawn(handlers::overview::keys::check_start(Arc::downgrade(

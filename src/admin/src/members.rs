@@ -66,6 +66,8 @@ pub(crate) enum Query {
     Evidence(BTreeSet<Revision>),
     /// Requests the revision that the member holds, if any.
     Held,
+    /// Requests the member's zone, if it serves clients.
+    Zone,
 }
 
 /// The leader's query about one trial.

@@ -54,6 +54,7 @@ pub(crate) fn report(shared: &Weak<Shared>, query: Query) -> Result<Bytes, Strin
                 .unwrap_or_default(),
         ),
         Query::Held => text(&shared.admin.live.held()),
+        Query::Zone => text(&crate::zones::served(shared)),
         Query::AuditGap => text(&shared.audit.gap()),
         Query::PollTail(id, filter) => {
             let polled = metrics.tails.poll_with_options(id, filter, Instant::now());

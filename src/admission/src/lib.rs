@@ -12,6 +12,7 @@ mod issuer_keys;
 mod placeholders;
 mod scripts;
 mod sealing;
+mod services;
 #[cfg(test)]
 mod tests;
 
@@ -139,6 +140,7 @@ fn admit(
         }
         Kind::Service => {
             let parsed = parse_service(spec)?;
+            services::check_kept_credentials(spec, || sealer.stored_document(key))?;
             if let Some(bundle) = spec.pointer(CA_CERTIFICATES).and_then(Value::as_str) {
                 check_bundle(bundle).map_err(|message| vec![at(CA_CERTIFICATES, message)])?;
             }

@@ -65,7 +65,12 @@ impl<'a> Planner<'a, '_> {
             .cluster
             .service_fields(namespace, name, &port)?
         {
-            spec[field] = value;
+            // `trafficDistribution` must not replace the balancing of an annotation.
+            if value != json!({"preferZone": true}) {
+                spec[field] = value;
+            } else if spec[&field]["hashOn"].is_null() {
+                spec[field]["preferZone"] = true.into();
+            }
         }
         let discovery = self.context.discovery;
         if spec["endpoints"].is_null() {

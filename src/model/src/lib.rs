@@ -55,6 +55,7 @@ mod tests;
 pub mod trial;
 pub mod typography;
 pub mod units;
+pub mod zones;
 
 pub use command::{
     Attributed, Command, CommandBody, IdempotencyKey, Operation, Precondition, Transaction,
@@ -67,7 +68,7 @@ pub use endpoints::{
 pub use history::{Change, ChangeCounts, HistoryEntry, Version};
 pub use ids::{EPHEMERAL_IDS, NodeId, Revision, Timestamp};
 pub use kinds::{Kind, KindInfo};
-pub use method::{MethodRefusal, is_grpc, known_method};
+pub use method::{MethodRefusal, is_grpc, known_method, web_call};
 pub use outcome::{Outcome, Refusal, ResultItem};
 pub use published::Published;
 pub use record::{DigestedRecord, RecordError, StateBuilder, StateRecord};

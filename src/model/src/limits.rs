@@ -47,11 +47,16 @@ use std::time::Duration;
 /// | 36 | `http3` in a `Listener`, and in a `Discovery`'s `gateway` and `ingress` |
 /// | 37 | a policy's `appliesTo`; the guards of detached Kubernetes routes |
 /// | 38 | a credential's `expiresAt`; `oidc.revokeRefreshToken`; compressed tokens in cookies |
+/// | 39 | `literalPath`; any method in `access` and `cors` |
+/// | 40 | a service's `fallback`, `retryBuffer`, `credentials`, `grpcWeb` and zones; `apiKey.headers` and `resourceMetadata`; sessions that wrap a backend's own |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    40
+    41
 } else {
-    39
+    40
 };
+
+/// The feature level required for fallbacks of endpoints, credentials, zones, gRPC-Web and resource metadata.
+pub const FAILOVER_LEVEL: u32 = 40;
 
 /// The feature level required for `literalPath`, and for any method in `access` and `cors`.
 pub const LITERAL_LEVEL: u32 = 39;

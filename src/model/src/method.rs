@@ -139,6 +139,24 @@ pub fn is_grpc(method: &Method, headers: &http::HeaderMap) -> bool {
             .is_none_or(|next| matches!(next, b'+' | b';' | b' '))
 }
 
+/// Returns whether a gRPC-Web call is in Base64, and the rest of its content type, such as `+proto`.
+pub fn web_call<'h>(method: &Method, headers: &'h http::HeaderMap) -> Option<(bool, &'h str)> {
+    let media_type = headers
+        .get(http::header::CONTENT_TYPE)
+        .filter(|_| method == Method::POST)?
+        .to_str()
+        .ok()?;
+    [
+        (true, "application/grpc-web-text"),
+        (false, "application/grpc-web"),
+    ]
+    .into_iter()
+    .find_map(|(is_text, name)| {
+        let (start, rest) = media_type.split_at_checked(name.len())?;
+        (start.eq_ignore_ascii_case(name) && (rest.is_empty() || rest.starts_with(['+', ';', ' '])))
+            .then_some((is_text, rest))
+    })
+}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -91,8 +91,12 @@ impl Snapshot {
             {
                 Err("the service's options differ")
             }
-            Compiled::Service(service, _) => match self.service(&resource.key.name) {
-                Some(present) if *present == with_endpoints(&service, state) => Ok(()),
+            Compiled::Service(service, options) => match self.service(&resource.key.name) {
+                Some(present)
+                    if *present == with_endpoints(&service, options.as_deref(), state).0 =>
+                {
+                    Ok(())
+                }
                 Some(_) => Err("the service differs from its resource"),
                 None => Err("the service is missing"),
             },

@@ -22,7 +22,7 @@ use super::index::rule::{
 };
 use super::listeners::ListenerResource;
 use super::policies::Policy;
-use super::policy_secrets::open_policy_secrets;
+use super::policy_secrets::{open_credentials, open_policy_secrets};
 use super::unreadable;
 use crate::model::kinds::SettingsReader;
 use crate::model::managed::ManagedBy;
@@ -136,7 +136,8 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
     match resource.key.kind {
         Kind::Service => match parse_service_settings(&document) {
             Ok(parsed) => {
-                let (spec, options) = parsed.spec;
+                let (spec, mut options) = parsed.spec;
+                let reason = open_credentials(&resource.key.name, &mut options, keyring).err();
                 // A trial's version has its own pools, health and breaker.
                 let trial = TrialId::of_revision(resource.revision);
                 let id = ServiceId {
@@ -154,7 +155,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                         }),
                         unless_default(options),
                     ),
-                    None,
+                    reason.map(Arc::from),
                 )
             }
             Err(errors) => unreadable::replace(resource, &errors),

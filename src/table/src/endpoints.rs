@@ -12,7 +12,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::index::rule::{Service, ServiceId};
 use super::snapshot::Snapshot;
-use crate::model::spec::{Endpoint, Instance, InstanceStatus, parse_registration};
+use crate::model::spec::{Endpoint, Instance, InstanceStatus, ServiceOptions, parse_registration};
 use crate::model::{EndpointKey, EndpointSource, Kind, Name, Resource, ResourceKey, State};
 
 /// Returns the source under which a service's registrations are stored.
@@ -35,10 +35,34 @@ pub fn instances_of(service: &Service, state: &State) -> Option<EndpointSource> 
     })
 }
 
-/// Returns a copy of `service` that includes its dynamic endpoints from `state`.
-pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Service> {
-    let registered = registered(service, state);
+/// Returns a copy of `service` that includes its dynamic endpoints from `state`, and the zones of all
+/// endpoints if it prefers one.
+pub(super) fn with_endpoints(
+    service: &Arc<Service>,
+    options: Option<&ServiceOptions>,
+    state: &State,
+) -> (Arc<Service>, Option<BTreeMap<String, String>>) {
+    let mut registered = registered(service, state);
+    if options.is_some_and(ServiceOptions::refuses_registrations) {
+        registered.clear();
+    }
     let discovered = discovered(service, state);
+    let zones = options
+        .and_then(|options| options.zones.clone())
+        .map(|fixed| {
+            let of_registry = discovered
+                .iter()
+                .map(|(address, instance)| (address, &instance.zone));
+            let dynamic = of_registry.chain(
+                registered
+                    .iter()
+                    .map(|(address, (_, zone))| (address, zone)),
+            );
+            dynamic
+                .filter_map(|(address, zone)| Some((address.clone(), zone.clone()?)))
+                .chain(fixed)
+                .collect()
+        });
     let mut served = Service {
         all_endpoints: None,
         held: Box::default(),
@@ -54,7 +78,7 @@ pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Servi
         let new = registered
             .into_iter()
             .filter(|(address, _)| present.insert(address.clone()));
-        endpoints.extend(new.map(|(address, weight)| Endpoint {
+        endpoints.extend(new.map(|(address, (weight, _))| Endpoint {
             address,
             weight,
             priority: 0,
@@ -82,7 +106,7 @@ pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Servi
         .all(|endpoint| endpoint.weight == 0)
         && instances_of(service, state)
             .is_some_and(|source| state.endpoints().count_of(&source) == 0);
-    Arc::new(served)
+    (Arc::new(served), zones)
 }
 
 /// Returns true if `source` has any entry other than the empty-list marker.
@@ -93,11 +117,11 @@ pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
         .any(|(id, _)| id != Instance::EMPTY_LIST_ID)
 }
 
-/// Returns the weight of each registered address.
+/// Returns the weight and the zone of each registered address.
 ///
 /// An address with several registrations gets the greatest weight among the registrations that are
 /// not draining. The address drains only if all its registrations are draining.
-fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
+fn registered(service: &Service, state: &State) -> BTreeMap<String, (u32, Option<String>)> {
     let mut id = service.id.clone();
     if service.id.trial().is_some()
         && let Some(resource) = state.get(&ResourceKey::new(Kind::Service, id.name.clone()))
@@ -113,16 +137,17 @@ fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
         .endpoints()
         .of(&source)
         .filter_map(|(_, document)| serde_json::from_slice(document).ok());
-    for registration in documents
-        .filter_map(|document| parse_registration(&document).ok())
-        .map(|parsed| parsed.spec)
+    for (registration, document) in
+        documents.filter_map(|document| Some((parse_registration(&document).ok()?.spec, document)))
     {
         let weight = if registration.is_draining {
             0
         } else {
             registration.weight
         };
-        let present: &mut u32 = weights.entry(registration.address).or_default();
+        let (present, _) = weights
+            .entry(registration.address)
+            .or_insert((0, document["zone"].as_str().map(str::to_owned)));
         *present = weight.max(*present);
     }
     weights
@@ -133,6 +158,7 @@ struct Discovered {
     weight: u32,
     priority: u32,
     is_held: bool,
+    zone: Option<String>,
 }
 
 /// Returns the instances that the service selects, by address.
@@ -176,6 +202,7 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
                 instance.priority
             },
             is_held: instance.held_until.is_some(),
+            zone: instance.metadata.get("zone").cloned(),
         };
         (address, endpoint)
     });
@@ -337,10 +364,14 @@ impl Snapshot {
             let Some(present) = self.service(&name) else {
                 continue;
             };
-            let served = with_endpoints(present, new);
+            let (served, zones) =
+                with_endpoints(present, self.service_options(&name).map(Arc::as_ref), new);
             if served != *present {
                 self.set_service(&name, served);
             }
+            self.service_options
+                .zones
+                .extend(zones.map(|zones| (name, Arc::new(zones))));
         }
     }
 }

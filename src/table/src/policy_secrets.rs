@@ -1,8 +1,8 @@
-//! Decrypts the secrets of a policy.
+//! Decrypts the secrets of policies and services.
 
 use std::sync::Arc;
 
-use crate::model::spec::{PolicyOptions, PolicySpec, Secret};
+use crate::model::spec::{PolicyOptions, PolicySpec, Secret, ServiceOptions};
 use crate::model::{Kind, Name};
 use crate::secrets::{Keyring, SecretLocation};
 
@@ -16,19 +16,16 @@ pub fn open_policy_secrets(
     let (spec, modifiers) = settings;
     let mut result = Ok(());
     let mut open = |field, pointer: String, secret: &mut Secret| {
-        let Secret::Sealed(sealed) = secret else {
-            return;
-        };
-        let location = SecretLocation {
-            kind: Kind::Policy,
-            name,
-            field,
-        };
-        match keyring.open(location, sealed) {
-            Ok(plain) => {
-                *secret = Secret::Plain(String::from_utf8_lossy(&plain).into_owned().into())
-            }
-            Err(error) => result = Err(format!("{pointer}: {error}")),
+        if let Err(error) = open(
+            keyring,
+            SecretLocation {
+                kind: Kind::Policy,
+                name,
+                field,
+            },
+            secret,
+        ) {
+            result = Err(format!("{pointer}: {error}"));
         }
     };
     let issuers = spec.authentication.iter_mut().flat_map(|it| &mut it.jwt);
@@ -57,4 +54,43 @@ pub fn open_policy_secrets(
         open("script/secrets", format!("/script/secrets/{key}"), secret);
     }
     result
+}
+
+/// Works like [`open_policy_secrets`] for the credentials of a service.
+pub(crate) fn open_credentials(
+    name: &Name,
+    options: &mut ServiceOptions,
+    keyring: &Keyring,
+) -> Result<(), String> {
+    let field = "credentials/headers";
+    let mut headers = options
+        .credentials
+        .iter_mut()
+        .flat_map(|credentials| &mut credentials.headers);
+    headers.try_for_each(|(header, secret)| {
+        open(
+            keyring,
+            SecretLocation {
+                kind: Kind::Service,
+                name,
+                field,
+            },
+            secret,
+        )
+        .map_err(|error| format!("/{field}/{header}: {error}"))
+    })
+}
+
+fn open(
+    keyring: &Keyring,
+    location: SecretLocation<'_>,
+    secret: &mut Secret,
+) -> Result<(), String> {
+    if let Secret::Sealed(sealed) = secret {
+        let plain = keyring
+            .open(location, sealed)
+            .map_err(|error| error.to_string())?;
+        *secret = Secret::Plain(String::from_utf8_lossy(&plain).into_owned().into());
+    }
+    Ok(())
 }

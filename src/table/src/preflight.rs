@@ -67,6 +67,14 @@ impl Snapshot {
                     {
                         ControlFlow::Break(Some(candidate))
                     }
+                    Some(Failure::NotGrpc)
+                        if method == Method::POST
+                            && self.translates_grpc_web(&candidate.rule)
+                            && could_match(candidate, request)
+                            && self.has_cors_or(&candidate.rule, request, |_| false) =>
+                    {
+                        ControlFlow::Break(Some(candidate))
+                    }
                     Some(_) => ControlFlow::Continue(()),
                 }
             });

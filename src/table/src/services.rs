@@ -1,10 +1,11 @@
 //! The later settings of services, and the chains that their fallbacks form.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{Service, Snapshot};
+use super::{CompiledRule, Service, Snapshot};
 use crate::model::Name;
 use crate::model::spec::ServiceOptions;
 
@@ -17,6 +18,8 @@ pub(super) struct AllOptions {
     by_service: OrdMap<Name, Arc<ServiceOptions>>,
     /// The services that have each service as their fallback.
     fronts: OrdMap<Name, OrdSet<Name>>,
+    /// The zone of each address, for the services with `preferZone`.
+    pub(super) zones: OrdMap<Name, Arc<BTreeMap<String, String>>>,
 }
 
 impl AllOptions {
@@ -27,10 +30,17 @@ impl AllOptions {
                 .or_default()
                 .insert(name.clone());
         }
+        self.zones.extend(
+            options
+                .zones
+                .clone()
+                .map(|zones| (name.clone(), Arc::new(zones))),
+        );
         self.by_service.insert(name.clone(), options);
     }
 
     pub(super) fn remove(&mut self, name: &Name) {
+        self.zones.remove(name);
         let options = self.by_service.remove(name);
         if let Some(fallback) = options.as_ref().and_then(|it| it.fallback_service()) {
             let rest = self
@@ -51,6 +61,23 @@ impl Snapshot {
     pub fn service_options(&self, name: &Name) -> Option<&Arc<ServiceOptions>> {
         let all = &self.service_options.by_service;
         (!all.is_empty()).then(|| all.get(name))?
+    }
+
+    /// Returns the zone of each address, for the services with `preferZone`.
+    #[doc(hidden)]
+    pub fn zones(&self) -> &OrdMap<Name, Arc<BTreeMap<String, String>>> {
+        &self.service_options.zones
+    }
+
+    /// Returns true if a backend of the rule has `grpcWeb`.
+    #[doc(hidden)]
+    pub fn translates_grpc_web(&self, rule: &CompiledRule) -> bool {
+        let mut all = rule
+            .rule
+            .backend_refs
+            .iter()
+            .filter_map(|backend| self.service_options(&backend.name));
+        all.any(|options| options.translates_grpc_web)
     }
 
     /// Returns the services that have later settings.

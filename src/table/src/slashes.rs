@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use itertools::Itertools as _;
+
 use super::index::conditions::RequestView;
-use super::{CompiledRule, Matched};
+use super::{CompiledRule, Matched, Service};
 use crate::model::Name;
 use crate::model::folding::readings;
 
@@ -39,7 +41,17 @@ impl Matched {
     fn last_services<'a>(&'a self, rule: &'a CompiledRule) -> BTreeSet<&'a Name> {
         let last = |name: &'a Name| {
             let first = self.snapshot.service(name);
-            let last = first.and_then(|it| self.snapshot.with_fallbacks(it).last());
+            let has_files = |service: &&Service| {
+                self.snapshot
+                    .service_options(&service.id.name)
+                    .is_some_and(|options| options.files.is_some())
+            };
+            let last = first.and_then(|first| {
+                self.snapshot
+                    .with_fallbacks(first)
+                    .take_while_inclusive(has_files)
+                    .last()
+            });
             last.map_or(name, |it| &it.id.name)
         };
         let backends = rule.rule.backend_refs.iter();

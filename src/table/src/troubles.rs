@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 
 use http::HeaderMap;
 
+use crate::model::Name;
 use crate::policy::client_address;
 
 /// The time for which a claimed address is remembered.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(600);
 const CLAIMS_MAX: usize = 16;
+const FALLBACK_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A kind of problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +30,8 @@ pub struct Troubles {
     texts: Mutex<BTreeMap<Trouble, Vec<String>>>,
     /// The latest public client that each untrusted private peer has named.
     claims: Mutex<BTreeMap<IpAddr, (IpAddr, Instant)>>,
+    /// The latest use of each service's fallback, and its cause.
+    fallbacks: Mutex<BTreeMap<Name, (String, Instant)>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -51,6 +55,20 @@ impl Troubles {
     /// Returns the problems of one kind.
     pub fn get(&self, kind: Trouble) -> Vec<String> {
         lock(&self.texts).get(&kind).cloned().unwrap_or_default()
+    }
+
+    /// Records that a service has passed a request to its fallback.
+    pub fn note_fallback(&self, service: &Name, cause: String) {
+        lock(&self.fallbacks).insert(service.clone(), (cause, Instant::now()));
+    }
+
+    /// Returns the services that have done so in the last minute, each with the latest cause.
+    pub fn fallbacks(&self) -> Vec<(Name, String)> {
+        let mut all = lock(&self.fallbacks);
+        all.retain(|_, (_, at)| at.elapsed() < FALLBACK_LIFETIME);
+        all.iter()
+            .map(|(name, (cause, _))| (name.clone(), cause.clone()))
+            .collect()
     }
 
     /// Records a peer that looks like a load balancer, although it is not trusted.

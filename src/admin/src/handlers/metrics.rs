@@ -28,6 +28,9 @@ pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
     let rendered = shared.admin.metrics.render_sampled(|metrics| {
         sample_cluster(&shared, metrics);
         sample_proxy(&shared, &table, metrics);
+        metrics
+            .fallbacks_in_use
+            .set(shared.admin.live.troubles().fallbacks().len() as i64);
         for (gauge, kind) in [
             (&metrics.reload_incomplete, Trouble::Reload),
             (&metrics.issuers_failing, Trouble::Issuer),

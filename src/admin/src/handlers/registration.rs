@@ -16,6 +16,7 @@ use tokio::time::timeout_at;
 use super::target::Segments;
 use crate::Shared;
 use crate::api::RegistrationResult;
+use crate::model::limits::FAILOVER_LEVEL;
 use crate::model::spec::{canonical, format_duration, parse_registration};
 use crate::model::spelling::suggested_resource;
 use crate::model::{
@@ -56,9 +57,32 @@ pub(crate) async fn put(
     if let Some(scope) = &call.principal.scope {
         scope.check_address(&registration.address)?;
     }
-    let document =
-        canonical(&registration.document()).map_err(|error| Problem::invalid(vec![error]))?;
     let (mut state, source) = source_of(&shared, &call, &service).await?;
+    let mut stored = registration.document();
+    if let Some(zone) = document.get("zone").filter(|zone| !zone.is_null()) {
+        if state.feature_level() < FAILOVER_LEVEL {
+            return Err(Problem::conflict(format!(
+                "`zone` needs feature level {FAILOVER_LEVEL}; see `raftgate status`"
+            )));
+        }
+        stored["zone"] = zone
+            .as_str()
+            .map_or_else(|| zone.to_string(), str::to_owned)
+            .into();
+    }
+    let document = canonical(&stored).map_err(|error| Problem::invalid(vec![error]))?;
+    if Name::new(&service).is_ok_and(|name| {
+        shared
+            .admin
+            .live
+            .load()
+            .service_options(&name)
+            .is_some_and(|options| options.refuses_registrations())
+    }) {
+        return Err(Problem::conflict(format!(
+            "the endpoint would get the credentials of service {service}; set `credentials.allowRegistrations` to allow that"
+        )));
+    }
     let key = (source.clone(), id.clone());
     let is_scoped_change =
         call.principal.scope.is_some() && state.endpoints().get(&key) != Some(&document);

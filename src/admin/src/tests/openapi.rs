@@ -70,7 +70,7 @@ async fn every_described_response_of_every_call_occurs() {
         ),
         (
             "PUT /v1/policies/b",
-            json!({"authentication": {"oidc": {"issuer": "https://a.example", "clientId": "a"}}}),
+            json!({"authentication": {"oidc": {"issuer": "https://accounts.google.com", "clientId": "a"}}}),
         ),
         (
             "POST /v1/logouts?wait=live",
@@ -91,7 +91,7 @@ async fn every_described_response_of_every_call_occurs() {
         ("GET /v1/services/a/users", Value::Null),
         (
             "POST /v1/advice/dismissals",
-            json!({"rule": "sticky-drain", "kind": "Service", "name": "a"}),
+            json!({"rule": "open-login", "kind": "Policy", "name": "b"}),
         ),
         ("PUT /v1/services/a/endpoints/1?wait=live", registration),
         ("POST /v1/transactions", json!({"operations": operations})),

@@ -43,9 +43,21 @@ pub(super) fn check(state: &State, body: &CommandBody) -> Result<(), Problem> {
         if chain.nth(FALLBACK_CHAIN_MAX).is_some() {
             let message = format!(
                 "the fallbacks of service {first} form a cycle, or have more than \
-                 {FALLBACK_CHAIN_MAX} services; end them with a file or a service with endpoints"
+                 {FALLBACK_CHAIN_MAX} services; end them with a file or a service that has no fallback"
             );
-            return Err(Problem::invalid(vec![at("/files/fallback", message)]));
+            let has_files = operations
+                .iter()
+                .filter(|operation| operation.key().name == **first)
+                .filter_map(Operation::spec)
+                .any(|spec| memchr::memmem::find(spec, b"\"files\":").is_some());
+            return Err(Problem::invalid(vec![at(
+                if has_files {
+                    "/files/fallback"
+                } else {
+                    "/fallback"
+                },
+                message,
+            )]));
         }
     }
     Ok(())

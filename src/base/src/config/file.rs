@@ -13,6 +13,7 @@ use super::value::{Size, Span};
 #[serde(deny_unknown_fields)]
 pub(super) struct NodeFile {
     pub(super) node_id: Option<u64>,
+    pub(super) zone: Option<String>,
     #[serde(default = "default_data_dir")]
     pub(super) data_dir: PathBuf,
     #[serde(default)]

@@ -49,6 +49,8 @@ pub struct LocalConfig {
     pub console_login: Option<ConsoleLogin>,
     /// The key `cache.memory`, in bytes.
     pub cache_memory: Option<u64>,
+    /// The key `zone`.
+    pub zone: Option<String>,
 }
 
 impl LocalConfig {

@@ -265,6 +265,10 @@ fn without_values(text: &str) -> String {
 /// Returns the value of the variable for the key at `path`. A number or boolean remains text if
 /// the key requires text, as `cluster.name` does.
 fn variable_value(path: &[String], text: &str) -> Value {
+    // Some clouds number their zones.
+    if path == ["zone"] {
+        return text.into();
+    }
     let value = parse_variable(text);
     let is_scalar = value.is_integer() || value.is_float() || value.is_bool();
     let requires_text = || {

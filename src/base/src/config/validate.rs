@@ -62,6 +62,7 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
             kubernetes: kubernetes::resolve(file.kubernetes)?,
             console_login: console_login.map(ConsoleLogin::of),
             cache_memory: local::cache_memory(&file.cache)?,
+            zone: file.zone.filter(|zone| !zone.is_empty()),
             ..LocalConfig::default()
         },
         listener_resources: resources.map(listener_resources::resolve).transpose()?,

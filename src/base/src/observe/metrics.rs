@@ -206,6 +206,12 @@ families! {
     reload_incomplete: Gauge = "raftgate_reload_incomplete";
     /// Issuers whose keys could not be fetched three times in a row.
     issuers_failing: Gauge = "raftgate_issuers_failing";
+    /// Services that have used their fallback in the last minute.
+    fallbacks_in_use: Gauge = "raftgate_fallbacks_in_use";
+    /// Requests that a service has passed to its fallback.
+    fallbacks: CounterVec = "raftgate_fallbacks_total" ["service"];
+    /// Retries and fallbacks that were impossible. `reason` is body, method, retry_after, deadline or budget.
+    retries_skipped: CounterVec = "raftgate_retries_skipped_total" ["service", "reason"];
     /// Consumers' keys and passwords that are in use, and expire within 7 days.
     credentials_expiring: Gauge = "raftgate_credentials_expiring";
     /// Back-channel logouts that got 400.

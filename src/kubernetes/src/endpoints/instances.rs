@@ -18,6 +18,7 @@ pub(crate) struct ServiceSpec {
     pub(crate) external_name: String,
     pub(crate) ip_families: Vec<String>,
     external_traffic_policy: String,
+    pub(crate) traffic_distribution: String,
     #[serde(rename = "clusterIPs")]
     pub(crate) cluster_ips: Vec<String>,
 }

@@ -150,7 +150,8 @@ impl<'a> Backends<'a> {
         let is_http2 = matches!(
             app_protocol.as_str(),
             "kubernetes.io/h2c" | "h2c" | "http2" | "grpc"
-        ) || written == Some("h2");
+        ) || written == Some("h2")
+            || (written.is_none() && fields.get("grpcWeb") == Some(&json!(true)));
         let unsupported = |problem| {
             Err(Fault::new(
                 "UnsupportedProtocol",

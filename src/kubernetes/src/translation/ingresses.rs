@@ -85,6 +85,14 @@ impl Cluster for Reader<'_> {
             }
             Err(fault) => return Err(fault.message),
         };
+        if fields.get("grpcWeb") == Some(&json!(true)) {
+            let protocol = if fields.contains_key("tls") {
+                "h2"
+            } else {
+                "h2c"
+            };
+            fields.entry("protocol").or_insert(protocol.into());
+        }
         if fields.contains_key("tls") {
             fields.entry("protocol").or_insert("https".into());
         }

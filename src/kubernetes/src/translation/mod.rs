@@ -228,6 +228,13 @@ impl Translation {
         self.dirty.extend([Unit::Gateways, Unit::IngressListeners]);
         self.dirty.extend(self.ingresses.secrets());
         self.dirty.extend(
+            self.readers
+                .get(&Input::Keys)
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
+        self.dirty.extend(
             self.objects
                 .keys()
                 .map(|id| Unit::Object(Rc::new(id.clone()))),

@@ -13,8 +13,10 @@ use crate::model::managed::{ObjectType, Resolver, SECRET_LABEL, validated};
 use crate::model::spec::{check_bundle, may_be_guard};
 use crate::model::{Kind, Name};
 use crate::server::{Id, Object, ObjectKind};
+use crate::table::FALLBACK_CHAIN_MAX;
 
 const INVALID: &str = "Invalid";
+pub(super) const CYCLE: &str = "FallbackCycle";
 
 /// The facts for the status of an object.
 #[derive(Debug, PartialEq)]
@@ -108,8 +110,19 @@ impl References<'_> {
             ..Reference::default()
         };
         let mut reports = BTreeMap::new();
-        let service =
-            Backends::of_calls(self.reader, self.object, &mut reports).callee(&reference)?;
+        let depth = self.reader.fallback_depth.get();
+        if depth + 1 >= FALLBACK_CHAIN_MAX {
+            return Err(Fault::new(
+                CYCLE,
+                "the fallbacks form a cycle, or are too many; remove one",
+            ));
+        }
+        self.reader
+            .fallback_depth
+            .set(depth + usize::from(self.object.kind == ObjectKind::BackendPolicy));
+        let service = Backends::of_calls(self.reader, self.object, &mut reports).callee(&reference);
+        self.reader.fallback_depth.set(depth);
+        let service = service?;
         self.services.push(service.clone());
         Ok(service)
     }

@@ -1,6 +1,6 @@
 //! The only access of a translation to objects and resources. It records what is read and planned.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use super::attachments::Use;
 use super::budget::Counts;
 use super::fields::{self, Read};
 use super::objects::{Grant, Reference};
+use crate::admission::{self, Sealer};
 use crate::model::limits::DOCUMENT_BYTES_MAX;
 use crate::model::managed::{Grants, ManagedBy, Rights, is_offered, resource_name};
 pub(crate) use crate::model::managed::{digest, validated};
@@ -79,6 +80,8 @@ pub(super) enum Input {
     Pods(Id),
     /// The feature level of raftgate's cluster.
     FeatureLevel,
+    /// The keys that seal secrets.
+    Keys,
     /// The policies that target an object.
     Policies(Id),
 }
@@ -98,6 +101,8 @@ pub(super) struct Reader<'a> {
     resources: RefCell<Resources>,
     wanted: RefCell<Counts>,
     uses: RefCell<BTreeSet<Use>>,
+    /// The number of fallbacks that are being resolved within each other.
+    pub(super) fallback_depth: Cell<usize>,
 }
 
 impl<'a> Reader<'a> {
@@ -119,6 +124,7 @@ impl<'a> Reader<'a> {
             resources: RefCell::default(),
             wanted: RefCell::default(),
             uses: RefCell::default(),
+            fallback_depth: Cell::default(),
         }
     }
 
@@ -331,12 +337,39 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn plan_valid(&self, key: &ResourceKey, spec: &Value) -> Checked {
+        if key.kind == Kind::Service && !spec["credentials"].is_null() {
+            return self.plan_sealed(key, spec);
+        }
         let too_large = || format!("{key} would exceed {DOCUMENT_BYTES_MAX} bytes");
         let spec = canonical(spec)
             .ok()
             .filter(|spec| spec.len() <= DOCUMENT_BYTES_MAX);
         let spec = spec.ok_or_else(|| Fault::unsupported(too_large()))?;
         self.plan_stored(key, spec);
+        Ok(())
+    }
+
+    /// Adds a resource after sealing its secrets. A leader without a key keeps the stored version.
+    fn plan_sealed(&self, key: &ResourceKey, spec: &Value) -> Checked {
+        self.note(Input::Keys);
+        let keyring = &self.settings.keyring;
+        let sealed = match self.state.get(key).filter(|_| !keyring.can_seal()) {
+            Some(stored) => stored.spec.clone(),
+            None => {
+                let admitted = admission::document(
+                    &Sealer::new(Arc::clone(keyring), self.state.clone()),
+                    key,
+                    spec,
+                    "",
+                );
+                admitted
+                    .map_err(|errors| {
+                        Fault::unsupported(errors.iter().map(|error| &error.message).join("; "))
+                    })?
+                    .bytes
+            }
+        };
+        self.plan_stored(key, sealed);
         Ok(())
     }
 

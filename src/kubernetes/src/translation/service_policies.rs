@@ -3,10 +3,11 @@
 use serde_json::{Map, Value, json};
 
 use super::attachments::{self, Attachments, Use, note_missing_section, selected_sections};
-use super::own_objects::backend_fields;
+use super::own_objects::{CYCLE, backend_fields};
 use super::reader::{Checked, Fault, Reader};
 use crate::endpoints::{Port, ServiceSpec};
 use crate::model::hostname::without_dot;
+use crate::model::limits::FAILOVER_LEVEL;
 use crate::model::managed::ObjectType;
 use crate::server::{Object, ObjectKind};
 
@@ -62,6 +63,12 @@ pub(super) fn of(reader: &Reader<'_>, service: &Object, wanted: &str) -> Checked
     let (policies, fits) = attachments::apply(reader, attached.including(&port.name).iter());
     fields.extend((!policies.is_empty()).then(|| ("policies".to_owned(), json!(policies))));
     let usage = add_backend_policy(reader, service, &sections, &port.name, &mut fields)?;
+    if spec.traffic_distribution.starts_with("Prefer") && reader.feature_level() >= FAILOVER_LEVEL {
+        let balancing = fields.entry("loadBalancing").or_insert(json!({}));
+        if balancing["preferZone"].is_null() && balancing["hashOn"].is_null() {
+            balancing["preferZone"] = true.into();
+        }
+    }
     Ok(PortSettings {
         port,
         fields,
@@ -117,6 +124,9 @@ fn add_backend_policy(
                     fields.extend(own.as_object().cloned().unwrap_or_default());
                     chosen = Some(usage.clone());
                 }
+                Err(fault) if fault.reason == CYCLE && reader.fallback_depth.get() > 0 => {
+                    return Err(fault);
+                }
                 Err(fault) if may_encrypt(policy) => {
                     reader.note_use(usage);
                     return Err(Fault::new(
@@ -132,10 +142,10 @@ fn add_backend_policy(
     Ok(chosen)
 }
 
-/// Returns true if a BackendPolicy has `tls` or `protocol`, or a field that may be a misspelling of them.
+/// Returns true if a BackendPolicy has `tls`, `protocol` or `credentials`, or a field that may be a misspelling of them.
 fn may_encrypt(policy: &Object) -> bool {
     let spec: Map<String, Value> = policy.spec();
     let is_unknown = |name: &str| ObjectType::BackendPolicy.spec().field(name).is_none();
     spec.keys()
-        .any(|name| name == "tls" || name == "protocol" || is_unknown(name))
+        .any(|name| ["tls", "protocol", "credentials"].contains(&name.as_str()) || is_unknown(name))
 }

@@ -163,7 +163,7 @@ impl ObjectType {
             spec["protocol"] = "https".into();
         }
         // A gRPC check needs HTTP/2, which the Service's port can select too.
-        if spec["healthCheck"]["active"]["type"] == "GRPC" {
+        if spec["healthCheck"]["active"]["type"] == "GRPC" || spec["grpcWeb"] == true {
             match spec["protocol"].as_str() {
                 None => spec["protocol"] = "h2c".into(),
                 Some("https") => spec["protocol"] = "h2".into(),

@@ -16,17 +16,17 @@ use crate::model::spec::{Filter, RequestRedirect};
 use crate::table::decision::{Decision, Ending, Facts, Obstacle};
 
 impl<'a> Routed<'a> {
-    /// Returns the decision for the chosen `backend`, of whose services some may have lacked the file.
+    /// Returns the decision for the chosen `backend`, of whose services some may have passed the request on.
     #[inline]
     pub(super) fn resolve(
         self,
         head: &request::Parts,
         backend: Option<usize>,
-        missing_files: usize,
+        passed: usize,
     ) -> Decision<'a> {
         let facts = Facts {
             backend,
-            missing_files,
+            passed,
             ..self.admitted.facts(head)
         };
         self.matched.resolve(&self.admitted.view(head), &facts)
@@ -72,6 +72,7 @@ impl Exchange<'_> {
             .or_else(unusable)
         {
             self.record.note_service(service);
+            self.record.is_passed_on = decision.target.is_some_and(|target| target.passed > 0);
         }
         if !decision.policies.is_empty() {
             self.response_headers.take(&decision.policies, head);

@@ -64,7 +64,7 @@ impl Exchange<'_> {
         if self.options.hide_names {
             error.hide_names();
         }
-        let (head, body) = error_response(&error, asked.is_grpc);
+        let (head, body) = error_response(&error, asked.is_grpc || self.web_call.is_some());
         Reply {
             head,
             content: Content::Whole(body),
@@ -79,6 +79,7 @@ impl Exchange<'_> {
             mut record,
             options,
             mut response_headers,
+            web_call,
             ..
         } = self;
         if reply.head.status().as_u16() >= 400 && !asked.is_grpc {
@@ -94,6 +95,7 @@ impl Exchange<'_> {
         }
         let Reply { mut head, content } = reply;
         let coding = match &content {
+            _ if web_call.is_some() => None,
             // A response that ends immediately after its headers is empty, even without
             // `Content-Length`.
             Content::Backend { body, .. } if body.is_end_stream() => {
@@ -161,7 +163,7 @@ impl Exchange<'_> {
         if record.watched.is_some() {
             record.note_headers(&mut head);
         }
-        let body = match content {
+        let mut body = match content {
             Content::Whole(bytes) => ResponseBody::whole(bytes, record),
             Content::Backend { body, deadline } => ResponseBody::backend(
                 body,
@@ -189,6 +191,11 @@ impl Exchange<'_> {
                 ResponseBody::none()
             }
         };
+        if let Some(call) = web_call
+            && call.adapt(head.headers_mut())
+        {
+            body.encode_for(call);
+        }
         head.map(|()| body)
     }
 }

@@ -9,6 +9,8 @@
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `prepare`; `serve_file`, `cached` or `forward`; `respond` |
 //! | finish | show an error page, add the gateway's headers, compress | `finish` |
 //!
+//! If a service fails and has a fallback, the phases from the decision on run again (`failover`).
+//!
 //! Bodies are streamed in both directions independently of these phases. The exchange ends, and is
 //! counted, logged and traced (`exchange_record`), when its [`ResponseBody`] is dropped.
 
@@ -17,9 +19,11 @@ mod cached;
 mod decide;
 mod draw;
 pub(super) mod exchange_record;
+mod failover;
 mod find_rule;
 mod finish;
 pub(crate) mod forward;
+mod grpc_web;
 mod phases;
 pub(crate) mod policies;
 pub(super) mod prepare;
@@ -37,9 +41,11 @@ use self::cached::lookup::Lookup;
 use self::exchange_record::ExchangeRecord;
 
 use self::cached::forward_cached;
+use self::failover::Spare;
 use self::finish::Asked;
 use self::forward::Destination;
 use self::forward::overload::send;
+use self::grpc_web::WebCall;
 use self::policies::ResponseHeaders;
 use self::policies::identity::CallerHeaders;
 use self::prepare::backend::{Backend, choose_backend};
@@ -54,6 +60,7 @@ use super::listener::ListenerOptions;
 use super::message::error::ProxyError;
 use super::message::header_set::HeaderSet;
 use super::message::upgrade::Upgrade;
+use crate::model::Name;
 use crate::table::Matched;
 use crate::table::decision::Ending;
 use crate::upstream::ClientBody;
@@ -74,6 +81,8 @@ pub(super) async fn serve(
         caller: None,
         scripts: None,
         cache: None,
+        web_call: None,
+        counted: Vec::new(),
     };
     let (head, body) = request.into_parts();
     let request = Incoming {
@@ -104,6 +113,9 @@ struct Exchange<'c> {
     scripts: Option<Box<Scripts>>,
     /// The request's view of the cache, if its rule has one.
     cache: Option<Box<Lookup>>,
+    web_call: Option<WebCall>,
+    /// The policies that the request has passed on its way to a service that has failed.
+    counted: Vec<Name>,
 }
 
 /// The client's request, until it is prepared for its backend.
@@ -172,70 +184,103 @@ impl Exchange<'_> {
                 admitted: &admitted,
                 matched: &matched,
             };
-            let (choice, session) = choose_backend(connection, &request.head.headers, &matched);
-            let mut decision = routed.resolve(&request.head, choice, 0);
-            let mut disk_error = None;
-            if decision.files_with_fallback().is_some() {
-                disk_error = Box::pin(follow_fallbacks(
-                    routed,
-                    &request.head,
-                    choice,
-                    &mut decision,
-                ))
-                .await
-                .err()
-                .map(Box::new);
+            let (choice, mut session) = choose_backend(connection, &request.head.headers, &matched);
+            if let Some(session) = &mut session {
+                session.restore(&mut request.head.headers);
             }
-            self.begin(routed, &mut request.head, &decision)?;
-            let mut backend = Backend::of(&matched, &decision, session);
+            let mut passed = 0;
+            loop {
+                let mut decision = routed.resolve(&request.head, choice, passed);
+                let mut disk_error = None;
+                if decision.files_with_fallback().is_some() {
+                    disk_error = Box::pin(follow_fallbacks(
+                        routed,
+                        &request.head,
+                        choice,
+                        &mut decision,
+                    ))
+                    .await
+                    .err()
+                    .map(Box::new);
+                }
+                let mut spare = None;
+                if matched.rule.is_grpc()
+                    || decision
+                        .target
+                        .is_none_or(|target| target.options.is_some())
+                {
+                    spare = Spare::keep(&decision, &mut request);
+                    self.web_call = WebCall::translate(&matched, &decision, &mut request);
+                }
+                self.begin(routed, &mut request.head, &decision)?;
+                let mut backend = Backend::of(&matched, &decision, session.take());
 
-            // Guard and script. Only clients that pass learn about a problem of the backend.
-            if policies::apply(&matched, &decision, &request) {
-                Box::pin(self.guard(routed, &mut request, &decision, backend.as_mut())).await?;
-            }
-            if self.scripts.is_some() {
-                Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
-            }
-            if let Some(error) = disk_error {
-                return Err((*error).into());
-            }
-            let Some(backend) = backend.as_mut().filter(|_| decision.reached().is_some()) else {
-                return Err(self.own_response(routed, &request.head, &decision, backend.as_ref()));
-            };
+                // Guard and script. Only clients that pass learn about a problem of the backend.
+                if policies::apply(&matched, &decision, &request) {
+                    Box::pin(self.guard(routed, &mut request, &decision, backend.as_mut())).await?;
+                }
+                if self.scripts.is_some() {
+                    Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
+                }
+                if let Some(error) = disk_error {
+                    return Err((*error).into());
+                }
+                let Some(backend) = backend.as_mut().filter(|_| decision.reached().is_some())
+                else {
+                    return Err(self.own_response(
+                        routed,
+                        &request.head,
+                        &decision,
+                        backend.as_ref(),
+                    ));
+                };
 
-            // Respond from a file, the cache or an endpoint.
-            if !backend.is_plain() || backend.service.awaits_registry {
-                Box::pin(self.complete_backend(routed, &request, backend)).await;
-            }
-            let mut prepared = prepare(routed, request, backend, self.caller.take(), &self.record)?;
-            if let Some(sub_path) = &mut backend.sub_path {
-                sub_path.send(prepared.request.headers_mut())?;
-            }
-            let record = &mut self.record;
-            let reply = if let Ending::Files(files) = decision.ending {
-                Box::pin(serve_file(routed, backend, files, prepared)).await?
-            } else if let Some(lookup) = self.cache.take() {
-                Box::pin(forward_cached(routed, lookup, backend, prepared, record)).await?
-            } else {
-                let options = &prepared.options;
-                let forwarded = send(
-                    routed.destination(backend),
-                    prepared.request,
-                    options,
-                    record,
-                )
-                .await?;
-                respond(
-                    connection,
-                    backend,
-                    forwarded,
-                    prepared.takes_trailers,
-                    options.upgrade.as_ref(),
-                )?
-            };
-            match self.scripts.take() {
-                None => Ok(reply),
-                Some(scripts) => Ok(Box::pin(scripts.on_response(routed, reply, record)).await?),
+                // Respond from a file, the cache or an endpoint.
+                if !backend.is_plain() || backend.service.awaits_registry {
+                    Box::pin(self.complete_backend(routed, &request, backend)).await;
+                }
+                let mut prepared =
+                    prepare(routed, request, backend, self.caller.take(), &self.record)?;
+                if let Some(sub_path) = &mut backend.sub_path {
+                    sub_path.send(prepared.request.headers_mut())?;
+                }
+                let record = &mut self.record;
+                let reply = if let Ending::Files(files) = decision.ending {
+                    Box::pin(serve_file(routed, backend, files, prepared)).await
+                } else if let Some(lookup) = self.cache.take() {
+                    Box::pin(forward_cached(routed, lookup, backend, prepared, record)).await
+                } else {
+                    let options = &prepared.options;
+                    let forwarded = send(
+                        routed.destination(backend),
+                        prepared.request,
+                        options,
+                        record,
+                    )
+                    .await;
+                    forwarded.and_then(|forwarded| {
+                        respond(
+                            connection,
+                            backend,
+                            forwarded,
+                            prepared.takes_trailers,
+                            options.upgrade.as_ref(),
+                        )
+                    })
+                };
+                if let Some(next) =
+                    spare.and_then(|spare| self.fail_over(routed, &decision, *spare, &reply))
+                {
+                    (request, passed) = next;
+                    continue;
+                }
+                let reply = reply?;
+                return match self.scripts.take() {
+                    None => Ok(reply),
+                    Some(scripts) => {
+                        Ok(Box::pin(scripts.on_response(routed, reply, &mut self.record)).await?)
+                    }
+                };
             }
         }
     }

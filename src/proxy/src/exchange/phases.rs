@@ -3,7 +3,7 @@
 use super::admit::{
     Admitted, admit, before_routes, remove_false_preflight, respond_as_last_hop, set_client_headers,
 };
-use super::policies::login;
+use super::policies::{login, resource_metadata};
 use super::prepare::backend::Backend;
 use super::{Early, Exchange, Incoming, Routed};
 use crate::connection::ClientConnection;
@@ -49,6 +49,11 @@ impl<'c> Exchange<'c> {
     ) -> Result<(), Early> {
         let (connection, head) = (self.connection, &mut request.head);
         Early::with(before_routes::respond(connection, head, admitted)?)?;
+        Early::with(resource_metadata::respond(
+            &connection.worker().live.load(),
+            head,
+            admitted,
+        ))?;
         if login::applies(connection, admitted.path.of(&head.uri)) {
             let reply = Box::pin(login::respond(
                 connection,

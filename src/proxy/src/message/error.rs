@@ -606,6 +606,12 @@ impl ProxyError {
         })
     }
 
+    pub(crate) fn with_challenge(mut self, challenge: Option<HeaderValue>) -> ProxyError {
+        self.help
+            .splice(..0, challenge.map(|value| (WWW_AUTHENTICATE, value)));
+        self
+    }
+
     /// Lets the page of a 403 link to `url`, which starts a login as another user.
     pub(crate) fn offering_other_user(self, url: Option<String>) -> ProxyError {
         let url = url.filter(|_| self.status == StatusCode::FORBIDDEN);

@@ -26,7 +26,7 @@ const VERSION_13: HeaderValue = HeaderValue::from_static("13");
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// A client's request to switch protocols.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Upgrade {
     protocol: HeaderValue,
     /// The `Sec-WebSocket-Accept` value that the backend must return, for a WebSocket.

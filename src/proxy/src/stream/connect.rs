@@ -124,7 +124,7 @@ async fn open(
         Variable::Host => stable_hash(client.host.as_bytes()),
         _ => stable_hash(client.address().to_string().as_bytes()),
     });
-    upstreams.follow_starts(service, table);
+    worker.follow(service, table);
     let mut tried = Vec::new();
     loop {
         let endpoint = upstreams

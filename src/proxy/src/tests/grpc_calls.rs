@@ -508,3 +508,40 @@ pub(super) fn an_endless_stream_waits_for_its_reader() {
         .await;
     });
 }
+
+#[test]
+fn calls_in_grpc_web_are_translated() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (address, _) = runtime.block_on(start());
+    let echo = json!({"protocol": "h2c", "grpcWeb": true, "endpoints": [{"address": address.to_string()}]});
+    let mut gateway = Gateway::start(
+        ListenerOptions::default(),
+        &[
+            (Service, "echo", echo),
+            (GrpcRoute, "echo", route("t.Echo", "echo")),
+        ],
+    );
+    gateway.put_yaml(
+        crate::model::Kind::Policy,
+        "p",
+        "{listeners: ['*'], cors: {allowOrigins: ['*']}, rateLimit: {requests: 4, per: 1h}}",
+    );
+    let post = |method: &str, body: &str| {
+        format!(
+            "POST /t.Echo/{method} | Origin: https://b.example | Content-Type: application/grpc-web-text+proto | \"{body}\""
+        )
+    };
+    for (request, expected) in [
+("OPTIONS /t.Echo/Unary | Origin: https://b.example | Access-Control-Request-Method: POST".to_owned(), "x-grpc-web"),
+// The message "a" in two padded parts, and the trailer `grpc-status:0`.
+(post("Unary", "AAAAAAM=CgFh"), "AAAAAAMKAWE="),
+(post("ServerStreaming", "AAAAAAA="), "gAAAAA9ncnBjLXN0YXR1czowDQo="),
+(post("Unary", "AAAAAAYKBGZhaWw="), "grpc-status: 9"),
+(post("Unary", "AAAAAA"), "400 Bad Request"),
+(post("Unary", ""), "grpc-status: 8"),
+(post("Unary", ""), "expose-headers: grpc-status"),
+] {
+let response = gateway.exchange(&request);
+assert!(response.contains(expected) && response.matches("content-type: ").count() <= 1, "{request}: {response}");
+}
+}

@@ -311,7 +311,7 @@ pub(super) fn tries_end_with_the_requests_deadline() {
 }
 
 #[test]
-pub(super) fn a_body_is_replayed_up_to_64_kib() {
+pub(super) fn a_body_is_replayed_up_to_1_mib() {
     let run = |length: usize, head: &str, chunk: bool| {
         let backend = in_turn(&[BUSY, OK]);
         let gateway = gateway(
@@ -335,7 +335,7 @@ pub(super) fn a_body_is_replayed_up_to_64_kib() {
             .collect();
         (code, lengths)
     };
-    let limit = 64 * 1024;
+    let limit = 1024 * 1024;
     assert_eq!(
         run(limit, &format!("Content-Length: {limit}"), false),
         (200, vec![limit, limit])

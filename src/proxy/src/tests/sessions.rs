@@ -13,12 +13,11 @@ use crate::model::Kind::{Route, Service};
 use crate::model::spec::SESSION_KEY;
 use crate::model::{Command, CommandBody, StatusChanges, Timestamp};
 
-fn gateway(options: ListenerOptions, addresses: &[SocketAddr], rules: &Value) -> Gateway {
-    let mut gateway = Gateway::start(options, &[]);
+pub(super) fn enable_sessions(gateway: &mut Gateway, level: u32) {
     let documents = vec![(SESSION_KEY.to_owned(), Some(Bytes::from_static(&[7; 16])))];
     let term = None;
     for body in [
-        CommandBody::RaiseFeatureLevel(17),
+        CommandBody::RaiseFeatureLevel(level),
         CommandBody::ChangeStatus(StatusChanges { term, documents }),
     ] {
         gateway.state.apply(&Command {
@@ -27,6 +26,11 @@ fn gateway(options: ListenerOptions, addresses: &[SocketAddr], rules: &Value) ->
             body,
         });
     }
+}
+
+fn gateway(options: ListenerOptions, addresses: &[SocketAddr], rules: &Value) -> Gateway {
+    let mut gateway = Gateway::start(options, &[]);
+    enable_sessions(&mut gateway, 17);
     gateway.put(&[
         (Service, "s", service(addresses)),
         (Route, "r", json!({"rules": rules})),

@@ -37,6 +37,7 @@ use crate::policy::{Checks, LogoutQueue};
 use crate::quic::{self, ports::Part};
 use crate::script::{Runner, STACK_BYTES};
 use crate::table::{Live, OpenListener};
+use crate::table::{Service, Snapshot};
 use crate::upstream::balance::Points;
 use crate::upstream::{EndpointRegistry, TlsClients, Upstreams};
 
@@ -177,6 +178,13 @@ pub(super) struct Worker {
 }
 
 impl Worker {
+    /// Updates the ages and the zones of a service's endpoints, before one is chosen.
+    pub(crate) fn follow(&self, service: &Arc<Service>, table: &Snapshot) {
+        self.upstreams.follow_starts(service, table);
+        self.upstreams
+            .follow_zones(service, table, || self.settings.get().zone.clone());
+    }
+
     fn new(setup: &Setup) -> Worker {
         let Setup { live, metrics, .. } = setup;
         let (clients, endpoints) = (Arc::clone(&setup.clients), Arc::clone(&setup.endpoints));

@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use http::Method;
 use http::header::{ACCEPT, CONTENT_LENGTH};
+use itertools::Itertools as _;
 
 pub(crate) use self::detours::{CALL_TYPE, Detached, spellings};
 pub use self::obstacle::Obstacle;
@@ -35,7 +36,7 @@ use crate::model::Name;
 use crate::model::accept::prefers_html;
 use crate::model::path::{check_slashes, has_dot_segment};
 use crate::model::spec::{
-    BackendRef, Files, Filter, PathModifier, RequestRedirect, ServiceOptions,
+    BackendRef, Failover, Files, Filter, PathModifier, RequestRedirect, ServiceOptions,
 };
 use crate::preflight::is_preflight;
 use crate::rewrite::url_rewrite;
@@ -54,8 +55,8 @@ pub struct Facts<'r> {
     pub body_bytes_max: Option<u64>,
     /// The index of the backend that the weights or the session have chosen.
     pub backend: Option<usize>,
-    /// The number of services that have lacked the file.
-    pub missing_files: usize,
+    /// The number of services that have lacked the file, or have failed.
+    pub passed: usize,
     /// Whether this is a connection to a TCP or TLS listener.
     pub is_connection: bool,
 }
@@ -105,6 +106,8 @@ pub struct Target<'t> {
     pub certificate: Option<&'t Arc<Certificate>>,
     /// The number of services that have passed the request on.
     pub passed: usize,
+    /// Whether the endpoints of one of those have failed.
+    pub has_failed_over: bool,
 }
 
 impl<'t> From<Obstacle<'t>> for Ending<'t> {
@@ -137,6 +140,16 @@ impl<'t> Decision<'t> {
     pub fn reached(&self) -> Option<Target<'t>> {
         self.target
             .filter(|_| matches!(self.ending, Ending::Files(_) | Ending::Endpoints))
+    }
+
+    /// Returns the fallback of the endpoints that get the request.
+    #[inline]
+    pub fn failover(&self) -> Option<&'t Failover> {
+        self.target?
+            .options?
+            .failover
+            .as_ref()
+            .filter(|_| matches!(self.ending, Ending::Endpoints))
     }
 
     /// Returns the target's files, if a missing one leads to another service and another decision.
@@ -204,19 +217,20 @@ impl Matched {
         let shares = possible
             .map(|(index, weight)| (Some(index), f64::from(weight) / f64::from(total.max(1))));
         let choice = |(backend, share)| {
-            let resolve = |missing_files| {
+            let resolve = |passed| {
                 self.resolve(
                     request,
                     &Facts {
                         backend,
-                        missing_files,
+                        passed,
                         ..*facts
                     },
                 )
             };
             let next = |decision: &Decision<'_>| {
-                decision.files_with_fallback()?;
-                Some(resolve(decision.target?.passed + 1))
+                let may_pass = decision.files_with_fallback().is_some()
+                    || (decision.failover().is_some() && !facts.is_connection);
+                Some(resolve(decision.target.filter(|_| may_pass)?.passed + 1))
             };
             Choice {
                 share,
@@ -324,6 +338,7 @@ impl Matched {
         };
         let table = &*self.snapshot;
         let mut name: &Name = &reference.name;
+        let mut has_failed_over = false;
         for passed in 0..FALLBACK_CHAIN_MAX {
             let Some(service) = table.service(name) else {
                 return Err(Obstacle::MissingService(name));
@@ -339,7 +354,14 @@ impl Matched {
                 return Err(Obstacle::OnlyConnections(name));
             }
             match options.and_then(ServiceOptions::fallback_service) {
-                Some(next) if passed < facts.missing_files || !reads(request.method) => name = next,
+                Some(next)
+                    if passed < facts.passed
+                        || (!reads(request.method)
+                            && options.is_some_and(|options| options.files.is_some())) =>
+                {
+                    name = next;
+                    has_failed_over |= options.is_some_and(|options| options.failover.is_some());
+                }
                 _ => {
                     return Ok(Target {
                         reference,
@@ -347,6 +369,7 @@ impl Matched {
                         options,
                         certificate,
                         passed,
+                        has_failed_over,
                     });
                 }
             }
@@ -431,6 +454,39 @@ pub struct Choice<'t> {
     pub share: f64,
     /// The decision for its service, followed by that for each fallback. Never empty.
     pub decisions: Vec<Decision<'t>>,
+}
+
+impl<'t> Choice<'t> {
+    /// Returns the decisions that requests meet while all endpoints work.
+    pub fn usual(&self) -> Vec<&Decision<'t>> {
+        let is_empty = |target: Target<'_>| {
+            target
+                .service
+                .endpoints()
+                .iter()
+                .all(|endpoint| endpoint.weight == 0)
+        };
+        let is_skipped = |decision: &Decision<'_>| {
+            self.decisions.len() > 1
+                && decision.failover().is_some()
+                && decision.target.is_some_and(is_empty)
+        };
+        let met = self
+            .decisions
+            .iter()
+            .filter(|decision| !is_skipped(decision));
+        met.take_while_inclusive(|decision| decision.failover().is_none())
+            .collect()
+    }
+}
+
+impl Target<'_> {
+    /// Returns true if `Host` is the endpoint's address, whatever the filters say.
+    pub fn fixes_host(&self) -> bool {
+        self.options.is_some_and(|options| {
+            options.credentials.is_some() || (options.sends_endpoint_host && self.has_failed_over)
+        })
+    }
 }
 
 fn reads(method: &Method) -> bool {

@@ -131,7 +131,8 @@ impl<'t> Forecaster<'t> {
             ..Facts::default()
         };
         let response = |decision: &Decision<'_>| self.response(shape, matched, decision);
-        let branch = |Choice { share, decisions }: Choice<'_>| {
+        let branch = |choice: Choice<'_>| {
+            let decisions = choice.usual();
             let (first, fallbacks) = decisions.split_first()?;
             let last = fallbacks.last().unwrap_or(first);
             let url = match (&first.ending, &first.target) {
@@ -147,7 +148,7 @@ impl<'t> Forecaster<'t> {
             };
             let is_guarded = first.meets_guards;
             Some(Branch {
-                share,
+                share: choice.share,
                 service: first.target.map(|target| target.reference.name.clone()),
                 chain: if is_guarded {
                     last.policies.clone()
@@ -155,7 +156,7 @@ impl<'t> Forecaster<'t> {
                     Vec::new()
                 },
                 response: response(first),
-                if_missing: fallbacks.iter().find_map(response),
+                if_missing: fallbacks.iter().copied().find_map(response),
                 url,
             })
         };
@@ -246,10 +247,10 @@ impl<'t> Forecaster<'t> {
                 .all(|response| !response.exempt_addresses.is_empty()),
             Guard::Authentication => spec.authentication.iter().all(|methods| {
                 // A wrong key is refused, even if none is needed.
-                let has_key = methods
-                    .api_key
-                    .iter()
-                    .any(|key| shape.headers.lines().any(|name| key.header == name));
+                let has_key = methods.api_key.iter().any(|key| {
+                    shape.headers.lines().any(|name| key.header == name)
+                        && self.table.key_headers(policy).is_empty()
+                });
                 (!has_key && (methods.anonymous || !methods.exempt_addresses.is_empty()))
                     || self.may_identify(shape, policy, methods)
             }),
@@ -277,10 +278,15 @@ impl<'t> Forecaster<'t> {
         let has_header = |name: &str| shape.may_have(true, name);
         let has_parameter =
             |name: &Option<Box<str>>| name.iter().any(|name| shape.may_have(false, name));
-        let has_key = methods
-            .api_key
-            .iter()
-            .any(|key| has_header(key.header.as_str()) || has_parameter(&key.query_param));
+        let has_key = methods.api_key.iter().any(|key| {
+            has_header(key.header.as_str())
+                || self
+                    .table
+                    .key_headers(policy)
+                    .iter()
+                    .any(|name| has_header(name.as_str()))
+                || has_parameter(&key.query_param)
+        });
         let has_token = methods.jwt.iter().any(|jwt| {
             has_header(jwt.header.as_str())
                 || has_parameter(&jwt.query_param)

@@ -186,7 +186,9 @@ impl Shape {
                 || request.path.len() > TEXT_BYTES_MAX
                 || (is_masked && finds_other_rule()),
             is_masked,
-            is_grpc: request.is_grpc(),
+            is_grpc: request.is_grpc()
+                || (request.method == http::Method::POST
+                    && matched.is_some_and(|matched| matched.rule.is_grpc)),
             body_bytes: declared_length(request)
                 .filter(|bytes| *bytes > 0)
                 .map_or(0, |bytes| {

@@ -92,6 +92,15 @@ pub(crate) fn first_failure<'t>(
     {
         return Some(failure);
     }
+    match_failure(candidate, request)
+}
+
+/// Returns the first condition on the method, the headers or the query that fails.
+#[inline]
+pub(crate) fn match_failure<'t>(
+    candidate: &'t Candidate,
+    request: &RequestView<'_>,
+) -> Option<Failure<'t>> {
     let conditions = candidate.route_match();
     if let Some(method) = conditions
         .method

@@ -342,6 +342,15 @@ impl Snapshot {
         Some(self.policies.sections(attached.policy.as_ref()?))
     }
 
+    /// Returns the field `apiKey.headers` of a policy.
+    #[doc(hidden)]
+    pub fn key_headers(&self, policy: &Name) -> &[HeaderName] {
+        self.policies
+            .modifiers
+            .get(policy)
+            .map_or(&[], |options| &options.key_headers)
+    }
+
     /// Returns the field `appliesTo` of a policy.
     #[doc(hidden)]
     pub fn place_of(&self, policy: &Name) -> Option<&Place> {

@@ -1,6 +1,7 @@
 //! The `authentication` section. At least one method must succeed, and an invalid credential is
 //! rejected even if another one is valid.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -82,6 +83,7 @@ pub(super) fn query_credentials(methods: &Authentication) -> impl Iterator<Item 
 /// Tries all authentication methods of one policy.
 pub(super) async fn authenticate(
     methods: &Authentication,
+    key_headers: &[HeaderName],
     access: &[AccessRule],
     sessions: Option<Sessions<'_>>,
     question: &Question<'_>,
@@ -104,19 +106,41 @@ pub(super) async fn authenticate(
             }
         }
     };
+    // The headers without a key that `jwt` would take for a token.
+    let mut for_tokens = None;
     if let Some(method) = &methods.api_key {
-        match api_key(method, question) {
+        let names = if key_headers.is_empty() {
+            std::slice::from_ref(&method.header)
+        } else {
+            key_headers
+        };
+        let mut given = None;
+        for name in names {
+            let is_shared =
+                !key_headers.is_empty() && methods.jwt.iter().any(|issuer| issuer.header == name);
+            let key = match in_header(question.headers, name, "Bearer") {
+                Ok(key) => key.filter(|key| !(is_shared && is_token(key))),
+                Err(error) => return refuses(CredentialError::Wrong(error)),
+            };
+            if !method.forward && (key.is_some() || key_headers.is_empty()) {
+                passed.hidden.push(Hidden::Header(name.clone()));
+            }
+            if is_shared && key.is_some() {
+                for_tokens
+                    .get_or_insert_with(|| question.headers.clone())
+                    .remove(name);
+            }
+            if key.is_some() && given.is_some() && key != given {
+                return refuses(CredentialError::Wrong("the request has two different keys"));
+            }
+            given = given.or(key);
+        }
+        let has_header = given.is_some();
+        match api_key(method, given, question) {
             Ok(found) => note(found),
             Err(error) => return refuses(error),
         }
-        if !method.forward {
-            passed.hidden.push(Hidden::Header(method.header.clone()));
-        }
         // If there is a header, the query parameter was not verified.
-        let has_header = matches!(
-            in_header(question.headers, &method.header, "Bearer"),
-            Ok(Some(_))
-        );
         if !method.forward || has_header {
             passed
                 .hidden
@@ -136,6 +160,10 @@ pub(super) async fn authenticate(
         }
     }
     if !methods.jwt.is_empty() {
+        let question = &Question {
+            headers: for_tokens.as_ref().unwrap_or(question.headers),
+            ..*question
+        };
         match token(&methods.jwt, question, checks).await {
             Ok(None) => {}
             Ok(Some(Verified {
@@ -229,11 +257,17 @@ fn challenges(methods: &Authentication, bearer: &str) -> Vec<HeaderValue> {
         .collect()
 }
 
-fn api_key(method: &ApiKeyMethod, question: &Question<'_>) -> Result<Found, CredentialError> {
-    let given = match (
-        in_header(question.headers, &method.header, "Bearer").map_err(CredentialError::Wrong)?,
-        &method.query_param,
-    ) {
+/// Returns true if a credential has the form of a JWT.
+fn is_token(text: &str) -> bool {
+    text.starts_with('e') && text.matches('.').count() == 2
+}
+
+fn api_key<'q>(
+    method: &ApiKeyMethod,
+    of_header: Option<Cow<'q, str>>,
+    question: &Question<'q>,
+) -> Result<Found, CredentialError> {
+    let given = match (of_header, &method.query_param) {
         (None, Some(name)) => in_query(question.query, name).map_err(CredentialError::Wrong)?,
         (key, _) => key,
     };

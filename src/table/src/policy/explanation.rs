@@ -65,6 +65,7 @@ pub async fn explain_passed(
         checks,
         services: &NoAuthService,
         counts: false,
+        counted: &[],
         counted_at: [None; 2],
         preflight: None,
         passed: Passed::default(),

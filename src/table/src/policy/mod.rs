@@ -335,11 +335,13 @@ pub async fn decide(
         checks,
         services,
         &mut Confinement::default(),
+        &[],
     )
     .await
 }
 
 /// Works like [`decide`], and adds the callers that count only in a namespace to `confinement`.
+/// The request has already passed the rate limits of the `counted` policies.
 ///
 /// # Errors
 ///
@@ -350,6 +352,7 @@ pub async fn decide_confined(
     checks: &Checks,
     services: &impl AuthService,
     confinement: &mut Confinement,
+    counted: &[Name],
 ) -> Result<Passed, Refusal> {
     if let Some(missing) = chain.iter().find(|attached| attached.is_missing()) {
         return Err(Refusal {
@@ -366,6 +369,7 @@ pub async fn decide_confined(
         checks,
         services,
         counts: true,
+        counted,
         counted_at: [None; 2],
         preflight: None,
         passed: Passed::default(),
@@ -403,6 +407,8 @@ struct Evaluation<'a, S> {
     /// Whether this is a real request, which counts against rate limits, rather than an
     /// explanation.
     counts: bool,
+    /// The policies whose rate limits the request has passed on its way to another service.
+    counted: &'a [Name],
     /// One timestamp for all limits before authentication and another for all limits after it, so
     /// that peeking at a later limit gives the same result as applying that limit.
     counted_at: [Option<Instant>; 2],
@@ -426,6 +432,11 @@ impl<S: AuthService> Evaluation<'_, S> {
                 .respond
                 .as_ref()
                 .map_or(Verdict::Passes, |response| self.respond(response)),
+            Section::RateLimit | Section::CallerRateLimit
+                if self.counted.contains(&attached.name) =>
+            {
+                Verdict::Passes
+            }
             Section::CallerRateLimit if self.preflight.is_some() => EXEMPT_PREFLIGHT,
             Section::RateLimit | Section::CallerRateLimit => self.rate_limit(attached),
             Section::Authentication => match &spec.authentication {
@@ -457,7 +468,11 @@ impl<S: AuthService> Evaluation<'_, S> {
         access: &[AccessRule],
     ) -> Verdict {
         if methods.exempt_preflights
-            && let Some(announced) = preflight::announced_method(methods, self.question)
+            && let Some(announced) = preflight::announced_method(
+                methods,
+                self.question.matched.snapshot.key_headers(policy),
+                self.question,
+            )
         {
             self.preflight = Some(announced);
             self.passed.hidden.extend(query_credentials(methods));
@@ -482,6 +497,7 @@ impl<S: AuthService> Evaluation<'_, S> {
         let earlier = keeps_apart.then(|| std::mem::take(&mut self.passed.callers));
         let verdict = authenticate(
             methods,
+            table.key_headers(policy),
             access,
             sessions,
             &question,
@@ -543,7 +559,8 @@ impl<S: AuthService> Evaluation<'_, S> {
             .chain
             .iter()
             .skip_while(|other| !std::ptr::eq(*other, attached))
-            .skip(1);
+            .skip(1)
+            .filter(|other| !self.counted.contains(&other.name));
         let waits = later.filter_map(|other| {
             let limit = other
                 .spec()?

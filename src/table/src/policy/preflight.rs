@@ -24,6 +24,7 @@ static METHOD_OVERRIDES: [HeaderName; 3] = [
 /// header or a method override is therefore authenticated like any other request.
 pub(super) fn announced_method(
     methods: &Authentication,
+    key_headers: &[HeaderName],
     question: &Question<'_>,
 ) -> Option<Method> {
     let headers = question.headers;
@@ -36,7 +37,9 @@ pub(super) fn announced_method(
     }
     let key_header = methods.api_key.iter().map(|method| &method.header);
     let credential_headers = key_header.chain(methods.jwt.iter().map(|method| &method.header));
-    let mut unexpected = credential_headers.chain(&METHOD_OVERRIDES);
+    let mut unexpected = credential_headers
+        .chain(key_headers)
+        .chain(&METHOD_OVERRIDES);
     let is_forged = [
         AUTHORIZATION,
         COOKIE,

@@ -20,7 +20,7 @@ use super::endpoints::DiscoveringServices;
 use super::generated::{Generated, Rejected, generated, may_differ};
 use super::guards::Guards;
 use super::index::Index;
-use super::index::conditions::{Failure, RequestView, first_failure};
+use super::index::conditions::{Failure, RequestView, first_failure, match_failure};
 use super::index::key::{TextMap, text_map};
 use super::index::routes::Routes;
 use super::index::rule::{Candidate, CompiledRule, Service};
@@ -38,6 +38,7 @@ use super::unreadable::{INACTIVE, closed_listener, refusal_of_inactive};
 use crate::decision::Detached;
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::trial::TrialId;
+use crate::model::web_call;
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 use crate::secrets::Keyring;
 
@@ -557,7 +558,15 @@ impl Snapshot {
             && !self.has_own_guard(rule, request.listener)
         {
             true => Some(Failure::Waits),
-            false => first_failure(candidate, request),
+            false => match first_failure(candidate, request) {
+                Some(Failure::NotGrpc)
+                    if web_call(request.method, request.headers).is_some()
+                        && self.translates_grpc_web(rule) =>
+                {
+                    match_failure(candidate, request)
+                }
+                failure => failure,
+            },
         }
     }
 

@@ -305,12 +305,13 @@ impl<'a> Search<'a> {
     fn judge(&mut self, witness: &Witness) -> Option<Option<[Option<Matched>; 2]>> {
         if witness.headers.get(CONTENT_TYPE) == Some(&CALL_TYPE) {
             // A gRPC rule also guards the same call in other protocols.
-            let mut from_browser = witness.clone();
-            from_browser.headers.insert(
-                CONTENT_TYPE,
-                HeaderValue::from_static("application/grpc-web"),
-            );
-            self.judge(&from_browser)?;
+            for media_type in ["application/grpc-web", "application/proto"] {
+                let mut other = witness.clone();
+                other
+                    .headers
+                    .insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+                self.judge(&other)?;
+            }
         }
         self.solver.spend(WITNESS_COST)?;
         let before = self.old.receive(witness);

@@ -239,8 +239,16 @@ impl RequestBody {
     /// Starts buffering the beginning of the body, so that [`again`](RequestBody::again) can replay
     /// it.
     pub fn keep(self, keep: Keep) -> RequestBody {
+        self.keep_up_to(keep, None)
+    }
+
+    /// Works like [`RequestBody::keep`], with another limit if one is given.
+    #[doc(hidden)]
+    pub fn keep_up_to(self, keep: Keep, bytes_max: Option<usize>) -> RequestBody {
         match self {
-            RequestBody::Stream(stream) => RequestBody::Replay(Box::new(Replay::new(stream, keep))),
+            RequestBody::Stream(stream) => {
+                RequestBody::Replay(Box::new(Replay::new(stream, keep, bytes_max)))
+            }
             other => other,
         }
     }

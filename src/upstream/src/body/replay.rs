@@ -60,8 +60,12 @@ impl Kept {
             own <= self.bytes_max && all <= worker_limit(own) && !KEPT_BODIES.is_exceeded(own);
         if has_room {
             if self.bytes.is_empty() {
-                self.bytes
-                    .reserve_exact(length.min(self.bytes_max).max(data.len()));
+                self.bytes.reserve_exact(
+                    length
+                        .min(self.bytes_max)
+                        .min(LONG_BYTES_MAX)
+                        .max(data.len()),
+                );
             }
             // Copy the data, so that many small pieces use no more memory than their total size.
             self.bytes.extend_from_slice(data);
@@ -116,12 +120,12 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub(crate) fn new(stream: Box<Stream>, keep: Keep) -> Replay {
-        let bytes_max = if keep == Keep::Short {
+    pub(crate) fn new(stream: Box<Stream>, keep: Keep, bytes_max: Option<usize>) -> Replay {
+        let bytes_max = bytes_max.unwrap_or(if keep == Keep::Short {
             SHORT_BYTES_MAX
         } else {
             LONG_BYTES_MAX
-        };
+        });
         let is_too_long = keep != Keep::Beginning && stream.size_hint().lower() > bytes_max as u64;
         let source = Source {
             stream,

@@ -6,6 +6,7 @@ mod runtime;
 mod starts;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -109,7 +110,12 @@ impl Upstreams {
                 .as_ref()
                 .and_then(|settings| match key {
                     Some(key) => runtime.choose_by_key(key, tried),
-                    None => runtime.choose(settings, tried, Instant::now()),
+                    None => {
+                        let now = Instant::now();
+                        runtime
+                            .choose_by_zone(settings, tried, now)
+                            .or_else(|| runtime.choose(settings, tried, now))
+                    }
                 });
             if let Some(chosen) = chosen {
                 return Ok(chosen);
@@ -234,6 +240,23 @@ impl Upstreams {
                 .any(|(_, endpoint)| !is_in(endpoint, tried) && may_be_chosen(endpoint, is_panic))
         };
         services.get(&key_of(&service.id)).is_some_and(is_new)
+    }
+
+    /// Returns true if a usable endpoint is neither `current` nor in `tried`.
+    #[doc(hidden)]
+    pub fn has_alternative(
+        &self,
+        service: &Service,
+        current: &Rc<Endpoint>,
+        tried: &[Rc<Endpoint>],
+    ) -> bool {
+        let is_other = |(_, endpoint): (u32, &Rc<Endpoint>)| {
+            !Rc::ptr_eq(endpoint, current) && !is_in(endpoint, tried) && !endpoint.is_excluded()
+        };
+        self.services
+            .borrow()
+            .get(&key_of(&service.id))
+            .is_some_and(|runtime| runtime.weighted().any(is_other))
     }
 
     /// Returns the service's load across all workers, if the service has limits or a breaker.

@@ -17,12 +17,12 @@ use crate::model::spec::{self, BalancingPolicy, LoadBalancing};
 /// The number of random picks in search of a usable endpoint. After that, all are scanned.
 const PICKS_MAX: usize = 8;
 /// The maximum number of round-robin turns that starting endpoints can pass on.
-const TURNS_MAX: usize = 32;
+pub(super) const TURNS_MAX: usize = 32;
 
 /// The endpoints of one priority that have a weight.
 #[derive(Debug)]
 pub(super) struct Tier {
-    indexes: Vec<usize>,
+    pub(super) indexes: Vec<usize>,
     /// The sum of the weights up to and including each endpoint.
     ends: Vec<u64>,
     rendezvous: Rendezvous,
@@ -51,20 +51,24 @@ impl Runtime {
             self.weights[index] > 0 && self.priorities[index] != spec::Endpoint::RESERVE
         });
         let groups = listed.into_group_map_by(|&index| self.priorities[index]);
-        let tiers = groups.into_iter().sorted().map(|(_, indexes)| {
-            let member =
-                |&index: &usize| (index, self.weights[index], self.endpoints[index].hash());
-            let add_weight = |sum: &mut u64, &index: &usize| {
-                *sum += u64::from(self.weights[index]);
-                Some(*sum)
-            };
-            Tier {
-                rendezvous: Rendezvous::new(indexes.iter().map(member)),
-                ends: indexes.iter().scan(0, add_weight).collect(),
-                indexes,
-            }
-        });
-        tiers.collect()
+        groups
+            .into_iter()
+            .sorted()
+            .map(|(_, indexes)| self.tier_of(indexes))
+            .collect()
+    }
+
+    pub(super) fn tier_of(&self, indexes: Vec<usize>) -> Tier {
+        let member = |&index: &usize| (index, self.weights[index], self.endpoints[index].hash());
+        let add_weight = |sum: &mut u64, &index: &usize| {
+            *sum += u64::from(self.weights[index]);
+            Some(*sum)
+        };
+        Tier {
+            rendezvous: Rendezvous::new(indexes.iter().map(member)),
+            ends: indexes.iter().scan(0, add_weight).collect(),
+            indexes,
+        }
     }
 
     /// Returns the endpoint with this hash, if it can still serve its sessions. Its weight may be 0.
@@ -103,7 +107,7 @@ impl Runtime {
     }
 
     /// Returns a test for the indexes of usable endpoints that are not in `tried`.
-    fn candidates(&self, tried: &[Rc<Endpoint>]) -> impl Fn(usize) -> bool {
+    pub(super) fn candidates(&self, tried: &[Rc<Endpoint>]) -> impl Fn(usize) -> bool {
         let is_panic = LazyCell::new(|| self.is_panic());
         move |index| {
             let endpoint = &self.endpoints[index];
@@ -119,7 +123,7 @@ impl Runtime {
     }
 
     /// Returns the share of its weight that an endpoint has, which is below 1 while it starts.
-    fn share(&self, index: usize, settings: &LoadBalancing, now: Instant) -> f64 {
+    pub(super) fn share(&self, index: usize, settings: &LoadBalancing, now: Instant) -> f64 {
         let Some(slow_start) = settings.slow_start else {
             return 1.0;
         };
@@ -136,7 +140,7 @@ impl Runtime {
     }
 
     /// Returns false for a starting endpoint, as often as its weight is reduced.
-    fn is_admitted(&self, index: usize, settings: &LoadBalancing, now: Instant) -> bool {
+    pub(super) fn is_admitted(&self, index: usize, settings: &LoadBalancing, now: Instant) -> bool {
         settings.slow_start.is_none() || fastrand::f64() < self.share(index, settings, now)
     }
 
@@ -148,7 +152,7 @@ impl Runtime {
         })
     }
 
-    fn better_of_two(
+    pub(super) fn better_of_two(
         &self,
         tier: &Tier,
         settings: &LoadBalancing,

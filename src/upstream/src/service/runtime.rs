@@ -8,6 +8,7 @@ use itertools::{Itertools as _, izip};
 
 use super::policy::Tier;
 use super::starts::Starts;
+use super::zones::Zones;
 use super::{Upstreams, key_of};
 use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
 use crate::balance::{Points, RoundRobin, choose};
@@ -34,10 +35,11 @@ pub(super) struct Runtime {
     pub(super) names: Vec<Arc<HostName>>,
     /// The round robin over the endpoints with the lowest priority value.
     pub(super) robin: RoundRobin,
-    points: Points,
+    pub(super) points: Points,
     /// The endpoints by priority, if the service has `loadBalancing`.
     pub(super) tiers: Vec<Tier>,
     pub(super) starts: Starts,
+    pub(super) zones: Option<Box<Zones>>,
 }
 
 impl Runtime {
@@ -138,6 +140,7 @@ impl Runtime {
             points,
             tiers: Vec::new(),
             starts: Starts::default(),
+            zones: None,
         };
         if service.spec.load_balancing.is_some() {
             runtime.tiers = runtime.group_by_priority();

@@ -149,7 +149,8 @@ async fn describe_decision(
     let facts = question.facts(table);
     let choices = matched.resolve_all(&request, &facts);
     let chosen = choices.iter().find(|choice| choice.share > 0.0);
-    let Some(decisions @ [first, ..]) = chosen.map(|choice| &choice.decisions[..]) else {
+    let decisions = chosen.map(|choice| choice.usual()).unwrap_or_default();
+    let Some(&first) = decisions.first() else {
         return;
     };
     let is_certain = choices.len() == 1 || !first.meets_guards;
@@ -161,7 +162,7 @@ async fn describe_decision(
         report.policies = policies(
             shared,
             matched,
-            decisions.last().unwrap_or(first),
+            decisions.last().unwrap_or(&first),
             question,
             client,
         )
@@ -184,6 +185,7 @@ async fn describe_decision(
             backend.host = matched
                 .host_for(Some(&target))
                 .or(own_host)
+                .filter(|_| !target.fixes_host())
                 .map(str::to_owned);
             let is_preserved = matched
                 .rule

@@ -48,6 +48,7 @@ pub(crate) struct NodeReport {
     pub(super) opens_resources: Option<bool>,
     /// The highest feature level that the node supports, unless it is too old to say.
     pub(super) feature_level_max: Option<u32>,
+    pub(super) zone: Option<String>,
 }
 
 /// An endpoint that a node does not use.
@@ -97,7 +98,11 @@ impl NodeReport {
             traffic: shared.admin.metrics.traffic_at(now()).recent(),
             excluded: excluded.take(LISTED_MAX).collect(),
             problems,
-            warnings: warnings(shared),
+            warnings: warnings(shared)
+                .into_iter()
+                .chain(crate::zones::own_warning(shared))
+                .collect(),
+            zone: shared.admin.settings.get().zone.clone(),
             origins: shared.admin.metrics.error_origins(Instant::now()),
             lost_guards: guards::losses(shared),
             suspects: crate::judge::suspects(shared),

@@ -7,6 +7,7 @@ use axum::Extension;
 use axum::extract::State as Shares;
 use axum::response::Response;
 use http::StatusCode;
+use itertools::Itertools as _;
 
 use super::problems::node_list;
 use super::report::NodeReport;
@@ -133,7 +134,11 @@ fn status(
         history_since: next.map(|entry| time(entry.at)),
         warnings: if client.sees_all() {
             let level = level_warning(&cluster, &state, &reports);
-            warnings(&reports).into_iter().chain(level).collect()
+            warnings(&reports)
+                .into_iter()
+                .chain(level)
+                .chain(zone_warning(&cluster, &reports))
+                .collect()
         } else {
             Vec::new()
         },
@@ -164,6 +169,29 @@ fn level_warning(
     };
     let members = Vec::from_iter(cluster.members.iter().map(highest));
     feature_level::warning(state.feature_level(), &members)
+}
+
+/// Returns a warning if the cluster would lose its quorum with one zone.
+fn zone_warning(cluster: &ClusterStatus, reports: &Reports<NodeReport>) -> Option<String> {
+    let voters = cluster
+        .members
+        .iter()
+        .filter(|member| member.role == crate::raft::Role::Voter)
+        .map(|member| member.id)
+        .collect_vec();
+    let zones = reports
+        .received
+        .iter()
+        .filter(|(id, _)| voters.contains(id))
+        .filter_map(|(_, report)| report.zone.as_ref());
+    let (zone, count) = zones
+        .counts()
+        .into_iter()
+        .find(|(_, count)| *count > 1 && 2 * count > voters.len())?;
+    Some(format!(
+        "zone {zone} has {count} of {} voters, so changes stop if it fails; spread the voters over three zones",
+        voters.len()
+    ))
 }
 
 /// Returns the warnings of all nodes. Equal ones are merged.

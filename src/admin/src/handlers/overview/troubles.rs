@@ -29,5 +29,15 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
         let detail = format!("{peer} is in its list, and forwards clients that are not. If it is a load balancer, add it to the listener's `trusted_proxies`.");
         Some(Rule::GuardSkipped.notice(format!("Policy {name} may admit every client"), detail).about(Kind::Policy, name.as_str()))
     });
-    of_reload.chain(of_issuers).chain(of_balancers).collect()
+    let of_fallbacks = troubles.fallbacks().into_iter().map(|(name, cause)| {
+        let detail = format!("Its own endpoints have failed in the last minute: {cause}.");
+        Rule::FallbackInUse
+            .warning(format!("Service {name} uses its fallback"), detail)
+            .about(Kind::Service, name.as_str())
+    });
+    of_reload
+        .chain(of_issuers)
+        .chain(of_fallbacks)
+        .chain(of_balancers)
+        .collect()
 }

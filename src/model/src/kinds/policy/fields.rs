@@ -200,6 +200,7 @@ fn authentication() -> Type {
         .confined(),
         super::login::field().confined(),
         super::allowed_hosts::field(),
+        super::bearer::metadata_field(),
         Field::new(
             "certificate",
             Type::object([]),
@@ -238,6 +239,7 @@ fn api_key() -> Type {
         )
         .harmless()
         .or("X-API-Key"),
+        super::bearer::headers_field(),
         Field::new(
             "queryParam",
             TEXT,

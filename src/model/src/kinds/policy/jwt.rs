@@ -150,6 +150,12 @@ impl ClaimPath {
         value.filter(|value| !value.is_null())
     }
 
+    /// Returns true if the claim lists a token's scopes.
+    #[doc(hidden)]
+    pub fn is_scope(&self) -> bool {
+        matches!(self.0.rsplit('/').next(), Some("scope" | "scp"))
+    }
+
     /// Returns true if the claim equals `wanted` or is a list that contains it.
     pub fn has(&self, claims: &Value, wanted: &str) -> bool {
         match self.of(claims) {
@@ -164,11 +170,7 @@ impl ClaimPath {
     pub fn entries<'c>(&self, claims: &'c Value) -> Vec<&'c str> {
         match self.of(claims) {
             Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
-            Some(Value::String(text))
-                if matches!(self.0.rsplit('/').next(), Some("scope" | "scp")) =>
-            {
-                text.split_whitespace().collect()
-            }
+            Some(Value::String(text)) if self.is_scope() => text.split_whitespace().collect(),
             Some(Value::String(text)) => vec![text],
             _ => Vec::new(),
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod allowed_hosts;
 pub(crate) mod auth_options;
+mod bearer;
 pub(crate) mod cache;
 pub(crate) mod cache_key;
 pub(crate) mod compression;

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use http::HeaderName;
+
 use super::allowed_hosts::{self, AllowedHosts};
 use super::auth_options::{self, ExternalAuthOptions};
+use super::bearer;
 use super::cache::{self, CacheSettings};
 use super::login::{self, Login};
 use super::place::{self, Place};
@@ -41,6 +44,10 @@ pub struct PolicyOptions {
     pub allowed_hosts: Option<AllowedHosts>,
     /// The [prefix](ManagedBy::confinement) of the namespace to which the policy's callers are confined.
     pub namespace: Option<Arc<str>>,
+    /// The field `authentication.apiKey.headers`.
+    pub key_headers: Vec<HeaderName>,
+    /// The scopes of `authentication.resourceMetadata`, if the policy has that field.
+    pub published_scopes: Option<Vec<String>>,
 }
 
 pub(super) fn limits_field() -> Field {
@@ -105,6 +112,14 @@ pub(super) fn parse(
     modifiers.place = policy
         .peek("appliesTo")
         .and_then(|field| place::parse(&field, report));
+    if let Some(methods) = policy.peek("authentication") {
+        // The parser of the older fields reports the errors of the headers.
+        let headers = methods
+            .peek("apiKey")
+            .and_then(|method| bearer::key_headers(&method, &mut Report::default()));
+        modifiers.key_headers = headers.unwrap_or_default();
+        modifiers.published_scopes = bearer::published_scopes(&methods, report);
+    }
     let hosts = policy
         .peek("authentication")
         .and_then(|it| it.peek("allowedHosts"));

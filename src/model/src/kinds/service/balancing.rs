@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::limits::EDGE_LEVEL;
-use crate::schema::cursor::Cursor;
+use crate::limits::{EDGE_LEVEL, FAILOVER_LEVEL};
+use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
 use crate::spec::Variable;
@@ -74,6 +74,13 @@ pub(super) fn declaration() -> Type {
         )
         .harmless()
         .since(EDGE_LEVEL),
+        Field::new(
+            "preferZone",
+            Type::Bool,
+            "Whether a node keeps requests in its own zone, as far as that overloads no endpoint.",
+        )
+        .harmless()
+        .since(FAILOVER_LEVEL),
     ])
 }
 
@@ -87,6 +94,12 @@ pub(super) fn parse(
     let slow_start = object.optional("slowStart", |field| field.duration(report))?;
     let slow_start = slow_start.filter(|time| !time.is_zero());
     let mut hash_on = None;
+    if let Some(field) = object.get("preferZone")
+        && field.boolean(report)?
+        && policy == BalancingPolicy::ConsistentHash
+    {
+        field.fail(report, "cannot be combined with ConsistentHash, which gives a key the same endpoint in all zones");
+    }
     if policy == BalancingPolicy::ConsistentHash {
         hash_on = object.read("hashOn", key, report);
         if let Some(field) = slow_start.and(object.get("slowStart")) {
@@ -109,6 +122,13 @@ pub(super) fn parse(
         hash_on,
         slow_start,
     })
+}
+
+pub(super) fn prefers_zone(service: &Object<'_>) -> bool {
+    let field = service
+        .get("loadBalancing")
+        .and_then(|field| field.peek("preferZone"));
+    field.is_some_and(|field| field.boolean(&mut Report::default()) == Some(true))
 }
 
 fn key(text: &str) -> Result<Variable, String> {

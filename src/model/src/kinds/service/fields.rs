@@ -7,15 +7,15 @@ use super::parse::registration::STATUSES;
 use super::parse::tls::VERSIONS;
 use super::schemes::remove_schemes;
 use super::spec::Protocol;
-use super::{balancing, options};
+use super::{balancing, credentials, failover, options};
 use crate::Kind;
 use crate::kinds::route::fields::{WEIGHT, header};
 use crate::kinds::{discovery, policy};
-use crate::limits::LISTENERS_LEVEL;
 use crate::limits::{
     APPLICATIONS_LEVEL, DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, HEALTH_CHECK_LEVEL, OVERLOAD_LEVEL,
     TLS_LEVEL,
 };
+use crate::limits::{FAILOVER_LEVEL, LISTENERS_LEVEL};
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Reach, Type};
 
@@ -64,6 +64,16 @@ pub(crate) fn spec() -> Type {
         options::close_when_down_field(),
         options::host_header_field(),
         options::files_field(),
+        failover::field(),
+        failover::buffer_field(),
+        credentials::field(),
+        Field::new(
+            "grpcWeb",
+            Type::Bool,
+            "Whether calls in gRPC-Web are translated to gRPC. Needs `h2c` or `h2`.",
+        )
+        .harmless()
+        .since(FAILOVER_LEVEL),
         Field::new(
             "loadBalancing",
             balancing::declaration(),
@@ -134,9 +144,19 @@ fn endpoint() -> Type {
         .harmless()
         .or(0)
         .since(DEPLOY_OPTIONS_LEVEL),
+        zone(),
     ])
-    .planned(&["zone"])
     .shorthand("address")
+}
+
+fn zone() -> Field {
+    Field::new(
+        "zone",
+        Type::text(63),
+        "The endpoint's zone, for `loadBalancing.preferZone`.",
+    )
+    .harmless()
+    .since(FAILOVER_LEVEL)
 }
 
 fn weight() -> Field {
@@ -437,6 +457,7 @@ pub(super) fn registration() -> Type {
             "A `Draining` endpoint receives no new requests.",
         )
         .or("Ready"),
+        zone(),
     ])
-    .planned(&["zone", "tags", "metadata"])
+    .planned(&["tags", "metadata"])
 }

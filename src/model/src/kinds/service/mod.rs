@@ -2,6 +2,8 @@
 //! document that is declared here too.
 
 pub(crate) mod balancing;
+pub(crate) mod credentials;
+pub(crate) mod failover;
 pub(super) mod fields;
 pub(crate) mod health_check;
 pub(crate) mod options;

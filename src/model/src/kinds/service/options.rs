@@ -1,13 +1,16 @@
 //! The settings of a service from feature level 21 on, which the released `ServiceSpec` lacks.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value, json};
 
+use super::{balancing, credentials, failover};
 use crate::limits::{APPLICATIONS_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL, SITES_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::document::Document;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
-use crate::spec::{ServiceSpec, Variable};
+use crate::spec::{BackendCredentials, Failover, ServiceSpec, Variable};
 use crate::{Kind, Name};
 
 /// The longest path in a `sockaddr_un`.
@@ -31,6 +34,9 @@ const OF_SERVERS: [&str; 10] = [
     "breaker",
 ];
 
+/// The fields that apply only to requests for endpoints.
+const OF_REQUESTS: [&str; 4] = ["fallback", "retryBuffer", "credentials", "grpcWeb"];
+
 /// The later settings of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceOptions {
@@ -48,6 +54,16 @@ pub struct ServiceOptions {
     pub closes_when_down: bool,
     /// The hostnames and URIs of which an endpoint's certificate must have one.
     pub alt_names: Vec<String>,
+    /// The field `fallback`.
+    pub failover: Option<Failover>,
+    /// The field `retryBuffer`.
+    pub kept_bytes_max: Option<usize>,
+    /// The field `credentials`.
+    pub credentials: Option<BackendCredentials>,
+    /// Whether gRPC-Web is translated.
+    pub translates_grpc_web: bool,
+    /// The zones of the fixed endpoints by address, if the service has `preferZone`.
+    pub zones: Option<BTreeMap<String, String>>,
 }
 
 /// A version of the PROXY protocol.
@@ -95,8 +111,18 @@ pub struct FallbackFile {
 }
 
 impl ServiceOptions {
-    /// Returns the service that receives the requests for missing files.
+    /// Returns true if an endpoint that registers itself would get secrets without permission.
+    pub fn refuses_registrations(&self) -> bool {
+        self.credentials
+            .as_ref()
+            .is_some_and(|credentials| !credentials.allows_registrations)
+    }
+
+    /// Returns the service that receives the requests which this one cannot serve.
     pub fn fallback_service(&self) -> Option<&Name> {
+        if let Some(failover) = &self.failover {
+            return Some(&failover.service);
+        }
         match self.files.as_ref()?.fallback.as_ref()? {
             Fallback::Service(name) => Some(name),
             Fallback::File(_) => None,
@@ -257,7 +283,11 @@ pub(crate) fn parse(
     // The parser of the older fields reports unknown ones.
     let object = cursor.object(&mut Report::default())?;
     let files = object.optional("files", |field| {
-        for other in OF_SERVERS.into_iter().filter_map(|name| object.get(name)) {
+        for other in OF_SERVERS
+            .into_iter()
+            .chain(OF_REQUESTS)
+            .filter_map(|name| object.get(name))
+        {
             other.fail(
                 report,
                 "cannot be combined with `files`; use another service as `files.fallback`",
@@ -291,7 +321,40 @@ pub(crate) fn parse(
     if let Some(check) = active.filter(|it| is_tcp && it.peek("type").is_none()) {
         report.warn(check.path(), "sends HTTP requests to the endpoints; set `type: TCP`, or `type: HTTP` if that is intended");
     }
+    for field in OF_REQUESTS
+        .into_iter()
+        .filter(|_| is_tcp)
+        .filter_map(|name| object.get(name))
+    {
+        field.fail(report, "does not apply to `protocol` tcp");
+    }
+    let failover = object.optional("fallback", |field| failover::parse(field, report));
+    let kept_bytes_max = object.optional("retryBuffer", |field| failover::buffer(field, report));
+    let credentials = object.optional("credentials", |field| credentials::parse(field, report))?;
+    if let Some(field) = object
+        .get("hostHeader")
+        .filter(|_| credentials.is_some() && sends_endpoint_host == Some(false))
+    {
+        field.fail(report, "must be Endpoint with `credentials`, because a client could otherwise send them to another site");
+    }
     let spec = spec?;
+    let translates_grpc_web =
+        object.optional("grpcWeb", |field| field.boolean(report))? == Some(true);
+    if translates_grpc_web && !is_tcp && !spec.protocol.carries_grpc() {
+        report.error(
+            "/grpcWeb",
+            "needs `protocol` h2c or h2, because the endpoints get gRPC",
+        );
+    }
+    let listed = object.list("endpoints", &mut Report::default());
+    let zones = listed
+        .iter()
+        .zip(&spec.endpoints)
+        .filter_map(|(field, endpoint)| {
+            let zone = field.peek("zone")?.string(report)?;
+            Some((endpoint.address.clone(), zone.to_owned()))
+        });
+    let zones = balancing::prefers_zone(&object).then_some(zones.collect());
     if is_tcp
         && spec
             .hash_on()
@@ -321,7 +384,12 @@ pub(crate) fn parse(
     Some(ServiceOptions {
         alt_names: alt_names(&object, report).unwrap_or_default(),
         files: files?,
-        sends_endpoint_host: sends_endpoint_host?,
+        sends_endpoint_host: sends_endpoint_host? || credentials.is_some(),
+        failover: failover?,
+        kept_bytes_max: kept_bytes_max?,
+        credentials,
+        translates_grpc_web,
+        zones,
         has_sockets,
         is_tcp,
         proxy_protocol: proxy_protocol?,

@@ -44,9 +44,9 @@ fn invalid_services_are_reported() {
             "from 1ms to 10m",
         ),
         (
-            json!({"endpoints": [{"address": "a:1", "zone": "z"}]}),
+            json!({"endpoints": [{"address": "a:1", "zone": []}]}),
             "/endpoints/0/zone",
-            "not supported yet",
+            "string",
         ),
         (
             json!({"endpoints": [{}]}),

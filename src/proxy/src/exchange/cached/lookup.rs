@@ -17,6 +17,7 @@ use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
 use crate::model::client_info::{is_claim, is_consumer_claim, is_spelled_like};
 use crate::model::overrides::{describes_target, overrides_method, overrides_path, remove_where};
+use crate::model::spec::Secret;
 use crate::model::spec::{CacheSettings, Filter, KeySettings};
 use crate::policy::{
     Audience, Caller, IdentityHeaders, NeededParameters, identity_by_rule, is_impersonal,
@@ -177,6 +178,19 @@ impl Lookup {
         context.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         append(&mut context, backend.service.id.name.as_str().as_bytes());
         append(&mut context, admitted.options.name.as_bytes());
+        // Other credentials may get another response.
+        let credentials = backend
+            .options
+            .and_then(|options| options.credentials.as_ref());
+        for (name, secret) in credentials
+            .iter()
+            .flat_map(|credentials| &credentials.headers)
+        {
+            if let Secret::Plain(text) = secret {
+                append(&mut context, name.as_ref());
+                append(&mut context, &Sha256::digest(text.as_bytes()));
+            }
+        }
         let filters = backend.all_filters().into_iter().flatten();
         // Policies set these too, and change without the route.
         for filter in filters.clone() {
@@ -198,13 +212,19 @@ impl Lookup {
             },
         );
         let callers = caller.callers();
-        let withheld = withheld_headers(chain, filters.clone());
+        let mut key_headers = chain
+            .iter()
+            .flat_map(|attached| routed.matched.snapshot.key_headers(&attached.name));
+        let mut withheld = withheld_headers(chain, filters.clone());
+        withheld.extend(key_headers.clone().cloned());
         // Other headers may be changed on purpose, so that several values share a copy.
         remove_where(&mut sent, |name| {
             !withheld.contains(name) && !may_be_credential(name)
         });
         let mut sent_parts = keyed_parts(&settings.key, &sent);
-        if is_keyed_by_caller(&settings.key, chain) {
+        if is_keyed_by_caller(&settings.key, chain)
+            || key_headers.any(|name| settings.key.keyed_headers.contains(name))
+        {
             append(&mut sent_parts, &described(callers));
         }
         Some(Box::new(Lookup {

@@ -94,7 +94,13 @@ pub(super) async fn forward_cached(
     let has_body = !matches!(request.body(), RequestBody::Empty);
     let bypasses = cache_bypass(request.method(), request.headers(), has_body).is_some();
     if !bypasses {
-        lookup.remove_ignored(&mut request, backend.session.as_ref().map(|it| it.name()))?;
+        lookup.remove_ignored(
+            &mut request,
+            backend
+                .session
+                .as_ref()
+                .and_then(|session| session.own_name()),
+        )?;
     }
     lookup.complete(&request);
     let headers = request.headers();

@@ -66,6 +66,10 @@ pub(crate) struct ExchangeRecord {
     pub(super) in_flight: Option<InFlight>,
     /// Whether the request is the gateway's own, and so is neither counted nor logged.
     is_background: bool,
+    /// Whether an endpoint may have acted on the request.
+    pub(super) may_be_processed: bool,
+    /// Whether the service is a fallback.
+    pub(super) is_passed_on: bool,
     failure: FailureFacts,
     /// The shape of a sampled request, until its status is known.
     pub(super) shape: Option<Box<PendingShape>>,
@@ -161,6 +165,8 @@ impl ExchangeRecord {
             outcome: Outcome::Failure,
             in_flight: None,
             is_background: false,
+            may_be_processed: false,
+            is_passed_on: false,
             failure: FailureFacts::new(),
             shape: None,
             trial: None,
@@ -218,6 +224,15 @@ impl ExchangeRecord {
     /// Records the service that the request is routed to.
     pub(crate) fn note_service(&mut self, service: &Arc<Service>) {
         self.service = Some(Arc::clone(service));
+    }
+
+    /// Frees the request's share of a service that has failed.
+    pub(super) fn leave_service(&mut self) {
+        self.end_call(false);
+        self.admission = None;
+        self.in_flight = None;
+        self.outcome = Outcome::Failure;
+        self.may_be_processed = false;
     }
 
     /// Records the authenticated caller.
@@ -481,6 +496,7 @@ impl ExchangeRecord {
         self.status == StatusCode::OK
             && self.method == "GET"
             && self.service.is_some()
+            && !self.is_passed_on
             && rule.rule.backend_refs.len() == 1
     }
 }

@@ -1,5 +1,6 @@
 //! The forwarding phase of an exchange, which tries endpoints until one responds.
 
+mod credentials;
 pub(crate) mod outcome;
 pub(crate) mod overload;
 mod retry;
@@ -8,7 +9,7 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response, StatusCode};
@@ -66,7 +67,16 @@ pub(super) async fn forward(
     let client_deadline = total.filter(|_| is_client_first);
     let retries =
         Retries::new(rule.retry.as_deref(), total, backend.speaks_http2()).within(admission);
-    let mut request = retries.keep(request);
+    let mut request = retries.keep(
+        request,
+        backend.options.and_then(|options| options.kept_bytes_max),
+    );
+    if let Some(secrets) = backend
+        .options
+        .and_then(|options| options.credentials.as_ref())
+    {
+        credentials::add(secrets, &mut request)?;
+    }
     let mut attempts = Attempts {
         connection,
         rule,
@@ -104,7 +114,17 @@ pub(super) async fn forward(
             false => Reuse::No,
         };
         record.in_flight = Upstreams::begin_request(service, &endpoint);
+        attempts.retries.has_alternative =
+            rule.retry.is_some() && upstreams.has_alternative(service, &endpoint, &tried);
         let step = attempts.once(&endpoint, request, reuse, record).await;
+        if let Some(reason) = attempts.retries.skipped.take() {
+            connection
+                .worker()
+                .metrics
+                .retries_skipped
+                .with_label_values(&[service.id.name.as_str(), reason])
+                .inc();
+        }
         let is_failure = matches!(record.outcome, Outcome::Failure);
         let seconds = record
             .upstream_seconds()
@@ -263,6 +283,7 @@ impl Attempts<'_> {
         match sent {
             Some(Ok(response)) => {
                 record.note_upstream(attempt_started);
+                record.may_be_processed |= !self.backend.fails_over_on(response.status());
                 let outcome = self.check().judge_response(endpoint, &response, client);
                 self.note_outcome(record, outcome);
                 self.handle_response(response, deadline, failed_request)
@@ -271,6 +292,11 @@ impl Attempts<'_> {
                 if let SendFailure::Protocol { source, .. } = &*error.failure {
                     record.log_bad_response(&source.detail());
                 }
+                record.may_be_processed |= !error.is_unsent
+                    && !matches!(
+                        error.failure.delivery(),
+                        Delivery::NotProcessed | Delivery::Rejected
+                    );
                 let is_excused = client.explains_failure(&error.failure);
                 self.note_failed(record, is_excused);
                 if error.is_of_endpoint() && !is_excused {
@@ -284,6 +310,7 @@ impl Attempts<'_> {
                 self.failed(&error.failure, progress.as_deref(), failed_request)
             }
             None => {
+                record.may_be_processed = true;
                 let started = record.started();
                 let is_of_guest = self.is_guests_timeout(deadline);
                 let is_to_blame = |sent| {
@@ -395,12 +422,17 @@ impl Attempts<'_> {
         {
             return Err(ProxyError::not_upgraded(name, response.status()));
         }
+        self.retries
+            .note_pause(&response, Instant::now, SystemTime::now);
         let random = || self.connection.worker().random();
         match self
             .retries
             .after_response(response.status(), failed_request, Instant::now, random)
         {
             Decision::NoRetry => Ok(Step::Responded((response, deadline))),
+            Decision::OutOfTime if self.backend.fails_over_on(response.status()) => {
+                Ok(Step::Responded((response, deadline)))
+            }
             // Drop the rest of the response instead of waiting for it. This closes its connection.
             Decision::Again(next) => {
                 self.is_unreachable = false;

@@ -15,6 +15,8 @@
 //! - A response with one of its `codes` is discarded and the request is retried, for all methods.
 //! - A failure after bytes were sent is retried for idempotent methods, and any other failure for
 //!   all methods.
+//! - After `Retry-After`, an endpoint that has already been tried must wait. If that would take too long,
+//!   the response is final.
 //! - `backoff` is the minimum wait before each retry. If the wait would end after the request's
 //!   deadline, there is no further attempt and the response is a timeout (Gateway API,
 //!   `timeouts.request`).
@@ -26,9 +28,10 @@
 //! buffered.
 
 use std::mem;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
+use http::header::RETRY_AFTER;
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 
 use crate::backoff::{Backoff, jittered};
 use crate::model::spec::Retry;
@@ -48,6 +51,8 @@ const RETRIES_NOT_PROCESSED: u32 = 16;
 const GROWTH_MAX: u32 = 10;
 /// The maximum backoff, unless the policy's minimum is longer.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The longest `Retry-After` that a request waits for.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The request from a failed attempt, if it is still available for a retry.
 #[derive(Debug)]
@@ -152,6 +157,12 @@ pub(crate) struct Retries<'a> {
     admission: Option<&'a Admission>,
     /// Whether the client caused the last failure. Such a retry is not charged to the retry budget.
     pub(crate) is_excused: bool,
+    /// Whether a usable endpoint has not been tried yet.
+    pub(crate) has_alternative: bool,
+    /// The latest end of a `Retry-After`.
+    paused_until: Option<Instant>,
+    /// The reason why a retry that the policy wants is impossible.
+    pub(crate) skipped: Option<&'static str>,
 }
 
 impl<'a> Retries<'a> {
@@ -168,6 +179,9 @@ impl<'a> Retries<'a> {
             reports_unprocessed: is_http2,
             admission: None,
             is_excused: false,
+            has_alternative: false,
+            paused_until: None,
+            skipped: None,
         }
     }
 
@@ -177,14 +191,21 @@ impl<'a> Retries<'a> {
     }
 
     /// Makes the request's body replayable if the request may be retried.
-    pub(crate) fn keep(&self, mut request: Box<Request<RequestBody>>) -> Box<Request<RequestBody>> {
+    pub(crate) fn keep(
+        &self,
+        mut request: Box<Request<RequestBody>>,
+        bytes_max: Option<usize>,
+    ) -> Box<Request<RequestBody>> {
         if self.policy.is_some() || self.reports_unprocessed || request.method().is_idempotent() {
             let body = mem::replace(request.body_mut(), RequestBody::Empty);
-            *request.body_mut() = body.keep(match self.policy {
-                _ if self.reports_unprocessed => Keep::Beginning,
-                Some(_) => Keep::Short,
-                None => Keep::Long,
-            });
+            *request.body_mut() = body.keep_up_to(
+                if self.reports_unprocessed {
+                    Keep::Beginning
+                } else {
+                    Keep::Long
+                },
+                bytes_max,
+            );
         }
         request
     }
@@ -208,6 +229,42 @@ impl<'a> Retries<'a> {
         } else {
             None
         }
+    }
+
+    /// Records the `Retry-After` of a response whose status is retried.
+    pub(crate) fn note_pause<B>(
+        &mut self,
+        response: &Response<B>,
+        now: impl FnOnce() -> Instant,
+        date: impl FnOnce() -> SystemTime,
+    ) {
+        if self
+            .policy
+            .is_some_and(|policy| policy.codes.contains(&response.status()))
+            && let Some(text) = response
+                .headers()
+                .get(RETRY_AFTER)
+                .and_then(|value| value.to_str().ok())
+        {
+            let seconds = text
+                .parse()
+                .ok()
+                .and_then(|seconds: f64| Duration::try_from_secs_f64(seconds.min(1e9)).ok());
+            let pause = seconds.or_else(|| {
+                httpdate::parse_http_date(text)
+                    .ok()?
+                    .duration_since(date())
+                    .ok()
+            });
+            self.paused_until = self
+                .paused_until
+                .max(pause.and_then(|pause| now().checked_add(pause)));
+        }
+    }
+
+    fn skip(&mut self, reason: &'static str, decision: Decision) -> Decision {
+        self.skipped = self.policy.map(|_| reason);
+        decision
     }
 
     /// Decides whether to retry after a response with `status`.
@@ -290,14 +347,24 @@ impl<'a> Retries<'a> {
             None => (RETRIES_DEFAULT, true),
         };
         let allowed = self.policy.map_or(allowed_always, |policy| policy.attempts);
-        if self.made >= allowed || !request.body().is_whole() {
+        if self.made >= allowed {
             return Decision::NoRetry;
+        }
+        if !request.body().is_whole() {
+            return self.skip("body", Decision::NoRetry);
+        }
+        let resumes_at = self.paused_until.filter(|_| !self.has_alternative);
+        if resumes_at.is_some_and(|at| {
+            at > now + PAUSE_MAX || self.deadline.is_some_and(|deadline| at >= deadline)
+        }) {
+            return self.skip("retry_after", Decision::NoRetry);
         }
         let wait = self.policy.map_or(Duration::ZERO, |policy| {
             wait(policy.backoff, self.made, random())
+                .max(resumes_at.unwrap_or(now).saturating_duration_since(now))
         });
         if self.deadline.is_some_and(|deadline| now + wait >= deadline) {
-            return Decision::OutOfTime;
+            return self.skip("deadline", Decision::OutOfTime);
         }
         if uses_budget
             && !self.is_excused
@@ -305,7 +372,7 @@ impl<'a> Retries<'a> {
                 .admission
                 .is_some_and(|admission| !admission.may_retry())
         {
-            return Decision::NoRetry;
+            return self.skip("budget", Decision::NoRetry);
         }
         self.made += 1;
         Decision::Again(Next {

@@ -5,6 +5,7 @@ mod auth_options;
 mod external_auth;
 pub(crate) mod identity;
 pub(crate) mod login;
+pub(super) mod resource_metadata;
 pub(super) mod service_call;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use self::identity::CallerHeaders;
 use self::login::renewal::{self, Renewed};
 use super::cached::lookup::Lookup;
 
+use super::failover::shaping;
 use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
 use super::respond::{Content, Reply};
@@ -33,8 +35,8 @@ use crate::model::client_info::X_FORWARDED_PROTO;
 use crate::model::overrides::{overrides_method, remove_where};
 use crate::model::spec::{ContentCoding, Cors, ErrorPage, FixedResponse, Place, PolicySpec};
 use crate::policy::{
-    Confinement, Grant, LimitState, Passed, Question, Reason, client_address, decide_confined,
-    hide, login_cookies,
+    Confinement, Grant, IdentityHeaders, LimitState, Passed, Question, Reason, client_address,
+    decide_confined, hide, login_cookies,
 };
 use crate::table::decision::{Decision, Obstacle, Target};
 use crate::table::{AttachedPolicy, Matched, RequestView, Snapshot, is_grpc};
@@ -164,8 +166,10 @@ impl Exchange<'_> {
         }
 
         let mut caller_headers = CallerHeaders::new(chain, matched, service, &mut head.headers);
-        self.scripts = Scripts::of(&matched.snapshot, chain);
+        let shaping = shaping(decision);
+        self.scripts = Scripts::of(&matched.snapshot, &shaping);
         if self.scripts.is_some()
+            || shaping.len() < chain.len()
             || chain
                 .iter()
                 .filter_map(AttachedPolicy::spec)
@@ -204,7 +208,15 @@ impl Exchange<'_> {
             removed: caller_headers.removed(),
         };
         let (checks, mut confinement) = (&connection.worker().checks, Confinement::default());
-        let decided = decide_confined(chain, &question, checks, &services, &mut confinement).await;
+        let decided = decide_confined(
+            chain,
+            &question,
+            checks,
+            &services,
+            &mut confinement,
+            &self.counted,
+        )
+        .await;
         let Passed {
             callers,
             hidden,
@@ -227,18 +239,30 @@ impl Exchange<'_> {
                 }
                 // gRPC calls get a gRPC status instead of the policy's response.
                 let is_grpc = is_grpc(&head.method, &head.headers);
+                let challenge = resource_metadata::challenge(routed, chain, head, &mut refusal);
                 return Err(match refusal.reason {
                     Reason::Denied(response) if !is_grpc => denied(*response).into(),
                     Reason::Responds(response) if !is_grpc => {
                         fixed(&response, &routed.variables(head, record, None)).into()
                     }
-                    reason => ProxyError::refused_by_policy(&refusal.policy, &reason).into(),
+                    reason => ProxyError::refused_by_policy(&refusal.policy, &reason)
+                        .with_challenge(challenge)
+                        .into(),
                 });
             }
         };
         response_headers.cookies.extend(cookies);
         renewed.add_access_token(&mut claim_headers);
-        response_headers.limits = limits;
+        response_headers.limits.extend(limits);
+        if shaping.len() < chain.len() {
+            let own = IdentityHeaders::of(&matched.snapshot, &shaping, None);
+            let all = IdentityHeaders::of(&matched.snapshot, chain, None);
+            let has_login = shaping
+                .iter()
+                .any(|attached| matched.snapshot.login(&attached.name).is_some());
+            claim_headers
+                .retain(|(name, _)| own.contains(name) || (has_login && !all.contains(name)));
+        }
         if let Some(caller) = callers.first() {
             record.note_caller(caller);
             let sessions = login::refusals::sessions_of(routed, chain).filter_map(|sessions| {
@@ -261,8 +285,10 @@ impl Exchange<'_> {
         caller_headers.confinement = confinement;
         caller_headers.accept(callers, claim_headers, &mut head.headers);
         if let Some(backend) = backend {
-            backend.add_modifiers(chain);
-            self.cache = Lookup::begin(routed, chain, head, backend, &caller_headers, keyed);
+            backend.add_modifiers(&shaping);
+            if !backend.has_failed_over {
+                self.cache = Lookup::begin(routed, chain, head, backend, &caller_headers, keyed);
+            }
         }
         self.caller = Some(Box::new(caller_headers));
         Ok(())

@@ -102,7 +102,7 @@ impl ServiceCall<'_> {
         let certificate = self.matched.snapshot.client_certificate(service);
         let certificate = certificate.map_err(|_| CallError::NoCertificate)?;
         let upstreams = &self.worker.upstreams;
-        upstreams.follow_starts(service, &self.matched.snapshot);
+        self.worker.follow(service, &self.matched.snapshot);
         let check = PassiveCheck::of(self.worker, &self.matched.snapshot, service);
         let connect_timeout = service.spec.connect_timeout;
         let mut tried = Vec::new();

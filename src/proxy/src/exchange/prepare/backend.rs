@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::header::HOST;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::first_report::await_first_report;
 use super::session::Session;
@@ -40,7 +40,9 @@ pub(crate) struct Backend<'a> {
     /// The policies of the request.
     pub(crate) policies: &'a [AttachedPolicy],
     /// The service's later settings.
-    options: Option<&'a ServiceOptions>,
+    pub(crate) options: Option<&'a ServiceOptions>,
+    /// Whether the endpoints of another service have failed to serve the request.
+    pub(crate) has_failed_over: bool,
     rare: Option<Box<Rare<'a>>>,
 }
 
@@ -74,6 +76,7 @@ impl DetachedBackend {
             rule_filters: Cow::Owned(self.filters),
             filters: Cow::Borrowed(&[]),
             policies: &[],
+            has_failed_over: false,
             session: None,
             key: self.key,
             sub_path: None,
@@ -102,6 +105,7 @@ impl<'a> Backend<'a> {
             sub_path: None,
             policies: &decision.policies,
             options: target.options,
+            has_failed_over: target.has_failed_over,
             rare: None,
         })
     }
@@ -148,7 +152,24 @@ impl<'a> Backend<'a> {
 
     /// Returns true if each attempt must have its endpoint's address as `Host`.
     pub(crate) fn names_endpoint(&self) -> bool {
-        self.options.is_some() && names_endpoint(self.matched, &self.service, self.all_filters())
+        // A filter's host is meant for the first service.
+        self.options.is_some()
+            && names_endpoint(
+                self.matched,
+                &self.service,
+                if self.has_failed_over {
+                    [&[], &[]]
+                } else {
+                    self.all_filters()
+                },
+            )
+    }
+
+    /// Returns true if a response with this status leads to the service's fallback.
+    pub(crate) fn fails_over_on(&self, status: StatusCode) -> bool {
+        self.options
+            .and_then(|options| options.failover.as_ref())
+            .is_some_and(|failover| failover.codes.contains(&status.as_u16()))
     }
 
     /// Puts the header modifiers of policies before the filters. Those of a service's policies come
@@ -203,8 +224,10 @@ impl<'a> Backend<'a> {
             let key = variables.get(variable).filter(|key| !key.is_empty());
             self.key = key.map(|key| stable_hash(&key));
         }
-        let upstreams = &variables.connection.worker().upstreams;
-        upstreams.follow_starts(&self.service, &self.matched.snapshot);
+        variables
+            .connection
+            .worker()
+            .follow(&self.service, &self.matched.snapshot);
         self.sub_path = SubPath::of(self.all_filters(), variables.matched);
     }
 
@@ -238,7 +261,7 @@ pub(crate) fn choose_backend<'a>(
     (index, session)
 }
 
-/// Returns true if a service has `hostHeader: Endpoint`, and none of `filters` sets the host.
+/// Returns true if a service has credentials, or has `hostHeader: Endpoint` and none of `filters` sets the host.
 pub(crate) fn names_endpoint(
     matched: &Matched,
     service: &Service,
@@ -249,7 +272,10 @@ pub(crate) fn names_endpoint(
             || filter::names_request_field(filters, &HOST)
     };
     let options = matched.snapshot.service_options(&service.id.name);
-    options.is_some_and(|it| it.sends_endpoint_host) && !filters.into_iter().any(sets_host)
+    options.is_some_and(|options| {
+        options.credentials.is_some()
+            || (options.sends_endpoint_host && !filters.into_iter().any(sets_host))
+    })
 }
 
 pub(crate) fn set_host(headers: &mut HeaderMap, endpoint: &Endpoint) {

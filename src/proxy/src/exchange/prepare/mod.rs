@@ -128,7 +128,7 @@ pub(super) fn prepare(
             }
         };
         // A request with an optional upgrade is still mirrored, without the upgrade.
-        if !upgrade.as_ref().is_some_and(Upgrade::is_needed) {
+        if !upgrade.as_ref().is_some_and(Upgrade::is_needed) && !backend.has_failed_over {
             let before = |place| {
                 let (earlier, mut copy) = (filters.get(..place)?, untouched.clone()?);
                 if mirror::follows_query(matched, earlier) {

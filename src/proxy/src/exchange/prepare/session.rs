@@ -5,6 +5,8 @@
 //! service and the name of the cookie or header. The mask is derived from the tag, so a token shows
 //! neither the address nor whether two clients share an endpoint. Both use SipHash-2-4 with the
 //! cluster's secret. Nodes of all versions must accept each other's tokens.
+//!
+//! If the backend uses the same cookie or header, the client gets `TOKEN~VALUE`, and the backend only its value.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -14,28 +16,33 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use http::header::SET_COOKIE;
+use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
 use siphasher::sip::SipHasher24;
 
 use super::backend::Backend;
 use crate::connection::ClientConnection;
 use crate::model::client_info::X_FORWARDED_PROTO;
-use crate::model::limits::SHARES_LEVEL;
+use crate::model::limits::{FAILOVER_LEVEL, SHARES_LEVEL};
 use crate::model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
 use crate::model::{Name, Timestamp};
-use crate::policy::cookie_values;
+use crate::policy::{cookie_value, cookie_values};
 use crate::table::Matched;
 use crate::upstream::Endpoint;
 
 /// The number of cookies with the session's name that are tried. Several paths can each have one.
 const COOKIES_MAX: usize = 4;
+const TOKEN_BYTES: usize = 32;
 
 /// The session of one request.
 pub(crate) struct Session<'a> {
     signer: Signer<'a>,
     is_https: bool,
     pin: Option<Pin>,
+    /// Whether all nodes can read a token that wraps the backend's value.
+    may_wrap: bool,
+    /// The backend's value in the request.
+    inner: Option<Vec<u8>>,
     /// The hash of the endpoint that responded.
     responder: Cell<Option<u64>>,
 }
@@ -76,7 +83,7 @@ impl<'a> Session<'a> {
             std::mem::swap(&mut signer, other);
         }
         let pin = |signer: &Signer<'_>, token: &[u8], is_renamed| {
-            let token = signer.open(token)?;
+            let token = signer.open(split(token).0)?;
             let mut backends = matched.rule.rule.backend_refs.iter().enumerate();
             let (backend, reference) = backends.find(|(_, it)| signer.is_for(&token, &it.name))?;
             let service = matched.snapshot.service(&reference.name)?;
@@ -102,11 +109,18 @@ impl<'a> Session<'a> {
                 .and_then(|it| pin(&signer, it.as_bytes(), false)),
         };
         Some(Box::new(Session {
+            inner: None,
+            may_wrap: matched.snapshot.feature_level() >= FAILOVER_LEVEL,
             signer,
             is_https: (headers.get(X_FORWARDED_PROTO)).is_some_and(|scheme| scheme == "https"),
             pin,
             responder: Cell::new(None),
         }))
+    }
+
+    /// Gives the request the backend's own value back.
+    pub(crate) fn restore(&mut self, headers: &mut HeaderMap) {
+        self.inner = self.signer.restore(headers);
     }
 
     /// Returns the index of the session's backend.
@@ -118,9 +132,9 @@ impl<'a> Session<'a> {
         self.pin.as_ref().map(|pin| Rc::clone(&pin.endpoint))
     }
 
-    /// Returns the name of the cookie or header.
-    pub(crate) fn name(&self) -> &str {
-        &self.signer.name
+    /// Returns the name of the cookie or header, unless it has the backend's value.
+    pub(crate) fn own_name(&self) -> Option<&str> {
+        self.inner.is_none().then_some(&self.signer.name)
     }
 
     /// Gives a client whose response is from the cache an endpoint, and so a version of the application.
@@ -158,27 +172,65 @@ impl<'a> Session<'a> {
             .pin
             .as_ref()
             .filter(|it| it.endpoint.hash() == endpoint);
-        let token = || {
+        let wrapped = |inner: Option<&[u8]>| {
             let issued_at = kept.map_or_else(unix_seconds, |pin| pin.issued_at);
-            self.signer.seal(service, endpoint, issued_at)
+            let mut value = self.signer.seal(service, endpoint, issued_at).into_bytes();
+            value.extend(inner.into_iter().flat_map(|inner| b"~".iter().chain(inner)));
+            value
+        };
+        let name = &*self.signer.name;
+        let cookie = |inner: Option<&[u8]>, attributes: &str| {
+            HeaderValue::try_from(
+                [
+                    name.as_bytes(),
+                    b"=",
+                    &wrapped(inner),
+                    attributes.as_bytes(),
+                ]
+                .concat(),
+            )
         };
         match &self.signer.settings.carrier {
-            SessionCarrier::Cookie { .. } if kept.is_some_and(|pin| !pin.is_renamed) => {}
             SessionCarrier::Cookie { attributes, .. } => {
-                let name = &self.signer.name;
+                let mut is_set = kept.is_some_and(|pin| !pin.is_renamed);
+                for (_, line) in headers
+                    .iter_mut()
+                    .filter(|(header, _)| self.may_wrap && *header == SET_COOKIE)
+                {
+                    // The backend's attributes follow its value, and stay.
+                    if let Some(Ok(new)) =
+                        cookie_value(line.as_bytes(), name).map(|rest| cookie(Some(rest), ""))
+                    {
+                        *line = new;
+                        is_set = true;
+                    }
+                }
                 let secure = if self.is_https { "; Secure" } else { "" };
-                let cookie =
-                    HeaderValue::try_from(format!("{name}={}{attributes}{secure}", token()));
-                if let Ok(cookie) = cookie {
-                    headers.append(SET_COOKIE, cookie);
+                if !is_set
+                    && let Ok(new) = cookie(self.inner.as_deref(), &format!("{attributes}{secure}"))
+                {
+                    headers.append(SET_COOKIE, new);
                 }
             }
             SessionCarrier::Header(name) => {
-                if let Ok(token) = HeaderValue::try_from(token()) {
-                    headers.insert(name, token);
+                let own = headers
+                    .get(name)
+                    .filter(|_| self.may_wrap)
+                    .map(HeaderValue::as_bytes);
+                if let Ok(value) = HeaderValue::try_from(wrapped(own.or(self.inner.as_deref()))) {
+                    headers.insert(name, value);
                 }
             }
         }
+    }
+}
+
+/// Splits a client's value into the token, and the backend's value if it has one.
+fn split(value: &[u8]) -> (&[u8], Option<&[u8]>) {
+    match value.split_at_checked(TOKEN_BYTES) {
+        // The time at the start of a token has leading zeros.
+        Some((token, [b'~', inner @ ..])) if token.starts_with(b"AAAA") => (token, Some(inner)),
+        _ => (value, None),
     }
 }
 
@@ -197,6 +249,29 @@ struct Signer<'a> {
 }
 
 impl Signer<'_> {
+    /// Restores and returns the backend's value, even if its token has expired.
+    fn restore(&self, headers: &mut HeaderMap) -> Option<Vec<u8>> {
+        if let SessionCarrier::Header(name) = &self.settings.carrier {
+            let inner = split(headers.get(name)?.as_bytes()).1?.to_vec();
+            headers.insert(name, HeaderValue::from_bytes(&inner).ok()?);
+            return Some(inner);
+        }
+        let inner = cookie_values(headers, &self.name)
+            .find_map(|value| split(value).1)?
+            .to_vec();
+        let cookies = headers
+            .get_all(COOKIE)
+            .iter()
+            .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let restored = cookies.filter_map(|cookie| match cookie_value(cookie, &self.name) {
+            Some(value) => Some([self.name.as_bytes(), b"=", split(value).1?].concat()),
+            None => Some(cookie.trim_ascii().to_vec()),
+        });
+        let line = Vec::from_iter(restored).join(&b"; "[..]);
+        headers.insert(COOKIE, HeaderValue::try_from(line).ok()?);
+        Some(inner)
+    }
+
     fn seal(&self, service: &Name, endpoint: u64, issued_at: u64) -> String {
         let tag = self.tag(service, endpoint, issued_at);
         let numbers = [issued_at, endpoint ^ self.mask(tag), tag].map(u64::to_be_bytes);

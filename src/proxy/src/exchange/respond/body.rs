@@ -19,6 +19,7 @@ use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
 use crate::model::spec::ContentCoding;
 
+use crate::exchange::grpc_web::WebCall;
 use crate::upstream::{ExchangeError, UpstreamBody};
 use crate::wire::Trailers;
 
@@ -59,6 +60,7 @@ pub(crate) struct ResponseBody {
     trailers: Trailers,
     deadline: Option<Pin<Box<Sleep>>>,
     turn: Turn,
+    web_call: Option<WebCall>,
     /// The record of the exchange, or `None` if the exchange continues as a tunnel.
     record: Option<Box<ExchangeRecord>>,
 }
@@ -149,6 +151,7 @@ impl ResponseBody {
             trailers: Trailers::OfHead,
             deadline: None,
             turn: Turn(0),
+            web_call: None,
             record: Some(record),
         }
     }
@@ -160,6 +163,7 @@ impl ResponseBody {
             trailers: Trailers::OfHead,
             deadline: None,
             turn: Turn(0),
+            web_call: None,
             record: None,
         }
     }
@@ -178,6 +182,7 @@ impl ResponseBody {
                 trailers,
                 deadline: None,
                 turn: Turn(0),
+                web_call: None,
                 record: Some(record),
             };
         }
@@ -187,6 +192,7 @@ impl ResponseBody {
             trailers,
             deadline,
             turn: Turn(0),
+            web_call: None,
             record: Some(record),
         }
     }
@@ -228,6 +234,23 @@ impl ResponseBody {
             other => other,
         };
         self
+    }
+
+    /// Sends the messages and the trailers as gRPC-Web.
+    pub(crate) fn encode_for(&mut self, call: WebCall) {
+        if let Source::Whole(bytes) = &self.source {
+            self.source = Source::Streamed(Streamed::Buffered(bytes.clone()));
+        }
+        self.web_call = Some(call);
+        self.trailers = Trailers::OfGrpc;
+    }
+
+    #[inline]
+    fn encoded(&self, frame: Frame<Bytes>) -> Frame<Bytes> {
+        match self.web_call {
+            Some(call) => call.encode(frame),
+            None => frame,
+        }
     }
 
     fn add_bytes(&mut self, bytes: usize) {
@@ -278,7 +301,7 @@ impl ResponseBody {
             } else {
                 grpc::late()
             };
-            return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+            return Poll::Ready(Some(Ok(self.encoded(Frame::trailers(trailers)))));
         }
         self.source = Source::Failed(error);
         cx.waker().wake_by_ref();
@@ -356,7 +379,7 @@ impl Body for ResponseBody {
                 if is_last {
                     this.source = Source::Nothing;
                 }
-                Poll::Ready(Some(Ok(frame)))
+                Poll::Ready(Some(Ok(this.encoded(frame))))
             }
             Poll::Pending => {
                 this.turn = Turn(0);
@@ -384,8 +407,8 @@ impl Body for ResponseBody {
         match &self.source {
             Source::Nothing => SizeHint::with_exact(0),
             Source::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Source::Streamed(body) => body.size_hint(),
-            Source::Compressed(_) | Source::Failed(_) => SizeHint::default(),
+            Source::Streamed(body) if self.web_call.is_none() => body.size_hint(),
+            Source::Streamed(_) | Source::Compressed(_) | Source::Failed(_) => SizeHint::default(),
         }
     }
 }

@@ -13,6 +13,8 @@
 //! purge ROUTE YAML          Purges the responses that the selector covers.
 //! trust                     Makes the client a trusted proxy for the whole case.
 //! cleartext                 Skips the case over HTTP/3, because it needs HTTP/1.1 without TLS.
+//! sessions LEVEL            Creates the secret of sessions, at this feature level.
+//! token NAME CLAIMS         Keeps a JWT that is signed with `{32 bytes}`.
 //! team YAML                 Creates a team's account with this scope.
 //! memory BYTES              Sets `cache.memory`.
 //! lease ID SECONDS          Confirms the membership of an ephemeral node.
@@ -36,6 +38,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::hmac;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use raftgate_testing::wait::Deadline;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;
@@ -45,6 +49,7 @@ use super::gateway::{Backend, Gateway, block_until, field, service};
 use super::http3::is_relayed;
 use super::node::{sealed, yaml};
 use super::notation::{Parts, items, meets};
+use super::sessions::enable_sessions;
 use crate::ListenerOptions;
 use crate::model::Kind;
 
@@ -88,6 +93,16 @@ pub(super) fn guards_cannot_be_walked_around() {
     run(include_str!("places.script"));
 }
 
+#[test]
+pub(super) fn services_fail_over_and_keep_their_credentials() {
+    run(include_str!("failover.script"));
+}
+
+#[test]
+fn clients_of_apis_log_in_and_keep_their_sessions() {
+    run(include_str!("api_clients.script"));
+}
+
 fn run(script: &str) {
     let services = ["s", "t"].map(Service::start);
     let mut paragraphs = script.split("\n\n");
@@ -117,6 +132,17 @@ fn statements(paragraph: &str) -> Vec<String> {
         }
     }
     statements
+}
+
+fn token(claims: &str) -> String {
+    let message = [json!({"alg": "HS256"}), yaml(claims)]
+        .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
+    let signature = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, &[b'x'; 32]),
+        message.as_bytes(),
+    );
+    format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
 }
 
 /// Splits off the first word.
@@ -224,6 +250,10 @@ impl Case<'_> {
                 self.gateway.purge(first, selector);
             }
             "trust" | "cleartext" => {}
+            "sessions" => enable_sessions(&mut self.gateway, first.parse().unwrap()),
+            "token" => {
+                self.kept.insert(first.to_owned(), token(rest));
+            }
             "team" => self.gateway.add_team(arguments),
             "memory" => self.gateway.set_cache_memory(first.parse().unwrap()),
             "lease" => {

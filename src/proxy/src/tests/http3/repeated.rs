@@ -85,7 +85,7 @@ over_http3! {
         a_try_that_takes_too_long_is_retried_for_idempotent_methods_alone
         retry_delays_respect_the_backoff_and_the_requests_deadline
         tries_end_with_the_requests_deadline
-        a_body_is_replayed_up_to_64_kib
+        a_body_is_replayed_up_to_1_mib
         an_unstarted_body_can_be_retried_whatever_its_length
         a_partly_sent_body_continues_on_the_next_try
         the_access_log_counts_the_tries
@@ -218,6 +218,7 @@ over_http3! {
     dialogue {
         the_cache_stores_and_renews_responses
         the_cache_keeps_requests_apart
+        services_fail_over_and_keep_their_credentials
         a_policy_chooses_the_key_and_the_lifetimes
         scripts_change_requests_and_responses
         policies_have_the_fields_for_kubernetes

@@ -6,7 +6,7 @@ Policy:
   listeners: [["*"]]
   appliesTo: generated
   addresses: [{allow: [10.0.0.0/8]}, {deny: [192.0.2.0/24]}]
-  respond: [{statusCode: 451}, {statusCode: 451, exemptAddresses: [10.0.0.0/8]}, {statusCode: 202}]
+  respond: [{statusCode: 429}, {statusCode: 429, exemptAddresses: [10.0.0.0/8]}, {statusCode: 202}]
   rateLimit: [{requests: 1000000, per: 1s}]
   authentication: generated
   externalAuth: [{backendRef: {name: auth}, timeout: 30s}]
@@ -28,10 +28,11 @@ Policy.appliesTo:
   paths: [[/a], [/a, /b/a], [/b]]
   exceptPaths: [[/a/b], [/b/b]]
 Policy.authentication:
-  apiKey: [{}, {forward: true}]
+  apiKey: [{}, {forward: true}, {headers: [Authorization, X-API-Key]}]
   basic: [{}]
   jwt: &provider "excused: it needs a provider, and is the same step as `apiKey`"
   oidc: *provider
+  resourceMetadata: *provider
   allowedHosts: *provider
   certificate: [{}]
   anonymous: [false, false, true]

@@ -50,6 +50,8 @@ fn plain_rule(match_type: &str, path: &str) -> Value {
 pub(super) struct Generator {
     pub(super) random: Rng,
     pub(super) backends: [SocketAddr; 2],
+    /// The first backend behind a server for HTTP/2.
+    pub(super) http2_backend: SocketAddr,
 }
 
 impl Generator {
@@ -128,7 +130,10 @@ impl Generator {
                 json!({"enabled": self.chance(80), "groups": ["staff"], "apiKeys": [{"name": "k", "key": {"secretDigest": name, "hash": hash}}]})
             }
             (_, "files") => json!({"files": self.object("Service.files", 50, &[("root", 100)])}),
-            (Kind::Service, _) if self.chance(10) => service(&[]),
+            (Kind::Service, _) if self.chance(15) => service(&[]),
+            (_, "s0") if self.chance(25) => {
+                json!({"protocol": "h2c", "grpcWeb": true, "endpoints": [self.http2_backend]})
+            }
             (Kind::Service, _) => service(&[self.backends[usize::from(name == "s1")]]),
             (Kind::Policy, _) => self.object(
                 "Policy",
@@ -156,6 +161,12 @@ impl Generator {
                 &[("rules", 100), ("policies", 45), ("hostnames", 25)],
             ),
         };
+        if name == "s0" && self.chance(40) {
+            spec["fallback"] = json!({"service": "s1"});
+        }
+        if matches!(name, "s0" | "s1") && self.chance(20) {
+            spec["credentials"] = json!({"headers": {"x-secret": name}});
+        }
         if kind == Kind::Service && self.chance(25) {
             spec["policies"] = self.example("Route", "policies").unwrap();
         }

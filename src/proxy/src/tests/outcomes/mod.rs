@@ -52,7 +52,13 @@ fn run(seed: u64, counts: &mut Counts) {
         fs::write(directory.path().join(file), "file").unwrap();
     }
     gateway.set_directory(directory.path());
+    let mut adapter = Gateway::start(
+        ListenerOptions::default(),
+        &[(Kind::Service, "s", service(&[s0.address]))],
+    );
+    adapter.put_yaml(Kind::Route, "r", "{rules: [{backendRefs: [{name: s}]}]}");
     let mut generator = Generator {
+        http2_backend: adapter.address,
         random: Rng::with_seed(seed),
         backends: [s0.address, s1.address],
     };
@@ -103,6 +109,7 @@ fn run(seed: u64, counts: &mut Counts) {
                 exchange.explanation(),
                 exchange.prediction(&edit, before),
                 exchange.places(),
+                exchange.credentials(),
                 exchange.loss(&edit, before),
                 exchange.hole(&edit, before),
                 exchange.privacy(is_shared),
@@ -148,6 +155,9 @@ pub(super) fn decisions_and_findings_agree_with_real_requests() {
         "loss",
         "hole",
         "own copy",
+        "credential",
+        "fallback",
+        "gRPC-Web",
     ] {
         assert!(
             seeds.clone().count() < 80 || counts.contains_key(situation),

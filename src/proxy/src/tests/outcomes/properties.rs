@@ -175,7 +175,11 @@ impl Exchange<'_> {
             }
             (_, Ending::Endpoints, Some(target)) => {
                 let expected = (
-                    matched.host_for(Some(target)).unwrap_or(host),
+                    if target.fixes_host() {
+                        self.received()?.0
+                    } else {
+                        matched.host_for(Some(target)).unwrap_or(host)
+                    },
                     &*matched.path_for(target, path),
                 );
                 self.header("x-service") == Some(target.service.id.name.as_str())
@@ -298,15 +302,36 @@ impl Exchange<'_> {
         }
     }
 
+    /// Checks that a backend gets no other credential than its own.
+    pub(super) fn credentials(&self) -> Checked {
+        let is_passed_on = self.matched().is_some_and(|matched| {
+            matched
+                .rule
+                .rule
+                .backend_refs
+                .iter()
+                .all(|backend| backend.name.as_str() == "s0")
+        });
+        match self.header("x-service").zip(self.header("x-secret")) {
+            Some(("s1", "" | "s1")) if is_passed_on => Ok("fallback"),
+            None if self.observed.response.contains("grpc-web") => Ok("gRPC-Web"),
+            None | Some((_, "")) => Ok(""),
+            Some((service, secret)) if service == secret => Ok("credential"),
+            Some((service, secret)) => Err(format!("{service} has got the credential of {secret}")),
+        }
+    }
+
     fn has_opened(&self, before: &Observed) -> bool {
         self.request.caller == STRANGER
-            && matches!(before.outcome, Outcome::Own(401 | 403 | 451))
+            && matches!(before.outcome, Outcome::Own(401 | 403 | 429))
             && self.observed.outcome == Outcome::Reached
     }
 
     /// Checks that a request which a guard has refused, and which now gets through, was reported.
     pub(super) fn loss(&self, edit: &Edit<'_>, before: &Observed) -> Checked {
-        if !self.has_opened(before) || self.is_weighted(edit.old) {
+        // A call is refused only on its way to the guarded backend.
+        let has_left = before.response.contains("only with gRPC") && self.received().is_none();
+        if !self.has_opened(before) || has_left || self.is_weighted(edit.old) {
             return Ok("");
         }
         let is_reported =

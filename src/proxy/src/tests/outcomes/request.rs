@@ -64,8 +64,8 @@ impl Outcome {
 pub(super) fn recorder(name: &'static str, cache_control: &'static str) -> Backend {
     Backend::with(move |_, seen, stream| {
         let target = seen.bytes.split(' ').nth(1).unwrap();
-        let [host, caller] =
-            ["host", "referer"].map(|name| field(&seen.bytes, name).unwrap_or_default());
+        let [host, caller, secret] = ["host", "referer", "x-secret"]
+            .map(|name| field(&seen.bytes, name).unwrap_or_default());
         let has_identity = field(&seen.bytes, "x-consumer").is_some()
             || field(&seen.bytes, "x-api-key") == Some(caller);
         let owner = if has_identity { caller } else { "anybody" };
@@ -75,7 +75,7 @@ pub(super) fn recorder(name: &'static str, cache_control: &'static str) -> Backe
             200
         };
         let response = format!(
-            "HTTP/1.1 {status} Any\r\nContent-Length: 0\r\nCache-Control: {cache_control}\r\nX-Service: {name}\r\nX-Host: {host}\r\nX-Target: {target}\r\nX-Made-For: {owner}\r\n\r\n"
+            "HTTP/1.1 {status} Any\r\nContent-Length: 0\r\nCache-Control: {cache_control}\r\nX-Service: {name}\r\nX-Host: {host}\r\nX-Target: {target}\r\nX-Secret: {secret}\r\nX-Made-For: {owner}\r\n\r\n"
         );
         stream.write_all(response.as_bytes()).is_ok()
     })
@@ -184,6 +184,17 @@ impl Request {
             self.method
         ));
         let outcome = match status(&response) {
+            200 if let Some(code) = field(&response, "grpc-status") => Outcome::Own(match code {
+                "16" => 401,
+                "7" => 403,
+                "12" => 404,
+                "8" if response.contains("itself") => 429,
+                "8" => 413,
+                "14" if response.contains("configuration_error") => 500,
+                "14" => 503,
+                _ if response.contains("request_denied") => 202,
+                _ => 400,
+            }),
             200 | 301 => Outcome::Reached,
             404 if response.contains("no such file") => Outcome::Reached,
             302 => Outcome::Redirected(field(&response, "location").unwrap().to_owned()),

@@ -239,3 +239,24 @@
 - object Service edge-raftgate /spec/loadBalancerSourceRanges => 192.0.2.0/24
 - delete ConfigMap edge
 - object Service edge-raftgate /spec/loadBalancerSourceRanges => 192.0.2.0/24
+---
+# A BackendPolicy has a fallback and sealed credentials. A cycle is refused.
+- settings: {policies: {}}
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
+- HTTPRoute app: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}
+- BackendPolicy first:
+    targetRefs: [{kind: Service, name: web}]
+    fallback: {service: "admin:80"}
+    grpcWeb: true
+    credentials: {headers: {X-Key: {secretKeyRef: {name: keys, key: a}}}}
+- GET http://shop.test/ => 500
+- LabelledSecret keys: {a: hunter2}
+- resource Service k8s_shop_web_80 => secretDigest
+- resource Service k8s_shop_web_80 => no hunter2
+- resource Service k8s_shop_web_80 /protocol == h2c
+- resource Service k8s_shop_web_80 /fallback/service == k8s_shop_admin_80
+- object BackendPolicy first /status/conditions/0/status == True
+- patch Service admin: {spec: {trafficDistribution: PreferSameZone}}
+- resource Service k8s_shop_admin_80 /loadBalancing/preferZone == true
+- BackendPolicy second: {targetRefs: [{kind: Service, name: admin}], fallback: {service: "web:80"}}
+- object BackendPolicy second /status/conditions/0/reason == FallbackCycle

@@ -192,11 +192,14 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
             .as_ref()
             .is_some_and(|method| is_bearer(&method.header))
     }) && jwt.iter().any(|method| is_bearer(&method.header))
+        && object
+            .get("apiKey")
+            .is_some_and(|method| method.peek("headers").is_none())
     {
         cursor.fail(
             report,
             "`apiKey` and `jwt` both look for a bearer token in `Authorization`: use a \
-                 different header for one of them",
+                 different header for one of them, or write `headers: [Authorization]` in `apiKey`",
         );
     }
     if ["apiKey", "basic", "jwt", "oidc", "certificate"]
@@ -222,7 +225,9 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
 
 fn api_key(cursor: &Cursor<'_>, report: &mut Report) -> Option<ApiKeyMethod> {
     let object = cursor.object(report)?;
-    let header = object.read("header", header_name, report);
+    let listed =
+        super::bearer::key_headers(cursor, report).and_then(|names| names.into_iter().next());
+    let header = listed.or_else(|| object.read("header", header_name, report));
     let query_param = object.optional("queryParam", |field| field.string(report).map(Box::from));
     let forward = object.boolean("forward", report);
     Some(ApiKeyMethod {

@@ -41,7 +41,7 @@ const REDIRECTS: [StatusCode; 5] = [
 ];
 
 /// Hop-by-hop and framing headers (RFC 9110 §7.6.1, RFC 9112 §6), which only the gateway may set.
-const RESERVED_HEADERS: [&str; 8] = [
+pub(crate) const RESERVED_HEADERS: [&str; 8] = [
     "connection",
     "content-length",
     "keep-alive",

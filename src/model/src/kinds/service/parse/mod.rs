@@ -37,7 +37,9 @@ pub(crate) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<Servic
     let load_balancing = object
         .get("loadBalancing")
         .and_then(|field| balancing::parse(&field, endpoints.len(), report))
-        .filter(|settings| *settings != LoadBalancing::default());
+        .filter(|settings| {
+            *settings != LoadBalancing::default() || balancing::prefers_zone(&object)
+        });
     let connect_timeout = object.duration("connectTimeout", report);
     let health_check = object.optional("healthCheck", |field| {
         health_check::health_check(field, protocol, report).map(Arc::new)

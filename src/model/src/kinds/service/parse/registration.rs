@@ -16,6 +16,7 @@ pub(crate) fn registration(cursor: &Cursor<'_>, report: &mut Report) -> Option<R
     let ttl = object.duration("ttl", report);
     let weight = object.integer("weight", report);
     let is_draining = object.choice("status", &STATUSES, report);
+    object.optional("zone", |field| field.string(report))?;
     let address = object.read("address", reachable, report);
     Some(Registration {
         address: address?,

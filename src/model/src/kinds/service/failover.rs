@@ -1,0 +1,61 @@
+//! A service's `fallback` and `retryBuffer`.
+
+use crate::limits::FAILOVER_LEVEL;
+use crate::schema::cursor::Cursor;
+use crate::schema::report::Report;
+use crate::schema::{Field, Type};
+use crate::{Kind, Name};
+
+/// The share of a worker's buffers that long bodies may take.
+const BUFFER_BYTES_MAX: usize = 32 << 20;
+
+/// The service that gets the requests which the endpoints cannot serve.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failover {
+    /// The other service.
+    pub service: Name,
+    /// The statuses of an endpoint that also lead there.
+    pub codes: Vec<u16>,
+}
+
+pub(super) fn field() -> Field {
+    let service = Type::reference(
+        Kind::Service,
+        "requests that need the fallback get 500 until it does",
+    );
+    let fields = Type::object([
+        Field::required("service", service, "The service that gets the request."),
+        Field::new(
+            "codes",
+            Type::Integer(400..=599).list(200),
+            "The statuses that lead to the fallback if they remain after the retries.",
+        )
+        .harmless(),
+    ]);
+    Field::new(
+        "fallback",
+        fields.shorthand("service"),
+        "Another service, which is used if no endpoint can be reached or the breaker is open.",
+    )
+    .harmless()
+    .since(FAILOVER_LEVEL)
+}
+
+pub(super) fn buffer_field() -> Field {
+    Field::new("retryBuffer", Type::Size, "The size up to which a body is kept for retries and the fallback. Defaults to 1 MiB, and is at most 32 MiB.").harmless().since(FAILOVER_LEVEL)
+}
+
+pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Failover> {
+    let object = cursor.object(report)?;
+    Some(Failover {
+        codes: object.each("codes", Cursor::short, report),
+        service: object.require("service", report)?.name(report)?,
+    })
+}
+
+pub(super) fn buffer(cursor: &Cursor<'_>, report: &mut Report) -> Option<usize> {
+    let bytes = usize::try_from(cursor.size(report)?)
+        .ok()
+        .filter(|bytes| *bytes <= BUFFER_BYTES_MAX);
+    cursor.check(report, bytes.ok_or("must be at most 32MiB"))
+}

@@ -1,0 +1,150 @@
+//! Passes a request to the fallback of a service whose endpoints have failed.
+//!
+//! The fallback starts from the client's own request, so nothing that was added for the first service reaches it.
+
+use std::borrow::Cow;
+
+use http::request;
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+
+use super::respond::Reply;
+use super::{Exchange, Incoming, Routed};
+use crate::message::error::ProxyError;
+use crate::message::grpc;
+use crate::message::header_set::HeaderSet;
+use crate::message::upgrade::Upgrade;
+use crate::table::decision::Decision;
+use crate::table::{AttachedPolicy, Attachment};
+use crate::upstream::{ClientBody, Keep, RequestBody, StreamBody};
+use crate::wire::Trailers;
+
+/// A copy of the client's request. Its body fills while the first service reads the original.
+pub(super) struct Spare {
+    head: request::Parts,
+    body: RequestBody,
+    present: HeaderSet,
+    upgrade: Option<Upgrade>,
+}
+
+impl Spare {
+    /// Copies the request if its service has a fallback.
+    pub(super) fn keep(decision: &Decision<'_>, request: &mut Incoming) -> Option<Box<Spare>> {
+        decision.failover()?;
+        let bytes_max = decision.target?.options?.kept_bytes_max;
+        let original = std::mem::replace(&mut request.body, ClientBody::Empty);
+        let trailers = || Trailers::of_request(&request.head.headers, |_| false);
+        let kept = RequestBody::new(original, trailers, None).keep_up_to(Keep::Long, bytes_max);
+        let again = kept.again();
+        request.body = as_received(kept);
+        Some(Box::new(Spare {
+            head: request.head.clone(),
+            body: again?,
+            present: request.present,
+            upgrade: request.upgrade.clone(),
+        }))
+    }
+}
+
+fn as_received(body: RequestBody) -> ClientBody {
+    if body.is_end_stream() {
+        return ClientBody::Empty;
+    }
+    StreamBody::of_frames(body.map_err(|_| h2::Reason::CANCEL.into()), None).into()
+}
+
+/// Returns the policies that may change the request. Those of a failed service only guard it.
+pub(super) fn shaping<'d>(decision: &'d Decision<'_>) -> Cow<'d, [AttachedPolicy]> {
+    let Some(target) = decision.target.filter(|target| target.has_failed_over) else {
+        return Cow::Borrowed(&decision.policies);
+    };
+    let is_own = |attached: &&AttachedPolicy| {
+        attached.from != Attachment::Service
+            || target.service.spec.policies.contains(&attached.name)
+    };
+    decision.policies.iter().filter(is_own).cloned().collect()
+}
+
+impl Exchange<'_> {
+    /// Returns the request for the fallback and the number of services before it, if `result` calls for that.
+    #[cold]
+    pub(super) fn fail_over(
+        &mut self,
+        routed: Routed<'_>,
+        decision: &Decision<'_>,
+        spare: Spare,
+        result: &Result<Reply, ProxyError>,
+    ) -> Option<(Incoming, usize)> {
+        let target = decision.target?;
+        let cause = match result {
+            Ok(Reply { head, .. }) => {
+                let status = grpc::http_status(head.headers()).unwrap_or(head.status().as_u16());
+                decision
+                    .failover()?
+                    .codes
+                    .contains(&status)
+                    .then(|| format!("status {status}"))?
+            }
+            Err(error) => {
+                matches!(error.status().as_u16(), 502..=504).then(|| error.detail().to_owned())?
+            }
+        };
+        let timeouts = [
+            routed.matched.rule.rule.timeouts().request,
+            grpc::timeout(&spare.head.headers),
+        ];
+        let is_late = timeouts
+            .into_iter()
+            .flatten()
+            .any(|timeout| self.record.started().elapsed() >= timeout);
+        let obstacles = [
+            (
+                result.is_err()
+                    && self.record.may_be_processed
+                    && !spare.head.method.is_idempotent(),
+                "method",
+            ),
+            (!spare.body.is_whole(), "body"),
+            (is_late || self.connection.is_stalled(), "deadline"),
+        ];
+        let name = &target.service.id.name;
+        let worker = self.connection.worker();
+        if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+            worker
+                .metrics
+                .retries_skipped
+                .with_label_values(&[name.as_str(), reason])
+                .inc();
+            return None;
+        }
+        worker
+            .metrics
+            .fallbacks
+            .with_label_values(&[name.as_str()])
+            .inc();
+        worker.live.troubles().note_fallback(name, cause);
+        self.record.leave_service();
+        self.scripts = None;
+        self.counted = decision
+            .policies
+            .iter()
+            .filter(|attached| attached.spec().is_some())
+            .map(|attached| attached.name.clone())
+            .collect();
+        let Spare {
+            head,
+            body,
+            present,
+            upgrade,
+        } = spare;
+        Some((
+            Incoming {
+                head,
+                body: as_received(body),
+                present,
+                upgrade,
+            },
+            target.passed + 1,
+        ))
+    }
+}
