@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Instructions in user mode that the proxy's worker spends on one GET, by valgrind. Compare programs of one profile. Needs valgrind, nginx and curl.
 # Usage: [TAIL=QUERY] benches/instructions.sh PROGRAM...    (with TAIL, eight clients follow /v1/tail?QUERY)
-# With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`. POLICY=limit, key, script or jwt adds a policy, which needs openssl.
+# With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`. POLICY=limit, key, quota, script or jwt adds a policy, which needs openssl.
 # With HTTP2=1, the client is h2load.
 # With TRIAL=1, a trial of the route runs in its last step, so that half of the requests get the change.
 # POLICY=gzip compresses 20 KB of JSON, and POLICY=cache measures a hit of 1 KiB. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
@@ -16,6 +16,7 @@ secret=0123456789abcdef0123456789abcdef header=X-None:
 case ${POLICY-} in
     '') ;;
     limit) policy='rateLimit: {requests: 10000000, per: 1s}' ;;
+    quota) policy='authentication: {apiKey: {}}, quota: {limit: 1000000000}' header="X-API-Key: $secret" ;;
     key) policy='authentication: {apiKey: {}}' header="X-API-Key: $secret" ;;
     script) policy='script: {source: "function envoy_on_request(h) h:headers():replace([[x-b]], h:headers():get([[:path]])) end"}' ;;
     cache) policy='cache: {}' response="add_header Cache-Control max-age=3600; return 200 $(printf %01024d 0);" requests=1000 ;;
@@ -29,7 +30,7 @@ case ${POLICY-} in
         new_token "$work/key.pem"
         policy=$token_policy header="Authorization: Bearer $token"
         ;;
-    *) echo "POLICY must be limit, key, script, jwt, cache or gzip" >&2; exit 2 ;;
+    *) echo "POLICY must be limit, key, quota, script, jwt, cache or gzip" >&2; exit 2 ;;
 esac
 start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }"
 counting=(valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts")

@@ -266,6 +266,12 @@ groups:
         annotations:
           summary: "A service fails, and its fallback gets the requests"
           remedy: docs/failover.md
+      - alert: RaftgateQuotaFull
+        expr: max by (job) (raftgate_quotas_full) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A quota has no room for further callers"
+          remedy: docs/quotas.md#accuracy-and-limits
       - alert: RaftgateIssuerFailing
         expr: raftgate_issuers_failing > 0
         labels: {severity: warning}

@@ -145,6 +145,8 @@ struct Server {
     config: NodeConfig,
     settings: LocalSettings,
     shapes: Arc<Shapes>,
+    /// The task that reports usage, which ends when the sender is dropped.
+    usage: (oneshot::Sender<()>, tokio::task::JoinHandle<()>),
     resources: listener_resources::Resources,
     acme: watch::Sender<AcmeConfig>,
     node: Node,
@@ -289,6 +291,13 @@ impl Server {
             metrics: metrics.clone(),
         };
         tasks.spawn(issuers.follow(config.data_dir.join("issuer-keys.json")));
+        let reporter = raftgate_controllers::usage::Reporter::new(
+            node.clone(),
+            Arc::clone(&live),
+            config.data_dir.join("usage.json"),
+        );
+        let (stop_usage, stopped) = oneshot::channel();
+        let usage = (stop_usage, tokio::spawn(reporter.run(stopped)));
         let (logouts, queued) = LogoutQueue::new();
         tasks.spawn(raftgate_controllers::logouts::write_all(
             node.clone(),
@@ -328,6 +337,7 @@ impl Server {
         let proxy = None;
         Ok(Some(Server {
             config,
+            usage,
             settings,
             shapes,
             resources: listener_resources::Resources::default(),

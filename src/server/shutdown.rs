@@ -43,6 +43,10 @@ impl Server {
             tokio::time::sleep_until(accept_until).await;
             proxy.drain().await;
         }
+        drop(self.usage.0);
+        if let Err(error) = self.usage.1.await {
+            error!(%error, "the last usage was not reported");
+        }
         self.admin.stop().await;
         let node = self.node.node_id();
         self.node.shutdown().await;

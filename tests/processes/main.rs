@@ -51,6 +51,7 @@ mod output;
 mod overview;
 mod policies;
 mod probes;
+mod quotas;
 mod rate_limits;
 mod recovery;
 mod registration;

@@ -230,7 +230,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               hostHeader:
-                description: 'The `Host` that an endpoint gets: the client''s, or its own address. A filter''s host wins. Default: `"Client"`.'
+                description: 'The `Host` that an endpoint gets: the client''s, or its own address. A filter''s host wins, except with `credentials` and in a `fallback`. Default: `"Client"`.'
                 enum:
                 - Client
                 - Endpoint

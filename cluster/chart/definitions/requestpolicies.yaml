@@ -756,6 +756,60 @@ spec:
                 maxItems: 1024
                 nullable: true
                 type: array
+              quota:
+                description: An amount for each caller, which outlasts edits and restarts.
+                nullable: true
+                properties:
+                  by:
+                    description: 'The name of a caller: `consumer` or `claim:NAME`. Default: `"consumer"`.'
+                    type: string
+                  cost:
+                    description: The cost of a request. Defaults to 1.
+                    nullable: true
+                    properties:
+                      header:
+                        description: The response header or trailer with the cost.
+                        type: string
+                      tokens:
+                        description: The tokens in the formats of OpenAI and Anthropic. Write `{}`.
+                        nullable: true
+                        properties: {}
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  groups:
+                    additionalProperties:
+                      properties:
+                        limit:
+                          description: The amount for each caller and period. Without it, the usage is only counted.
+                          minimum: 0
+                          type: integer
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: Other limits for groups of callers. The highest applies.
+                    type: object
+                  limit:
+                    description: The amount for each caller and period. Without it, the usage is only counted.
+                    minimum: 0
+                    type: integer
+                  maxInFlight:
+                    description: The requests that a caller may have in flight at one node. With `cost` and a limit, it defaults to 16.
+                    maximum: 1000000
+                    minimum: 1
+                    type: integer
+                  per:
+                    description: 'The period, which follows the calendar. Default: `"Month"`.'
+                    enum:
+                    - Hour
+                    - Day
+                    - Month
+                    type: string
+                  timeZone:
+                    description: 'The calendar''s time zone, such as `Europe/Berlin`. Default: `"UTC"`.'
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               rateLimit:
                 description: A limit on requests that all nodes share.
                 nullable: true
@@ -1273,7 +1327,7 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "targetRefs enabled appliesTo addresses respond rateLimit authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier offeredTo",
+        "spec": "targetRefs enabled appliesTo addresses respond rateLimit quota authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier offeredTo",
         "spec.access": "allow",
         "spec.access.allow": "groups consumers methods claims",
         "spec.access.allow.claims": "*",
@@ -1346,6 +1400,11 @@ spec:
         "spec.externalAuth.http.allowedResponseHeaders": "",
         "spec.limits": "maxRequestBody",
         "spec.offeredTo": "",
+        "spec.quota": "limit per timeZone by groups cost maxInFlight",
+        "spec.quota.cost": "header tokens",
+        "spec.quota.cost.tokens": "",
+        "spec.quota.groups": "*",
+        "spec.quota.groups.*": "limit",
         "spec.rateLimit": "requests per burst by groups",
         "spec.rateLimit.by": "",
         "spec.rateLimit.groups": "*",

@@ -217,6 +217,12 @@ pub struct Backend {
     /// The path that the service gets, unless a script changes it. Absent if it gets no request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
+    /// The services that get the request if this one cannot serve it, in order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fallbacks: Vec<String>,
+    /// The headers that the service's credentials set.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub credentials: Vec<String>,
 }
 
 /// A service that receives copies of requests.

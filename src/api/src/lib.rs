@@ -36,6 +36,7 @@ mod search;
 #[cfg(test)]
 mod tests;
 mod trials;
+mod usage;
 mod writes;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
@@ -64,6 +65,7 @@ pub use self::revisions::*;
 pub use self::route_path::*;
 pub use self::search::*;
 pub use self::trials::*;
+pub use self::usage::*;
 pub use self::writes::*;
 use crate::model::Kind;
 

@@ -9,6 +9,7 @@ pub mod login_key;
 pub mod logouts;
 pub mod reseal;
 pub mod slow_start;
+pub mod usage;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_base::{backoff, config, observe, pb, secrets, tls};

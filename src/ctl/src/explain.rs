@@ -116,8 +116,16 @@ pub(super) async fn explain(
     for backend in &explanation.backends {
         out(format!("  to {}", backend_line(backend)));
         if let Some(path) = &backend.path {
-            let host = backend.host.as_deref().unwrap_or("the endpoint's address");
+            let host = backend.host.as_deref().unwrap_or("of the endpoint");
             out(format!("    gets the host {host} and the path {path}"));
+        }
+        for (text, names) in [
+            ("gets credentials in", &backend.credentials),
+            ("falls back to", &backend.fallbacks),
+        ] {
+            if !names.is_empty() {
+                out(format!("    {text} {}", names.join(", ")));
+            }
         }
     }
     for mirror in &explanation.mirrors {

@@ -54,6 +54,7 @@ mod secrets;
 mod show;
 mod stored;
 mod trial;
+mod usage;
 mod verify;
 mod watch;
 
@@ -288,6 +289,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             open: true, output, ..
         } => lint::open(&client, output).await,
         ClientCommand::Lint { output, .. } => return lint::run(&client, output).await,
+        ClientCommand::Usage(arguments) => usage::run(&client, arguments).await,
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
         }

@@ -160,6 +160,9 @@ impl CommandBody {
             CommandBody::Activate(_) | CommandBody::Discard(_) => 1,
             CommandBody::ChangeEndpoints(changes) => changes.feature_level(),
             CommandBody::ChangeAccess { change, .. } => change.feature_level(),
+            CommandBody::ChangeStatus(changes) if crate::usage::Entry::is_in(changes) => {
+                crate::limits::QUOTA_LEVEL
+            }
             CommandBody::ChangeStatus(_) => ACME_LEVEL,
             CommandBody::Attributed(attributed) => {
                 attributed.body.feature_level().max(ACCESS_LEVEL)

@@ -49,11 +49,15 @@ use std::time::Duration;
 /// | 38 | a credential's `expiresAt`; `oidc.revokeRefreshToken`; compressed tokens in cookies |
 /// | 39 | `literalPath`; any method in `access` and `cors` |
 /// | 40 | a service's `fallback`, `retryBuffer`, `credentials`, `grpcWeb` and zones; `apiKey.headers` and `resourceMetadata`; sessions that wrap a backend's own |
+/// | 41 | a policy's `quota` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    41
+    42
 } else {
-    40
+    41
 };
+
+/// The feature level required for quotas, and for the entries that change their totals.
+pub const QUOTA_LEVEL: u32 = 41;
 
 /// The feature level required for fallbacks of endpoints, credentials, zones, gRPC-Web and resource metadata.
 pub const FAILOVER_LEVEL: u32 = 40;

@@ -40,6 +40,7 @@ pub use super::kinds::policy::login::{ClientAuthentication, Login, Renewal, issu
 pub use super::kinds::policy::modifiers::PolicyOptions;
 pub use super::kinds::policy::networks::{Networks, canonical_network, client_network};
 pub use super::kinds::policy::place::{Place, is_below};
+pub use super::kinds::policy::quota::{Cost, QuotaSettings};
 pub use super::kinds::policy::script::{
     Example, ExampleMessage, PeerCertificate, SCRIPT_BODY_BYTES_MAX, Script,
 };

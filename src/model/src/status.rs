@@ -86,7 +86,17 @@ impl Status {
 
     /// Returns the documents whose keys start with `prefix`, each with the rest of its key.
     pub fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
-        let range = (Bound::Included(prefix.to_owned()), Bound::Unbounded);
+        self.under_from(prefix, "")
+    }
+
+    /// Works like [`Status::under`], but skips the documents whose rest sorts before `first`.
+    #[doc(hidden)]
+    pub fn under_from<'a>(
+        &'a self,
+        prefix: &'a str,
+        first: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a Bytes)> + use<'a> {
+        let range = (Bound::Included([prefix, first].concat()), Bound::Unbounded);
         let documents = self.documents.range::<_, String>(range);
         documents.map_while(move |(key, document)| Some((key.strip_prefix(prefix)?, document)))
     }

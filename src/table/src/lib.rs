@@ -84,6 +84,7 @@ pub mod policy;
 mod policy_secrets;
 mod preflight;
 mod purges;
+pub mod quota;
 mod request;
 pub mod rewrite;
 mod services;

@@ -14,6 +14,7 @@ use super::snapshot::Snapshot;
 use super::trial::Trials;
 use crate::model::managed::ManagedBy;
 use crate::model::{Endpoints, Published, Revision, State};
+use crate::quota::Meters;
 use crate::secrets::Keyring;
 use crate::troubles::Troubles;
 use crate::witness::Monitor;
@@ -52,6 +53,7 @@ pub struct Live {
     pub(crate) guard_monitor: Monitor,
     issuer_results: IssuerResults,
     troubles: Troubles,
+    meters: Meters,
     held: OnceLock<Revision>,
     has_publisher_failed: AtomicBool,
 }
@@ -80,6 +82,7 @@ impl Live {
             guard_monitor: Monitor::default(),
             issuer_results: IssuerResults::default(),
             troubles: Troubles::default(),
+            meters: Meters::default(),
             held: OnceLock::new(),
             has_publisher_failed: AtomicBool::new(false),
         }
@@ -229,6 +232,12 @@ impl Live {
     #[doc(hidden)]
     pub fn issuer_results(&self) -> &IssuerResults {
         &self.issuer_results
+    }
+
+    /// Returns this node's counts for quotas.
+    #[doc(hidden)]
+    pub fn meters(&self) -> &Meters {
+        &self.meters
     }
 
     /// Returns the problems that the parts of this node have noticed.

@@ -52,6 +52,7 @@ const CASES = {
   CredentialExpiring: [['raftgate_credentials_expiring', '0+0x20', '1+0x20']],
   ReloadIncomplete: [['raftgate_reload_incomplete', '0+0x20', '1+0x20']],
   FallbackInUse: [['raftgate_fallbacks_in_use', '0+0x20', '1+0x20']],
+  QuotaFull: [['raftgate_quotas_full', '0+0x20', '1+0x20']],
   IssuerFailing: [['raftgate_issuers_failing', '0+0x20', '1+0x20']],
   EncryptionKeysDiffer: [['raftgate_encryption_keys_differ', '0+0x20', '1+0x20']],
   TokenExpiring: [['raftgate_token_expiry_timestamp_seconds{account="a"}', FAR, SOON]],

@@ -199,7 +199,7 @@ async fn compaction_and_a_restored_backup_are_followed() {
     run(
         &scenario,
         // Debian's etcdctl can restore only its own version.
-"if etcd --version | grep -qF ': 3.4.'; then etcdctl snapshot restore saved --data-dir registry/0/data; else mkdir -p registry/0 && mv -T copy registry/0/data; fi",
+        "if etcd --version | grep -qF ': 3.4.'; then etcdctl snapshot restore saved --data-dir registry/0/data; else mkdir -p registry/0 && mv -T copy registry/0/data; fi",
     )
     .await;
     scenario.registry.start().await;

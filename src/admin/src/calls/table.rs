@@ -29,6 +29,7 @@ pub(super) fn entries() -> Vec<Entry> {
         certificates::entries,
         invalidations::entries,
         super::advice::entries,
+        super::usage::entries,
         super::trials::entries,
         overview::entries,
         access::entries,

@@ -29,6 +29,9 @@ pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
         sample_cluster(&shared, metrics);
         sample_proxy(&shared, &table, metrics);
         metrics
+            .quotas_full
+            .set(super::usage::full(&table).count() as i64);
+        metrics
             .fallbacks_in_use
             .set(shared.admin.live.troubles().fallbacks().len() as i64);
         for (gauge, kind) in [

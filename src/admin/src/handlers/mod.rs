@@ -28,4 +28,5 @@ pub(super) mod search;
 mod step_deadlines;
 pub(super) mod target;
 pub(super) mod transaction;
+pub(super) mod usage;
 pub(super) mod watch;

@@ -49,6 +49,7 @@ pub(super) fn sections(
                 .map(|it| format!("authorization by {}", it.service)),
         ),
         ("access", words(access.is_some(), "access rules")),
+        ("quota", words(table.quotas().contains_key(name), "quota")),
         ("script", words(table.has_script(name), "script")),
         ("cache", words(table.has_cache(name), "cache")),
         ("cors", words(cors.is_some(), "CORS")),

@@ -12,7 +12,8 @@ use crate::model::trial::{Outcome, Sender};
 use crate::model::{Change, HistoryEntry, Kind, ResourceKey, Revision, State};
 
 /// The sections of a policy that do nothing but refuse clients.
-const REFUSING: [&str; 6] = [
+const REFUSING: [&str; 7] = [
+    "quota",
     "addresses",
     "respond",
     "rateLimit",

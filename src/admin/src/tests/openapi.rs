@@ -70,7 +70,7 @@ async fn every_described_response_of_every_call_occurs() {
         ),
         (
             "PUT /v1/policies/b",
-            json!({"authentication": {"oidc": {"issuer": "https://accounts.google.com", "clientId": "a"}}}),
+            json!({"listeners": ["x"], "authentication": {"oidc": {"issuer": "https://accounts.google.com", "clientId": "a"}}}),
         ),
         (
             "POST /v1/logouts?wait=live",
@@ -88,6 +88,8 @@ async fn every_described_response_of_every_call_occurs() {
         ("PUT /v1/services/a/endpoints/1", registration.clone()),
         ("GET /v1/advice", Value::Null),
         ("GET /v1/exposure", Value::Null),
+        ("GET /v1/usage", Value::Null),
+        ("POST /v1/usage/resets", json!({"caller": "a"})),
         ("GET /v1/services/a/users", Value::Null),
         (
             "POST /v1/advice/dismissals",

@@ -103,6 +103,9 @@ pub struct AccessOptions {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub trial: Option<TrialId>,
+    /// The amount that the request has used of its quota, or the highest of several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost: Option<u64>,
 }
 
 /// A completed request.

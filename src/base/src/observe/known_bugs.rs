@@ -78,6 +78,12 @@ impl KnownBug {
         selected() == "purge-misses-fetches"
     }
 
+    /// Returns true if a repeated report of usage gets a new ID.
+    #[doc(hidden)]
+    pub fn usage_counted_twice() -> bool {
+        selected() == "usage-counted-twice"
+    }
+
     /// Returns true if a node does not report that it receives no changes (I13).
     #[doc(hidden)]
     pub fn reception_unnoticed() -> bool {

@@ -181,7 +181,7 @@ families! {
     limit_exceeded: CounterVec = "raftgate_limit_exceeded_total" ["service", "limit"];
     /// Unix time at which the keys of a token issuer were last fetched.
     issuer_keys_last_success: GaugeVec = "raftgate_issuer_keys_last_success_timestamp_seconds" ["issuer"];
-    /// Requests rejected by a policy. `section` is addresses, respond, rateLimit, authentication,
+    /// Requests rejected by a policy. `section` is addresses, respond, rateLimit, quota, authentication,
     /// externalAuth, access, script or missing (the policy does not exist). `consumer` is empty if no
     /// consumer was identified, and `*` after the first 1,000 consumers.
     policy_refusals: CounterVec = "raftgate_policy_refusals_total" ["policy", "section", "consumer"];
@@ -206,6 +206,10 @@ families! {
     reload_incomplete: Gauge = "raftgate_reload_incomplete";
     /// Issuers whose keys could not be fetched three times in a row.
     issuers_failing: Gauge = "raftgate_issuers_failing";
+    /// The amount that requests at this node have used of a quota.
+    quota_used: CounterVec = "raftgate_quota_used_total" ["policy"];
+    /// Quotas that have no room for further callers.
+    quotas_full: Gauge = "raftgate_quotas_full";
     /// Services that have used their fallback in the last minute.
     fallbacks_in_use: Gauge = "raftgate_fallbacks_in_use";
     /// Requests that a service has passed to its fallback.

@@ -144,6 +144,8 @@ pub enum ClientCommand {
         #[arg(value_name = "KIND/NAME", value_parser = resource)]
         resource: Option<ResourceKey>,
     },
+    /// Show or reset the usage of quotas
+    Usage(crate::usage::UsageArguments),
     /// Show advice about settings that are valid, but probably unintended; exit with 3 if there is any
     Lint {
         /// Check these files or directories instead of the cluster

@@ -46,7 +46,7 @@
 - message: Open the API to partners
   items:
     - {kind: Consumer, name: partner, spec: {apiKeys: [{name: main, key: "{key}"}]}}
-    - {kind: Policy, name: partner-key, spec: {authentication: {apiKey: {}}}}
+    - {kind: Policy, name: partner-key, spec: {authentication: {apiKey: {}}, quota: {limit: 1000000, per: Day}}}
     - {kind: Certificate, name: partners, spec: {certificate: "{certificate}", privateKey: "{private-key}"}}
     - kind: Route
       name: partner-api

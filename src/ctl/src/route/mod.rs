@@ -227,7 +227,11 @@ async fn risks_of_replacing(
     } else {
         "uses"
     };
-    risks.extend(others.first().map(|user| format!("this changes Service {name}, which {user} {verb} too; to keep it, give the route another name")));
+    risks.extend(
+        others
+            .first()
+            .map(|user| format!("this changes Service {name}, which {user} {verb} too; to keep it, give the route another name")),
+    );
     Ok(risks)
 }
 
@@ -251,7 +255,7 @@ mod tests {
         let writes = Arc::clone(&written);
         let address = serve_all(move |target, body| {
             let revision = Arc::clone(&seen);
-let writes = Arc::clone(&writes);
+            let writes = Arc::clone(&writes);
             async move {
                 if target.starts_with("GET /v1/routes/") {
                     let revision = revision.load(Ordering::SeqCst);

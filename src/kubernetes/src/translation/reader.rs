@@ -279,7 +279,12 @@ impl<'a> Reader<'a> {
                 .get(&key)
                 .is_some_and(|it| is_offered(&it.spec, &self.settings.discovery, namespace))
         });
-        found.ok_or_else(|| Fault::new("RefNotPermitted", format!("raftgate has no {kind} {name:?} whose `offeredTo` includes the namespace {namespace}")))
+        found.ok_or_else(|| {
+            Fault::new(
+                "RefNotPermitted",
+                format!("raftgate has no {kind} {name:?} whose `offeredTo` includes the namespace {namespace}"),
+            )
+        })
     }
 
     /// Returns the key for a resource of `object`, unless a resource of another owner has it.

@@ -42,6 +42,8 @@ pub enum Type {
     Bool,
     /// A whole number in this range.
     Integer(RangeInclusive<u32>),
+    /// A whole number from 0 that may exceed 32 bits.
+    Count,
     /// A duration in this range, such as `1m30s`.
     Duration(RangeInclusive<Duration>),
     /// A number of bytes, such as `512` or `64KiB`.
@@ -327,6 +329,7 @@ impl fmt::Display for Type {
                 write!(f, "duration, {min} to {max}")
             }
             Type::Size => f.write_str("size"),
+            Type::Count => f.write_str("integer"),
             Type::Status => f.write_str("status or range of statuses"),
             Type::Text(_) => f.write_str("string"),
             Type::Name => f.write_str("name"),

@@ -18,6 +18,7 @@ use crate::limits::{
 use crate::outcome::{Outcome, Refusal, ResultItem};
 use crate::resource::{Resource, ResourceKey};
 use crate::staging::Activation;
+use crate::usage;
 
 impl State {
     /// Applies one command (Raft 5.3). This is deterministic: the outcome and the new state depend
@@ -87,7 +88,8 @@ impl State {
                 self.applied_without_revision(changed)
             }
             CommandBody::ChangeStatus(changes) => {
-                let changed = self.status.apply(changes);
+                let effect = usage::Entry::read(changes).map(|entry| entry.effect(&self.status));
+                let changed = self.status.apply(effect.as_ref().unwrap_or(changes));
                 self.applied_without_revision(changed)
             }
             #[cfg(feature = "next-format")]

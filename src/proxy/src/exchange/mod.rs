@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | admit | reject ambiguous requests, find the listener, normalise the path; respond to ACME challenges and logins, redirect to HTTPS | `admit` |
 //! | match | load the table once, for revision, trial and rule; choose the backend; get the [decision](crate::table::decision) that the other phases execute | `find_rule`, `draw`, `decide` |
-//! | guard | authenticate and authorize the client | `policies` |
+//! | guard | authenticate and authorize the client; apply its quotas | `policies`, `bill` |
 //! | script | run the policies' scripts; again after the next phase | `scripts` |
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `prepare`; `serve_file`, `cached` or `forward`; `respond` |
 //! | finish | show an error page, add the gateway's headers, compress | `finish` |
@@ -15,6 +15,7 @@
 //! counted, logged and traced (`exchange_record`), when its [`ResponseBody`] is dropped.
 
 pub(super) mod admit;
+mod bill;
 mod cached;
 mod decide;
 mod draw;
@@ -213,7 +214,7 @@ impl Exchange<'_> {
                     self.web_call = WebCall::translate(&matched, &decision, &mut request);
                 }
                 self.begin(routed, &mut request.head, &decision)?;
-                let mut backend = Backend::of(&matched, &decision, session.take());
+                let mut backend = Backend::of(&matched, &decision, session.as_deref());
 
                 // Guard and script. Only clients that pass learn about a problem of the backend.
                 if policies::apply(&matched, &decision, &request) {
@@ -275,6 +276,9 @@ impl Exchange<'_> {
                     continue;
                 }
                 let reply = reply?;
+                if let Some(bill) = &mut self.record.bill {
+                    bill.is_served = true;
+                }
                 return match self.scripts.take() {
                     None => Ok(reply),
                     Some(scripts) => {

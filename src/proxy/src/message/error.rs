@@ -18,6 +18,7 @@ use super::framing_error::FramingError;
 use crate::model::path::SlashRefusal;
 use crate::model::{MethodRefusal, Name, Revision};
 use crate::policy::{CROSS_ORIGIN, Reason};
+use crate::table::quota::Denial;
 use crate::upstream::{MissingSocket, NoEndpoint, Refused, SendFailure, TlsProblem};
 
 const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
@@ -604,6 +605,31 @@ impl ProxyError {
             cause: self.is_for_people.then(|| self.detail.to_string()),
             other_user: self.other_user.clone(),
         })
+    }
+
+    pub(crate) fn over_quota(policy: &Name, denial: &Denial) -> ProxyError {
+        let wait = match denial {
+            Denial::NoCaller => return ProxyError::forbidden(denial.detail()),
+            Denial::Full => {
+                return ProxyError::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "proxy_internal_error",
+                    denial.detail(),
+                );
+            }
+            Denial::Busy | Denial::Isolated => Duration::from_secs(1),
+            Denial::Exhausted(state) => state.next_within,
+        };
+        ProxyError {
+            detail: denial.detail().into(),
+            ..ProxyError::refused_by_policy(
+                policy,
+                &Reason::TooMany {
+                    wait,
+                    of: String::new(),
+                },
+            )
+        }
     }
 
     pub(crate) fn with_challenge(mut self, challenge: Option<HeaderValue>) -> ProxyError {

@@ -17,4 +17,5 @@ pub(super) mod query;
 pub(super) mod rate_limit;
 pub(super) mod security_headers;
 pub(super) mod sub_path;
+pub(super) mod tokens;
 pub(super) mod upgrade;

@@ -291,10 +291,7 @@ impl Client {
 pub(super) fn read_until(stream: &mut impl Read, buffer: &mut Vec<u8>, text: &str) -> String {
     let mut chunk = [0; 4096];
     loop {
-        let end = buffer
-            .windows(text.len())
-            .position(|window| window == text.as_bytes());
-        if let Some(end) = end {
+        if let Some(end) = memchr::memmem::find(buffer, text.as_bytes()) {
             return String::from_utf8(buffer.drain(..end + text.len()).collect()).unwrap();
         }
         match stream.read(&mut chunk) {

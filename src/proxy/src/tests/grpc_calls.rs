@@ -229,7 +229,9 @@ fn through_gateway<F: Future<Output = ()>>(
         // Keep the gateway alive until the test ends, even if the test drops its handle.
         let gateway = Rc::new(Gateway::start(ListenerOptions::default(), &documents));
         let client = client(&gateway).await;
-        tokio::time::timeout(TIMEOUT, test(Rc::clone(&gateway), client, counts)).await.expect("it hangs");
+        tokio::time::timeout(TIMEOUT, test(Rc::clone(&gateway), client, counts))
+            .await
+            .expect("it hangs");
     });
 }
 
@@ -267,7 +269,7 @@ pub(super) fn calls_are_mirrored_to_services_that_carry_them() {
         .unwrap();
     runtime.block_on(async {
         let (address, _) = start().await;
-let (shadow, shadowed) = start().await;
+        let (shadow, shadowed) = start().await;
         let at = |address: SocketAddr| json!({"protocol": "h2c", "endpoints": [{"address": address.to_string()}]});
         let mirror = |service: &str| json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": service}}});
         let mut mirrored = route("t.Echo", "echo");
@@ -281,7 +283,10 @@ let (shadow, shadowed) = start().await;
         ];
         let gateway = Gateway::start(ListenerOptions::default(), &documents);
         let mut client = client(&gateway).await;
-        assert_eq!(call(&mut client, UNARY, Request::new(text("hello"))).await.unwrap().into_inner(), text("hello"));
+        assert_eq!(
+            call(&mut client, UNARY, Request::new(text("hello"))).await.unwrap().into_inner(),
+            text("hello")
+        );
         let results = |service: &str, result: &str| gateway.metrics.mirrors.with_label_values(&[service, result]).get();
         until("the copy", || results("shadow", "sent") == 1).await;
         assert_eq!((shadowed.connections.load(Ordering::SeqCst), results("plain", "no_grpc")), (1, 1));
@@ -532,16 +537,22 @@ fn calls_in_grpc_web_are_translated() {
         )
     };
     for (request, expected) in [
-("OPTIONS /t.Echo/Unary | Origin: https://b.example | Access-Control-Request-Method: POST".to_owned(), "x-grpc-web"),
-// The message "a" in two padded parts, and the trailer `grpc-status:0`.
-(post("Unary", "AAAAAAM=CgFh"), "AAAAAAMKAWE="),
-(post("ServerStreaming", "AAAAAAA="), "gAAAAA9ncnBjLXN0YXR1czowDQo="),
-(post("Unary", "AAAAAAYKBGZhaWw="), "grpc-status: 9"),
-(post("Unary", "AAAAAA"), "400 Bad Request"),
-(post("Unary", ""), "grpc-status: 8"),
-(post("Unary", ""), "expose-headers: grpc-status"),
-] {
-let response = gateway.exchange(&request);
-assert!(response.contains(expected) && response.matches("content-type: ").count() <= 1, "{request}: {response}");
-}
+        (
+            "OPTIONS /t.Echo/Unary | Origin: https://b.example | Access-Control-Request-Method: POST".to_owned(),
+            "x-grpc-web",
+        ),
+        // The message "a" in two padded parts, and the trailer `grpc-status:0`.
+        (post("Unary", "AAAAAAM=CgFh"), "AAAAAAMKAWE="),
+        (post("ServerStreaming", "AAAAAAA="), "gAAAAA9ncnBjLXN0YXR1czowDQo="),
+        (post("Unary", "AAAAAAYKBGZhaWw="), "grpc-status: 9"),
+        (post("Unary", "AAAAAA"), "400 Bad Request"),
+        (post("Unary", ""), "grpc-status: 8"),
+        (post("Unary", ""), "expose-headers: grpc-status"),
+    ] {
+        let response = gateway.exchange(&request);
+        assert!(
+            response.contains(expected) && response.matches("content-type: ").count() <= 1,
+            "{request}: {response}"
+        );
+    }
 }

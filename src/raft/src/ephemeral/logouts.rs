@@ -1,10 +1,11 @@
-//! Lets an ephemeral node have a provider's logout written, although it may not write itself.
+//! Lets an ephemeral node have a provider's logout and its usage written, although it may not write itself.
 //!
 //! The node only describes the logout. The leader builds the write, which can end sessions but not revive any.
 
 use bytes::Bytes;
 
 use crate::model::login::ProviderLogout;
+use crate::model::usage::Entry;
 use crate::model::{Command, CommandBody, State, StatusChanges};
 use crate::pb::peer as pb;
 use crate::store::{decode_command, encode_command};
@@ -38,4 +39,11 @@ pub(crate) fn command(logout: &ProviderLogout, state: &State) -> Bytes {
         body: CommandBody::ChangeStatus(changes),
     };
     encode_command(&command).unwrap_or_default()
+}
+
+/// Returns true if a proposal only adds to the totals of quotas.
+pub(crate) fn is_usage_report(proposal: &pb::Proposal) -> bool {
+    // Other writes are not decoded twice.
+    proposal.command.windows(5).take(64).any(|word| word == b"usage")
+&& decode_command(&proposal.command).is_ok_and(|command| matches!(&command.body, CommandBody::ChangeStatus(changes) if matches!(Entry::read(changes), Some(Entry::Report(_)))))
 }

@@ -285,6 +285,8 @@ impl Peer for PeerService {
         let (mut request, sender) = split_request(request);
         let (identity, header) = (&self.shared.identity, request.header.as_ref());
         let state = self.shared.applied.borrow().state.clone();
+        let is_usage =
+            !request.proposals.is_empty() && request.proposals.iter().all(logouts::is_usage_report);
         match (
             logouts::requested(&request.proposals, &state),
             request.proposals.first_mut(),
@@ -292,6 +294,9 @@ impl Peer for PeerService {
             (Some(logout), Some(only)) => {
                 identity.admit_any(header, sender)?;
                 only.command = logouts::command(&logout, &state);
+            }
+            _ if is_usage => {
+                identity.admit_any(header, sender)?;
             }
             _ => identity.admit(header, sender)?,
         }

@@ -56,6 +56,12 @@ pub(super) struct Known<'s> {
 impl Known<'_> {
     pub(super) fn of(shape: &Shape) -> Known<'_> {
         let mut headers = HeaderMap::from_iter(shape.is_grpc.then_some((CONTENT_TYPE, CALL_TYPE)));
+        if shape.is_grpc_web {
+            headers.insert(
+                CONTENT_TYPE,
+                HeaderValue::from_static("application/grpc-web"),
+            );
+        }
         for (name, value) in [(ORIGIN, "null"), (ACCESS_CONTROL_REQUEST_METHOD, "GET")] {
             if shape.method == "OPTIONS" && shape.may_have(true, name.as_str()) {
                 headers.insert(name, HeaderValue::from_static(value));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::decision::{Facts, declared_length};
 use crate::model::path::has_dot_segment;
 use crate::model::spec::{RouteMatch, StreamMode, ValueMatch};
-use crate::model::{Kind, Revision};
+use crate::model::{Kind, Revision, web_call};
 use crate::{AcceptedRoutes, Matched, OpenListener, RequestView, Snapshot};
 
 /// The longest path segment or name that is kept.
@@ -127,6 +127,7 @@ pub struct Shape {
     /// Whether the shape alone would not find the rule that the request has found.
     pub(super) is_opaque: bool,
     pub(super) is_grpc: bool,
+    pub(super) is_grpc_web: bool,
     /// The masked names of the headers, each followed by a line break.
     pub(super) headers: String,
     /// The masked names of the query parameters, in the same form.
@@ -186,9 +187,8 @@ impl Shape {
                 || request.path.len() > TEXT_BYTES_MAX
                 || (is_masked && finds_other_rule()),
             is_masked,
-            is_grpc: request.is_grpc()
-                || (request.method == http::Method::POST
-                    && matched.is_some_and(|matched| matched.rule.is_grpc)),
+            is_grpc: request.is_grpc(),
+            is_grpc_web: web_call(request.method, request.headers).is_some(),
             body_bytes: declared_length(request)
                 .filter(|bytes| *bytes > 0)
                 .map_or(0, |bytes| {

@@ -15,7 +15,7 @@ use super::namespaces::Namespaces;
 use super::request::Matched;
 use super::snapshot::Snapshot;
 use crate::model::spec::{
-    Filter, KeySource, Place, PolicyOptions, PolicyRef, PolicySpec, Script, Sections,
+    Filter, KeySource, Place, PolicyOptions, PolicyRef, PolicySpec, QuotaSettings, Script, Sections,
 };
 use crate::model::{Name, Revision};
 
@@ -122,6 +122,7 @@ pub(super) struct Policies {
     authenticating: usize,
     /// The number of policies with a body limit.
     limiting: usize,
+    pub(super) quotas: OrdMap<Name, Arc<QuotaSettings>>,
     pub(super) namespaces: Namespaces,
 }
 
@@ -145,6 +146,12 @@ impl Policies {
                 .extend((!headers.is_empty()).then(|| (policy.name.clone(), headers)));
             self.placed
                 .extend(modifiers.place.as_ref().map(|_| policy.name.clone()));
+            self.quotas.extend(
+                modifiers
+                    .quota
+                    .clone()
+                    .map(|quota| (policy.name.clone(), quota)),
+            );
             self.limiting += usize::from(modifiers.body_bytes_max.is_some());
             if let Some(prefix) = &modifiers.namespace {
                 self.namespaces.add_policy(prefix, &policy.name);
@@ -179,6 +186,7 @@ impl Policies {
         self.templates.remove(name);
         self.logins.remove(name);
         self.placed.remove(name);
+        self.quotas.remove(name);
     }
 
     pub(super) fn guard_listeners(&self) -> bool {

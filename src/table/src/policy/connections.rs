@@ -52,7 +52,14 @@ impl<'a> Connection<'a> {
     /// Returns the first policy that needs a request, with its section. A script has no [`Section`].
     fn first_for_requests(&self, chain: &[AttachedPolicy]) -> Option<(usize, Option<Section>)> {
         chain.iter().enumerate().find_map(|(index, it)| {
-            let section = section_for_requests(it.spec()?);
+            // A quota needs a caller.
+            let of_quota = self
+                .matched
+                .snapshot
+                .sections_of(it)?
+                .quota()
+                .map(|_| Section::Authentication);
+            let section = section_for_requests(it.spec()?).or(of_quota);
             (section.is_some() || self.matched.snapshot.script_of(it).is_some())
                 .then_some((index, section))
         })

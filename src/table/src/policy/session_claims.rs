@@ -99,7 +99,17 @@ impl<'a> Sessions<'a> {
             Namers::Admins => self.table.team_of(&it.name).is_none(),
             Namers::Own => false,
         });
-        policies.flat_map(|it| groups_of(&it.spec, claim)).collect()
+        policies
+            .flat_map(|policy| {
+                let of_quota = self
+                    .table
+                    .quotas()
+                    .get(&policy.name)
+                    .into_iter()
+                    .flat_map(|quota| &quota.groups);
+                groups_of(&policy.spec, claim).chain(of_quota.map(|(name, _)| &**name))
+            })
+            .collect()
     }
 
     /// Returns true if a user's claims lack one that a policy uses.

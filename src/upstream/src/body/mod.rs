@@ -47,6 +47,7 @@ pub struct BodyProgress {
     has_moved: Cell<bool>,
     is_just_asked: Cell<bool>,
     bytes: Cell<u64>,
+    taken_bytes: Cell<u64>,
     completed_at: Cell<Option<Instant>>,
 }
 
@@ -57,6 +58,7 @@ impl BodyProgress {
             has_moved: Cell::new(false),
             is_just_asked: Cell::new(false),
             bytes: Cell::new(0),
+            taken_bytes: Cell::new(0),
             completed_at: Cell::new(None),
         })
     }
@@ -76,7 +78,13 @@ impl BodyProgress {
 
     /// Returns the number of bytes received since the last call.
     pub fn take_bytes(&self) -> u64 {
-        self.bytes.replace(0)
+        self.bytes.get() - self.taken_bytes.replace(self.bytes.get())
+    }
+
+    /// Returns the number of all bytes received.
+    #[doc(hidden)]
+    pub fn total_bytes(&self) -> u64 {
+        self.bytes.get()
     }
 
     /// Returns true if the body was polled for the first time since the last call.

@@ -174,6 +174,18 @@ async fn describe_decision(
             ..facts
         };
         if let Some(target) = matched.resolve(&request, &facts).reached() {
+            backend.fallbacks = table
+                .with_fallbacks(target.service)
+                .skip(1)
+                .map(|service| service.id.name.to_string())
+                .filter(|name| client.sees(name))
+                .collect();
+            let credentials = target
+                .options
+                .iter()
+                .flat_map(|options| &options.credentials)
+                .flat_map(|credentials| &credentials.headers);
+            backend.credentials = credentials.map(|(name, _)| name.to_string()).collect();
             let keeps_host = !target
                 .options
                 .is_some_and(|options| options.sends_endpoint_host);
@@ -353,6 +365,10 @@ async fn policies(
             step.verdict += "; a browser is sent to the provider instead";
         }
     }
+    let of_quotas = result
+        .as_ref()
+        .filter(|_| may_test)
+        .map(|passed| super::usage::steps(shared, snapshot, chain, &passed.callers));
     let of_cache = cache::step(matched, chain, question, result.as_ref(), service);
     steps.extend(scripts::steps(matched, chain, service, question, result, client).await);
     let describe = |steps| policy_steps(steps, chain, &passed, question.listener.name());
@@ -362,7 +378,17 @@ async fn policies(
             section: Some("cache".to_owned()),
             ..step
         });
-    describe(steps).into_iter().chain(of_cache).collect()
+    let of_quotas = describe(of_quotas.unwrap_or_default())
+        .into_iter()
+        .map(|step| api::PolicyStep {
+            section: Some("quota".to_owned()),
+            ..step
+        });
+    describe(steps)
+        .into_iter()
+        .chain(of_quotas)
+        .chain(of_cache)
+        .collect()
 }
 
 /// Describes the steps of the policies in `chain`, which belong to these services and this listener.

@@ -50,6 +50,7 @@ pub(crate) enum Rule {
     EncryptionKeysDiffer,
     ReloadIncomplete,
     IssuerFailing,
+    QuotaFull,
     FallbackInUse,
 }
 

@@ -27,7 +27,17 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
         let mut lists = allowed.chain(spec.authentication.iter().map(|methods| &methods.exempt_addresses));
         let [peer, _] = lists.find_map(|list| claims.iter().find(|[peer, client]| list.contains(*peer) && !list.contains(*client)))?;
         let detail = format!("{peer} is in its list, and forwards clients that are not. If it is a load balancer, add it to the listener's `trusted_proxies`.");
-        Some(Rule::GuardSkipped.notice(format!("Policy {name} may admit every client"), detail).about(Kind::Policy, name.as_str()))
+        Some(
+            Rule::GuardSkipped
+                .notice(format!("Policy {name} may admit every client"), detail)
+                .about(Kind::Policy, name.as_str()),
+        )
+    });
+    let of_quotas = crate::handlers::usage::full(table).map(|name| {
+        let detail = "New callers are not counted, and get 503 if it has a limit. Remove old ones with `raftgate usage reset --history`.";
+        Rule::QuotaFull
+            .warning(format!("The quota of policy {name} has no room for further callers"), detail)
+            .about(Kind::Policy, name.as_str())
     });
     let of_fallbacks = troubles.fallbacks().into_iter().map(|(name, cause)| {
         let detail = format!("Its own endpoints have failed in the last minute: {cause}.");
@@ -38,6 +48,7 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
     of_reload
         .chain(of_issuers)
         .chain(of_fallbacks)
+        .chain(of_quotas)
         .chain(of_balancers)
         .collect()
 }

@@ -43,25 +43,16 @@ pub(super) fn spec() -> Type {
     });
     let fields = [
         Field::required("type", Type::choice_since(types), "The kind of registry."),
-        Field::new(
-            "guard",
-            guard(),
-            "The protection against a registry that has lost its data.",
-        )
-        .or(json!({}))
-        .only_for(&["Consul", "Etcd", "Nacos", "DNS"]),
+        Field::new("guard", guard(), "The protection against a registry that has lost its data.")
+            .or(json!({}))
+            .only_for(&["Consul", "Etcd", "Nacos", "DNS"]),
         Field::new(
             "tls",
             service::fields::tls("the registry cannot be reached until it does"),
             "The TLS settings for `https://` addresses. For DNS, this field enables TLS.",
         )
         .since_for("DNS", SECURED_DNS_LEVEL),
-        Field::new(
-            "routes",
-            routes(),
-            "Settings for generating a route for each service.",
-        )
-        .only_for(WITH_NAMES),
+        Field::new("routes", routes(), "Settings for generating a route for each service.").only_for(WITH_NAMES),
         Field::new(
             "addresses",
             TEXT.list(16),
@@ -79,12 +70,7 @@ pub(super) fn spec() -> Type {
              empty instead).",
         )
         .only_for(&["Consul", "Kubernetes"]),
-        Field::new(
-            "datacenter",
-            TEXT,
-            "The datacenter. Defaults to the agent's.",
-        )
-        .only_for(CONSUL),
+        Field::new("datacenter", TEXT, "The datacenter. Defaults to the agent's.").only_for(CONSUL),
         Field::new("partition", TEXT, "The partition, in Consul Enterprise.").only_for(CONSUL),
         Field::new(
             "consistency",
@@ -117,13 +103,9 @@ pub(super) fn spec() -> Type {
         )
         .or("")
         .only_for(ETCD),
-        Field::new(
-            "format",
-            Type::choice(&FORMATS),
-            "The layout of keys and values.",
-        )
-        .or("Auto")
-        .only_for(ETCD),
+        Field::new("format", Type::choice(&FORMATS), "The layout of keys and values.")
+            .or("Auto")
+            .only_for(ETCD),
         Field::new(
             "servers",
             TEXT.list(8),
@@ -191,7 +173,8 @@ fn guard() -> Type {
 
 fn routes() -> Type {
     let [send_prefix, restore_prefix] = route::fields::prefix_options();
-    let service = service::fields::spec().without(|name| FROM_REGISTRY.contains(&name));
+    let service = service::fields::spec()
+        .without(|name| FROM_REGISTRY.contains(&name) || name == "credentials");
     Type::object([
         Field::new(
             "include",
@@ -260,11 +243,7 @@ fn routes() -> Type {
 pub(crate) fn selector() -> Type {
     let if_missing = "it will provide no endpoints until it is created";
     Type::object([
-        Field::required(
-            "source",
-            Type::reference(Kind::Discovery, if_missing),
-            "The registry.",
-        ),
+        Field::required("source", Type::reference(Kind::Discovery, if_missing), "The registry."),
         Field::new(
             "service",
             TEXT,

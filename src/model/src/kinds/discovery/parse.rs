@@ -286,6 +286,12 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
         if let Some(field) = spec.peek("files") {
             field.fail(report, "cannot be combined with endpoints from a registry");
         }
+        if let Some(field) = spec.peek("credentials") {
+            field.fail(
+                report,
+                "would go to every service that registers; write a Service with `discovery` and `credentials`",
+            );
+        }
         let parsed = service(&spec, report);
         crate::kinds::service::options::parse(&spec, parsed.as_ref(), report)?;
     }

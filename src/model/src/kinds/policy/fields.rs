@@ -59,6 +59,7 @@ pub(super) fn spec() -> Type {
         )
         .harmless()
         .since(RATE_LIMIT_LEVEL),
+        super::quota::field(),
         Field::new(
             "authentication",
             authentication(),

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 
-use crate::spec::{Login, PolicyOptions, PolicySpec, Script};
+use crate::spec::{Login, PolicyOptions, PolicySpec, QuotaSettings, Script};
 
 /// A section that can refuse a request. The variants are in the order of evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,7 +11,7 @@ pub enum Guard {
     Addresses,
     /// The section `respond`.
     Respond,
-    /// The section `rateLimit`.
+    /// The sections `rateLimit` and `quota`.
     RateLimit,
     /// The section `authentication`.
     Authentication,
@@ -54,10 +54,8 @@ impl<'p> Sections<'p> {
         match guard {
             Guard::Addresses => spec.addresses.as_ref().and(forbidden),
             Guard::Respond => Some(spec.respond.as_ref()?.status_code),
-            Guard::RateLimit => spec
-                .rate_limit
-                .as_ref()
-                .and(Some(StatusCode::TOO_MANY_REQUESTS)),
+            Guard::RateLimit => (spec.rate_limit.is_some() || self.quota().is_some())
+                .then_some(StatusCode::TOO_MANY_REQUESTS),
             Guard::Authentication => {
                 let methods = spec.authentication.as_ref()?;
                 let has_challenge = methods.api_key.is_some()
@@ -102,7 +100,9 @@ impl<'p> Sections<'p> {
         Guard::ALL.into_iter().all(|guard| match guard {
             Guard::Addresses => self.spec.addresses == other.spec.addresses,
             Guard::Respond => self.spec.respond == other.spec.respond,
-            Guard::RateLimit => self.spec.rate_limit == other.spec.rate_limit,
+            Guard::RateLimit => {
+                self.spec.rate_limit == other.spec.rate_limit && self.quota() == other.quota()
+            }
             Guard::Authentication => {
                 self.spec.authentication == other.spec.authentication
                     && self.login() == other.login()
@@ -111,6 +111,14 @@ impl<'p> Sections<'p> {
             Guard::Access => self.spec.access == other.spec.access,
             Guard::Script => self.script() == other.script(),
         })
+    }
+
+    /// Returns the section `quota`, if it can refuse requests.
+    pub fn quota(self) -> Option<&'p QuotaSettings> {
+        self.options?
+            .quota
+            .as_deref()
+            .filter(|quota| quota.can_refuse())
     }
 
     fn login(self) -> Option<&'p Login> {

@@ -423,7 +423,7 @@ fn parameters(cursor: &Cursor<'_>, report: &mut Report) -> Option<BTreeMap<Strin
 }
 
 /// Returns the name of the top-level claim that contains the claim `path`.
-fn top_level(path: &str) -> String {
+pub(super) fn top_level(path: &str) -> String {
     match path
         .strip_prefix('/')
         .and_then(|rest| rest.split('/').next())

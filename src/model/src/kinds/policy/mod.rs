@@ -17,6 +17,7 @@ pub(crate) mod networks;
 mod offers;
 pub(super) mod parse;
 pub(crate) mod place;
+pub(crate) mod quota;
 pub(crate) mod script;
 pub(crate) mod shared_secret;
 pub(crate) mod spec;

@@ -10,6 +10,7 @@ use super::bearer;
 use super::cache::{self, CacheSettings};
 use super::login::{self, Login};
 use super::place::{self, Place};
+use super::quota::{self, QuotaSettings};
 use super::script::{self, Script};
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
@@ -36,6 +37,8 @@ pub struct PolicyOptions {
     pub script: Option<Arc<Script>>,
     /// The section `cache`.
     pub cache: Option<Arc<CacheSettings>>,
+    /// The section `quota`.
+    pub quota: Option<Arc<QuotaSettings>>,
     /// The field `appliesTo`.
     pub place: Option<Place>,
     /// The field `limits.maxRequestBody`.
@@ -133,11 +136,22 @@ pub(super) fn parse(
     modifiers.cache = policy
         .peek("cache")
         .and_then(|field| cache::parse(&field, report).map(Arc::new));
+    if let Some(field) = policy.peek("quota") {
+        modifiers.quota = Some(Arc::new(quota::parse(&field, report)?));
+    }
     if let Some(field) = policy.peek("script") {
         modifiers.script = Some(Arc::new(script::parse(&field, report)?));
     }
     if let Some(login) = login {
-        modifiers.login = Some(login?);
+        let login = modifiers.login.insert(login?);
+        // A session must keep the claim that names its caller.
+        let claim = modifiers
+            .quota
+            .as_ref()
+            .and_then(|quota| quota.claim.as_ref());
+        login
+            .claims
+            .extend(claim.map(|claim| login::top_level(&claim.0)));
     }
     Some(modifiers)
 }

@@ -70,14 +70,22 @@ pub(super) fn spec() -> Type {
         .or(false)
         .reach(Reach::PastGuards)
         .since(APPLICATIONS_LEVEL),
-        Field::new("literalPath", Type::Bool, "If `true`, `preservePath` also passes dot segments and backslashes, as in the keys of an object store. Every reading of the path must stay within this rule and its policies.")
-            .or(false)
-            .reach(Reach::PastGuards)
-            .since(crate::limits::LITERAL_LEVEL),
-        Field::new("notFound", Type::Bool, "If `true`, the rule has no backend, and requests that pass its policies get 404.")
-            .harmless()
-            .or(false)
-            .since(NGINX_LEVEL),
+        Field::new(
+            "literalPath",
+            Type::Bool,
+            "If `true`, `preservePath` also passes dot segments and backslashes, as in the keys of an object store. Every reading of the path must stay within this rule and its policies.",
+        )
+        .or(false)
+        .reach(Reach::PastGuards)
+        .since(crate::limits::LITERAL_LEVEL),
+        Field::new(
+            "notFound",
+            Type::Bool,
+            "If `true`, the rule has no backend, and requests that pass its policies get 404.",
+        )
+        .harmless()
+        .or(false)
+        .since(NGINX_LEVEL),
     ];
     let rules = parts.rules(own_fields);
     let rules = Field::new("rules", rules, RULES).harmless().or([json!({})]);

@@ -51,7 +51,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<BackendC
     let all = object.require("headers", report)?;
     let mut headers: Vec<(HeaderName, Secret)> = Vec::new();
     for (name, field) in all.members(report)? {
-        let name = field.check(report, header_name(name))?;
+        report.in_member(all.path(), name, |report| { let name = field.check(report, header_name(name))?;
         let value = secret(&field, report)?;
         if name == HOST || RESERVED_HEADERS.contains(&name.as_str()) {
             field.fail(report, "the gateway manages this header; use another one");
@@ -61,7 +61,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<BackendC
         {
             field.fail(report, "must be one line of ASCII text");
         }
-        headers.push((name, value));
+        headers.push((name, value)); Some(()) })?;
     }
     if headers.is_empty() {
         all.fail(report, "must have at least one header");

@@ -217,7 +217,7 @@ pub(super) fn host_header_field() -> Field {
     Field::new(
         "hostHeader",
         Type::choice(&HOST_HEADERS),
-        "The `Host` that an endpoint gets: the client's, or its own address. A filter's host wins.",
+        "The `Host` that an endpoint gets: the client's, or its own address. A filter's host wins, except with `credentials` and in a `fallback`.",
     )
     .harmless()
     .or("Client")
@@ -233,23 +233,30 @@ pub(super) fn files_field() -> Field {
     let fallback = Type::object([
         path("file", "The file to serve, such as `/index.html`."),
         Field::new("service", service, "The service that gets the request."),
-        Field::new("status", Type::Integer(200..=404), "The file's status, 200 or 404. Defaults to 200.").harmless().since(SITES_LEVEL),
-        Field::new("skipAssets", Type::Bool, "Whether a missing name with an extension gets 404 instead of the file, unless the client accepts HTML.").harmless().since(SITES_LEVEL),
+        Field::new("status", Type::Integer(200..=404), "The file's status, 200 or 404. Defaults to 200.")
+            .harmless()
+            .since(SITES_LEVEL),
+        Field::new(
+            "skipAssets",
+            Type::Bool,
+            "Whether a missing name with an extension gets 404 instead of the file, unless the client accepts HTML.",
+        )
+        .harmless()
+        .since(SITES_LEVEL),
     ])
     .shorthand("file")
     .respelled_by(name_service);
     let files = Type::object([
         Field::required("root", Type::Name, "A name in the nodes' `files.roots`.").harmless(),
-        path(
-            "path",
-            "The directory below the root. Defaults to the root itself.",
-        ),
-        path(
-            "index",
-            "The file that stands for its directory. An empty string means none.",
+        path("path", "The directory below the root. Defaults to the root itself."),
+        path("index", "The file that stands for its directory. An empty string means none.").or("index.html"),
+        Field::new(
+            "extensions",
+            Type::text(16).list(4),
+            "The extensions to try for a path that names no file. With `[html]`, `/about` serves `about.html`.",
         )
-        .or("index.html"),
-        Field::new("extensions", Type::text(16).list(4), "The extensions to try for a path that names no file. With `[html]`, `/about` serves `about.html`.").harmless().since(SITES_LEVEL),
+        .harmless()
+        .since(SITES_LEVEL),
         Field::new(
             "fallback",
             fallback,
@@ -319,7 +326,10 @@ pub(crate) fn parse(
     });
     let active = object.get("healthCheck").and_then(|it| it.peek("active"));
     if let Some(check) = active.filter(|it| is_tcp && it.peek("type").is_none()) {
-        report.warn(check.path(), "sends HTTP requests to the endpoints; set `type: TCP`, or `type: HTTP` if that is intended");
+        report.warn(
+            check.path(),
+            "sends HTTP requests to the endpoints; set `type: TCP`, or `type: HTTP` if that is intended",
+        );
     }
     for field in OF_REQUESTS
         .into_iter()
@@ -335,7 +345,10 @@ pub(crate) fn parse(
         .get("hostHeader")
         .filter(|_| credentials.is_some() && sends_endpoint_host == Some(false))
     {
-        field.fail(report, "must be Endpoint with `credentials`, because a client could otherwise send them to another site");
+        field.fail(
+            report,
+            "must be Endpoint with `credentials`, because a client could otherwise send them to another site",
+        );
     }
     let spec = spec?;
     let translates_grpc_web =

@@ -19,6 +19,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 use self::counters::{Counters, Labels, method_label};
 use self::failure::FailureFacts;
 use self::trace::TraceParent;
+use super::bill::Bill;
 use super::forward::outcome::{Outcome, PassiveCheck, is_unavailable};
 use super::forward::overload::note_outcome;
 use crate::connection::ClientConnection;
@@ -70,6 +71,7 @@ pub(crate) struct ExchangeRecord {
     pub(super) may_be_processed: bool,
     /// Whether the service is a fallback.
     pub(super) is_passed_on: bool,
+    pub(super) bill: Option<Box<Bill>>,
     failure: FailureFacts,
     /// The shape of a sampled request, until its status is known.
     pub(super) shape: Option<Box<PendingShape>>,
@@ -167,6 +169,7 @@ impl ExchangeRecord {
             is_background: false,
             may_be_processed: false,
             is_passed_on: false,
+            bill: None,
             failure: FailureFacts::new(),
             shape: None,
             trial: None,
@@ -297,11 +300,35 @@ impl ExchangeRecord {
 
     /// Records that a script has sent its own response.
     pub(crate) fn note_script_refusal(&mut self, policy: &Name, status: StatusCode) {
+        self.note_late_refusal(policy, "script", || {
+            format!("responds with {}", status.as_str())
+        });
+    }
+
+    /// Records that a script or a quota has refused the request.
+    pub(super) fn note_late_refusal(
+        &mut self,
+        policy: &Name,
+        section: &str,
+        cause: impl FnOnce() -> String,
+    ) {
         let refusals = &self.connection.worker().metrics.policy_refusals;
         refusals
-            .with_label_values(&[policy.as_str(), "script", ""])
+            .with_label_values(&[policy.as_str(), section, ""])
             .inc();
-        self.note_script(policy, || format!("responds with {}", status.as_str()));
+        self.note_script(policy, cause);
+    }
+
+    #[cold]
+    fn settle(&mut self) {
+        let bill = self
+            .bill
+            .take()
+            .filter(|bill| bill.is_served || self.may_be_processed);
+        let cost = bill.and_then(|bill| bill.settle(self.connection.worker()));
+        if let Some(log) = &mut self.log {
+            log.cache.cost = cost;
+        }
     }
 
     /// Keeps the request counted against the service's limits until the exchange ends.
@@ -318,6 +345,9 @@ impl ExchangeRecord {
     pub(crate) fn note_trailers(&mut self, trailers: &HeaderMap) {
         if let Some(watched) = &self.watched {
             watched.note_trailers(trailers);
+        }
+        if let Some(bill) = &mut self.bill {
+            bill.note_headers(trailers);
         }
         self.end_call(is_unavailable(trailers));
     }
@@ -370,6 +400,9 @@ impl ExchangeRecord {
     /// Records the response status.
     pub(crate) fn note_status(&mut self, status: StatusCode) {
         self.status = status;
+        if self.bill.as_ref().is_some_and(|bill| bill.is_final()) {
+            self.settle();
+        }
         self.failure.is_of_backend = self.attempts > 0 && self.error.is_none();
         // A long response must not keep a removed endpoint's pool.
         self.failure.endpoint.take_if(|_| status.as_u16() < 400);
@@ -537,6 +570,9 @@ impl Drop for ExchangeRecord {
     fn drop(&mut self) {
         // A call that ends without trailers is classified by its headers, like any other response.
         self.end_call(false);
+        if self.bill.is_some() {
+            self.settle();
+        }
         let connection = Rc::clone(&self.connection);
         let worker = connection.worker();
         let duration = self.started.elapsed().as_secs_f64();

@@ -48,7 +48,7 @@ pub(super) async fn forward(
         rule,
         backend,
     }: Destination<'_>,
-    request: Box<Request<RequestBody>>,
+    mut request: Box<Request<RequestBody>>,
     options: &SendOptions,
     admission: Option<&Admission>,
     record: &mut ExchangeRecord,
@@ -67,6 +67,9 @@ pub(super) async fn forward(
     let client_deadline = total.filter(|_| is_client_first);
     let retries =
         Retries::new(rule.retry.as_deref(), total, backend.speaks_http2()).within(admission);
+    if let Some(bill) = &mut record.bill {
+        bill.note_request(&mut request);
+    }
     let mut request = retries.keep(
         request,
         backend.options.and_then(|options| options.kept_bytes_max),
@@ -273,6 +276,8 @@ impl Attempts<'_> {
         };
         let failed_request =
             FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
+        // The client may leave at any time.
+        let was_processed = std::mem::replace(&mut record.may_be_processed, true);
         let inform = |interim| self.send_interim(interim);
         let sent = within(
             self.connection,
@@ -283,7 +288,11 @@ impl Attempts<'_> {
         match sent {
             Some(Ok(response)) => {
                 record.note_upstream(attempt_started);
-                record.may_be_processed |= !self.backend.fails_over_on(response.status());
+                if let Some(bill) = &mut record.bill {
+                    bill.note_response(&response);
+                }
+                record.may_be_processed =
+                    was_processed || !self.backend.fails_over_on(response.status());
                 let outcome = self.check().judge_response(endpoint, &response, client);
                 self.note_outcome(record, outcome);
                 self.handle_response(response, deadline, failed_request)
@@ -292,11 +301,12 @@ impl Attempts<'_> {
                 if let SendFailure::Protocol { source, .. } = &*error.failure {
                     record.log_bad_response(&source.detail());
                 }
-                record.may_be_processed |= !error.is_unsent
-                    && !matches!(
-                        error.failure.delivery(),
-                        Delivery::NotProcessed | Delivery::Rejected
-                    );
+                record.may_be_processed = was_processed
+                    || !error.is_unsent
+                        && !matches!(
+                            error.failure.delivery(),
+                            Delivery::NotProcessed | Delivery::Rejected
+                        );
                 let is_excused = client.explains_failure(&error.failure);
                 self.note_failed(record, is_excused);
                 if error.is_of_endpoint() && !is_excused {
@@ -310,7 +320,6 @@ impl Attempts<'_> {
                 self.failed(&error.failure, progress.as_deref(), failed_request)
             }
             None => {
-                record.may_be_processed = true;
                 let started = record.started();
                 let is_of_guest = self.is_guests_timeout(deadline);
                 let is_to_blame = |sent| {

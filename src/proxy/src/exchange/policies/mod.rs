@@ -50,7 +50,7 @@ pub(super) struct ResponseHeaders {
     compression: Option<Box<CompressionOffer>>,
     /// The cookies set by authorization services, and by the renewal of a session.
     cookies: Vec<HeaderValue>,
-    limits: Vec<LimitState>,
+    pub(super) limits: Vec<LimitState>,
     /// Whether a filter sets or removes `Alt-Svc`.
     pub(super) has_own_offer: bool,
     /// The error pages, or `None` if no policies were looked up.
@@ -284,6 +284,9 @@ impl Exchange<'_> {
         hide(&hidden, &mut head.headers, &mut head.uri);
         caller_headers.confinement = confinement;
         caller_headers.accept(callers, claim_headers, &mut head.headers);
+        if !matched.snapshot.quotas().is_empty() {
+            self.open_bill(matched, chain, head, &caller_headers)?;
+        }
         if let Some(backend) = backend {
             backend.add_modifiers(&shaping);
             if !backend.has_failed_over {

@@ -54,16 +54,41 @@ pub(crate) fn respond(
     } else {
         rest.starts_with('/').then_some(rest)?
     };
-    let document = [Method::POST, Method::GET, Method::PUT, Method::PATCH, Method::DELETE].iter().find_map(|method| {
-let request = RequestView { path, method, ..request };
-let matched = Arc::clone(table).answer_among(admitted.routes(), &request).ok()?;
-let choices = matched.resolve_all(&request, &Facts::default());
-let (methods, scopes) = choices.iter().flat_map(|choice| &choice.decisions).find_map(|decision| published(table, &decision.policies))?;
-let issuers = methods.jwt.iter().map(|method| &*method.issuer).unique().collect_vec();
-let mut document = json!({"resource": origin(head)? + rest, "authorization_servers": issuers, "bearer_methods_supported": ["header"]});
-if !scopes.is_empty() { document["scopes_supported"] = json!(scopes); }
-Some(document)
-})?;
+    let tried = [
+        Method::POST,
+        Method::GET,
+        Method::PUT,
+        Method::PATCH,
+        Method::DELETE,
+    ];
+    let document = tried.iter().find_map(|method| {
+        let request = RequestView {
+            path,
+            method,
+            ..request
+        };
+        let matched = Arc::clone(table)
+            .answer_among(admitted.routes(), &request)
+            .ok()?;
+        let choices = matched.resolve_all(&request, &Facts::default());
+        let (methods, scopes) = choices
+            .iter()
+            .flat_map(|choice| &choice.decisions)
+            .find_map(|decision| published(table, &decision.policies))?;
+        let issuers = methods
+            .jwt
+            .iter()
+            .map(|method| &*method.issuer)
+            .unique()
+            .collect_vec();
+        let mut document = json!({"bearer_methods_supported": ["header"]});
+        document["resource"] = json!(origin(head)? + rest);
+        document["authorization_servers"] = json!(issuers);
+        if !scopes.is_empty() {
+            document["scopes_supported"] = json!(scopes);
+        }
+        Some(document)
+    })?;
     let mut reply = Reply::without_body(StatusCode::OK);
     let headers = [
         (CONTENT_TYPE, "application/json"),

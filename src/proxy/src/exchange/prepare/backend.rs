@@ -91,7 +91,7 @@ impl<'a> Backend<'a> {
     pub(crate) fn of(
         matched: &'a Matched,
         decision: &'a Decision<'a>,
-        session: Option<Box<Session<'a>>>,
+        session: Option<&Session<'a>>,
     ) -> Option<Backend<'a>> {
         let target = decision.target.as_ref()?;
         Some(Backend {
@@ -100,7 +100,7 @@ impl<'a> Backend<'a> {
             service: Arc::clone(target.service),
             rule_filters: Cow::Borrowed(&matched.rule.rule.filters),
             filters: Cow::Borrowed(&target.reference.filters),
-            session: session.filter(|_| target.passed == 0),
+            session: session.and_then(|session| session.at(target)),
             key: None,
             sub_path: None,
             policies: &decision.policies,

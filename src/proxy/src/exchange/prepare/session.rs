@@ -28,6 +28,7 @@ use crate::model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
 use crate::model::{Name, Timestamp};
 use crate::policy::{cookie_value, cookie_values};
 use crate::table::Matched;
+use crate::table::decision::Target;
 use crate::upstream::Endpoint;
 
 /// The number of cookies with the session's name that are tried. Several paths can each have one.
@@ -35,10 +36,13 @@ const COOKIES_MAX: usize = 4;
 const TOKEN_BYTES: usize = 32;
 
 /// The session of one request.
+#[derive(Clone)]
 pub(crate) struct Session<'a> {
     signer: Signer<'a>,
     is_https: bool,
     pin: Option<Pin>,
+    /// Whether a fallback serves this request, although the session's endpoint is still usable.
+    is_away: bool,
     /// Whether all nodes can read a token that wraps the backend's value.
     may_wrap: bool,
     /// The backend's value in the request.
@@ -48,7 +52,10 @@ pub(crate) struct Session<'a> {
 }
 
 /// The destination of a valid token.
+#[derive(Clone)]
 struct Pin {
+    /// The backend's service, or one of its fallbacks.
+    service: Name,
     /// The index in the rule's `backendRefs`.
     backend: usize,
     endpoint: Rc<Endpoint>,
@@ -84,13 +91,28 @@ impl<'a> Session<'a> {
         }
         let pin = |signer: &Signer<'_>, token: &[u8], is_renamed| {
             let token = signer.open(split(token).0)?;
-            let mut backends = matched.rule.rule.backend_refs.iter().enumerate();
-            let (backend, reference) = backends.find(|(_, it)| signer.is_for(&token, &it.name))?;
-            let service = matched.snapshot.service(&reference.name)?;
+            let backends = matched.rule.rule.backend_refs.iter().enumerate();
+            let table = &matched.snapshot;
+            let direct = backends
+                .clone()
+                .map(|(index, backend)| (index, &backend.name));
+            let firsts = backends
+                .filter_map(|(index, backend)| Some((index, table.service(&backend.name)?)));
+            let fallbacks = firsts.flat_map(|(index, first)| {
+                table
+                    .with_fallbacks(first)
+                    .skip(1)
+                    .map(move |service| (index, &service.id.name))
+            });
+            let (backend, name) = direct
+                .chain(fallbacks)
+                .find(|(_, name)| signer.is_for(&token, name))?;
+            let service = table.service(name)?;
             let certificate = matched.snapshot.client_certificate(service).ok()?;
             let upstreams = &connection.worker().upstreams;
             Some(Pin {
                 backend,
+                service: name.clone(),
                 endpoint: upstreams.pinned(service, certificate, token.endpoint)?,
                 issued_at: token.issued_at,
                 is_renamed,
@@ -110,6 +132,7 @@ impl<'a> Session<'a> {
         };
         Some(Box::new(Session {
             inner: None,
+            is_away: false,
             may_wrap: matched.snapshot.feature_level() >= FAILOVER_LEVEL,
             signer,
             is_https: (headers.get(X_FORWARDED_PROTO)).is_some_and(|scheme| scheme == "https"),
@@ -129,7 +152,22 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) fn endpoint(&self) -> Option<Rc<Endpoint>> {
-        self.pin.as_ref().map(|pin| Rc::clone(&pin.endpoint))
+        self.pin
+            .as_ref()
+            .filter(|_| !self.is_away)
+            .map(|pin| Rc::clone(&pin.endpoint))
+    }
+
+    /// Returns the session for the service that gets the request. The fallback of files has none.
+    pub(crate) fn at(&self, target: &Target<'_>) -> Option<Box<Session<'a>>> {
+        let mut session =
+            (target.passed == 0 || target.has_failed_over).then(|| Box::new(self.clone()))?;
+        let is_foreign = |pin: &Pin| pin.service != target.service.id.name;
+        session
+            .pin
+            .take_if(|pin| is_foreign(pin) && !target.has_failed_over);
+        session.is_away = session.pin.as_ref().is_some_and(is_foreign);
+        Some(session)
     }
 
     /// Returns the name of the cookie or header, unless it has the backend's value.
@@ -168,15 +206,21 @@ impl<'a> Session<'a> {
         let Some(endpoint) = self.responder.get() else {
             return;
         };
+        let home = self.pin.as_ref().filter(|_| self.is_away);
+        let (service, endpoint) = home.map_or((service, endpoint), |pin| {
+            (&pin.service, pin.endpoint.hash())
+        });
         let kept = self
             .pin
             .as_ref()
             .filter(|it| it.endpoint.hash() == endpoint);
         let wrapped = |inner: Option<&[u8]>| {
             let issued_at = kept.map_or_else(unix_seconds, |pin| pin.issued_at);
-            let mut value = self.signer.seal(service, endpoint, issued_at).into_bytes();
-            value.extend(inner.into_iter().flat_map(|inner| b"~".iter().chain(inner)));
-            value
+            let token = self.signer.seal(service, endpoint, issued_at).into_bytes();
+            match inner.map(opening_quote) {
+                Some((quote, inner)) => [quote, &token, b"~", inner].concat(),
+                None => token,
+            }
         };
         let name = &*self.signer.name;
         let cookie = |inner: Option<&[u8]>, attributes: &str| {
@@ -213,11 +257,10 @@ impl<'a> Session<'a> {
                 }
             }
             SessionCarrier::Header(name) => {
-                let own = headers
-                    .get(name)
-                    .filter(|_| self.may_wrap)
-                    .map(HeaderValue::as_bytes);
-                if let Ok(value) = HeaderValue::try_from(wrapped(own.or(self.inner.as_deref()))) {
+                let own = headers.get(name).map(HeaderValue::as_bytes);
+                if let Ok(value) = HeaderValue::try_from(wrapped(
+                    own.or(self.inner.as_deref()).filter(|_| self.may_wrap),
+                )) {
                     headers.insert(name, value);
                 }
             }
@@ -226,12 +269,21 @@ impl<'a> Session<'a> {
 }
 
 /// Splits a client's value into the token, and the backend's value if it has one.
-fn split(value: &[u8]) -> (&[u8], Option<&[u8]>) {
-    match value.split_at_checked(TOKEN_BYTES) {
-        // The time at the start of a token has leading zeros.
-        Some((token, [b'~', inner @ ..])) if token.starts_with(b"AAAA") => (token, Some(inner)),
-        _ => (value, None),
+fn split(value: &[u8]) -> (&[u8], Option<Vec<u8>>) {
+    let (quote, rest) = opening_quote(value);
+    // The time at the start of a token has leading zeros.
+    match rest
+        .split_at_checked(TOKEN_BYTES)
+        .filter(|_| rest.starts_with(b"AAAA"))
+    {
+        Some((token, [b'~', inner @ ..])) => (token, Some([quote, inner].concat())),
+        Some((token, [])) => (token, None),
+        _ => (&[], Some(value.to_vec())),
     }
+}
+
+fn opening_quote(value: &[u8]) -> (&[u8], &[u8]) {
+    value.split_at(value.starts_with(b"\"").into())
 }
 
 /// A decoded token, which is not authentic until [`Signer::is_for`] says so.
@@ -241,6 +293,7 @@ struct Token {
     tag: u64,
 }
 
+#[derive(Clone)]
 struct Signer<'a> {
     hasher: SipHasher24,
     settings: &'a SessionPersistence,
@@ -252,19 +305,20 @@ impl Signer<'_> {
     /// Restores and returns the backend's value, even if its token has expired.
     fn restore(&self, headers: &mut HeaderMap) -> Option<Vec<u8>> {
         if let SessionCarrier::Header(name) = &self.settings.carrier {
-            let inner = split(headers.get(name)?.as_bytes()).1?.to_vec();
+            let inner = split(headers.get(name)?.as_bytes()).1?;
             headers.insert(name, HeaderValue::from_bytes(&inner).ok()?);
             return Some(inner);
         }
-        let inner = cookie_values(headers, &self.name)
-            .find_map(|value| split(value).1)?
-            .to_vec();
+        let wrapped = cookie_values(headers, &self.name)
+            .map(split)
+            .find(|(token, inner)| !token.is_empty() && inner.is_some());
+        let inner = wrapped?.1?;
         let cookies = headers
             .get_all(COOKIE)
             .iter()
             .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         let restored = cookies.filter_map(|cookie| match cookie_value(cookie, &self.name) {
-            Some(value) => Some([self.name.as_bytes(), b"=", split(value).1?].concat()),
+            Some(value) => Some([self.name.as_bytes(), b"=", &split(value).1?].concat()),
             None => Some(cookie.trim_ascii().to_vec()),
         });
         let line = Vec::from_iter(restored).join(&b"; "[..]);

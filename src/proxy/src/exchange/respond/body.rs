@@ -19,6 +19,7 @@ use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
 use crate::model::spec::ContentCoding;
 
+use crate::exchange::bill::SharedReader;
 use crate::exchange::grpc_web::WebCall;
 use crate::upstream::{ExchangeError, UpstreamBody};
 use crate::wire::Trailers;
@@ -82,6 +83,8 @@ pub(super) enum Streamed {
     /// The rest of a body in memory.
     Buffered(Bytes),
     Filling(Box<FillingBody>),
+    /// A body whose tokens are counted.
+    Metered(Box<Streamed>, SharedReader),
 }
 
 impl Streamed {
@@ -96,11 +99,27 @@ impl Streamed {
             Streamed::Filling(body) => Pin::new(&mut **body)
                 .poll_frame(cx)
                 .map_err(BodyError::Broken),
+            Streamed::Metered(body, reader) => body.poll_metered(reader, cx),
             Streamed::Buffered(rest) => {
                 let part = rest.split_to(rest.len().min(PART_BYTES));
                 Poll::Ready((!part.is_empty()).then(|| Ok(Frame::data(part))))
             }
         }
+    }
+
+    #[inline(never)]
+    fn poll_metered(
+        &mut self,
+        reader: &SharedReader,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let polled = self.poll_frame(cx);
+        if let Poll::Ready(Some(Ok(frame))) = &polled
+            && let Some(data) = frame.data_ref()
+        {
+            reader.borrow_mut().read(data);
+        }
+        polled
     }
 
     fn is_end_stream(&self) -> bool {
@@ -109,6 +128,7 @@ impl Streamed {
             Streamed::File(body) => body.is_end_stream(),
             Streamed::Filling(body) => body.is_end_stream(),
             Streamed::Buffered(rest) => rest.is_empty(),
+            Streamed::Metered(body, _) => body.is_end_stream(),
         }
     }
 
@@ -117,6 +137,7 @@ impl Streamed {
             Streamed::Backend(body) => body.size_hint(),
             Streamed::File(body) => body.size_hint(),
             Streamed::Filling(body) => body.size_hint(),
+            Streamed::Metered(body, _) => body.size_hint(),
             Streamed::Buffered(rest) => SizeHint::with_exact(rest.len() as u64),
         }
     }
@@ -220,8 +241,26 @@ impl ResponseBody {
         whole
     }
 
-    /// Compresses the body with `coding`, if given.
+    #[cold]
+    fn meter(&mut self, reader: SharedReader) {
+        if let Source::Whole(bytes) = &self.source {
+            reader.borrow_mut().read(bytes);
+        }
+        self.source = match std::mem::replace(&mut self.source, Source::Nothing) {
+            Source::Streamed(body) => Source::Streamed(Streamed::Metered(Box::new(body), reader)),
+            other => other,
+        };
+    }
+
+    /// Compresses the body with `coding`, if given. Its tokens are counted before that.
     pub(crate) fn compressed(mut self, coding: Option<ContentCoding>) -> ResponseBody {
+        if let Some(reader) = self
+            .record
+            .as_ref()
+            .and_then(|record| record.bill.as_ref()?.reader.clone())
+        {
+            self.meter(reader);
+        }
         let Some(coding) = coding else { return self };
         if let Source::Whole(bytes) = self.source {
             self.source = Source::Streamed(Streamed::Buffered(bytes));

@@ -103,6 +103,11 @@ fn clients_of_apis_log_in_and_keep_their_sessions() {
     run(include_str!("api_clients.script"));
 }
 
+#[test]
+fn quotas_count_requests_and_costs() {
+    run(include_str!("quotas.script"));
+}
+
 fn run(script: &str) {
     let services = ["s", "t"].map(Service::start);
     let mut paragraphs = script.split("\n\n");

@@ -7,6 +7,7 @@ Policy:
   appliesTo: generated
   addresses: [{allow: [10.0.0.0/8]}, {deny: [192.0.2.0/24]}]
   respond: [{statusCode: 429}, {statusCode: 429, exemptAddresses: [10.0.0.0/8]}, {statusCode: 202}]
+  quota: [{}]
   rateLimit: [{requests: 1000000, per: 1s}]
   authentication: generated
   externalAuth: [{backendRef: {name: auth}, timeout: 30s}]

@@ -176,7 +176,7 @@ impl Exchange<'_> {
             (_, Ending::Endpoints, Some(target)) => {
                 let expected = (
                     if target.fixes_host() {
-                        self.received()?.0
+                        self.header("x-host").unwrap_or_default()
                     } else {
                         matched.host_for(Some(target)).unwrap_or(host)
                     },

@@ -22,6 +22,7 @@ import { explainCard } from './explain.js';
 import { historyPanels } from './history.js';
 import { keysCard } from './keys.js';
 import { usersCard } from './lists.js';
+import { usageCard } from './usage.js';
 import { livePanel } from './live.js';
 import { failuresByRule, pathCard, pathOfRoute } from './path.js';
 import { endpointsCard, registryCard } from './summaries.js';
@@ -142,7 +143,7 @@ function summary(kind, name) {
   const users = !isGenerated(name) && usersCard(kind.name, name);
   if (kind.name === 'Service') return [endpointsCard(name), errorCards({ service: name }), trafficCard(kind, name), users];
   if (requestFilter(kind.name, name)) return [trafficCard(kind, name), documentCard(kind, name)];
-  if (kind.name === 'Consumer') return [keysCard(kind, name, !ownerOf(kind, name)), documentCard(kind, name), users];
+  if (kind.name === 'Consumer') return [keysCard(kind, name, !ownerOf(kind, name)), usageCard(name), documentCard(kind, name), users];
   return [kind.name === 'Certificate' && validityCard(name), kind.name === 'Discovery' && registryCard(name), !isGenerated(name) && documentCard(kind, name), users];
 }
 

@@ -1,0 +1,214 @@
+//! Shows and resets the usage of quotas.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State as Shares};
+use axum::response::Response;
+use http::StatusCode;
+use itertools::Itertools as _;
+
+use super::certificates::table_of;
+use super::invalidations::{current_state, read};
+use crate::model::usage::{Amount, Callers, ENTRY_ACCOUNTS_MAX, Entry, Totals};
+use crate::model::{Kind, Name, Status, Stored as _};
+use crate::policy::{Caller, Step};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{json_at, now};
+use crate::table::{AttachedPolicy, Snapshot};
+use crate::write::{Shape, propose, result_of};
+use crate::{Shared, api};
+
+const PAGE_ACCOUNTS: usize = 1_000;
+
+/// Returns the client's own accounts that match, and whose IDs follow `after`. Each has its policy and its caller.
+fn accounts<'a>(
+    status: &'a Status,
+    call: &'a Call,
+    [policy, caller, after]: [Option<&'a str>; 3],
+) -> impl Iterator<Item = (Name, &'a str, Totals)> {
+    let policies = status
+        .under(Callers::PREFIX)
+        .map(|(name, _)| name)
+        .filter(move |name| {
+            policy.is_none_or(|wanted| wanted == *name)
+                && call.principal.check_name(Kind::Policy, name).is_ok()
+        });
+    let ids = policies
+        .map(|name| format!("{name}/{}", caller.unwrap_or_default()))
+        .sorted()
+        .flat_map(move |start| {
+            let following = status
+                .under_from(Totals::PREFIX, after.unwrap_or_default().max(&start))
+                .map(|(id, _)| id);
+            following.take_while(move |id| {
+                id.strip_prefix(&start)
+                    .is_some_and(|rest| caller.is_none() || rest.is_empty())
+            })
+        });
+    ids.filter(move |id| Some(*id) != after).filter_map(|id| {
+        let (policy, caller) = id.split_once('/')?;
+        Some((Name::new(policy).ok()?, caller, Totals::read(status, id)?))
+    })
+}
+
+/// Returns a caller's limit. The groups of a token are known only during its requests.
+fn limit(table: &Snapshot, policy: &Name, caller: &str, period: &str) -> Option<u64> {
+    let quota = table
+        .quotas()
+        .get(policy)
+        .filter(|quota| *quota.calendar.period(now()).label == *period)?;
+    if quota.groups.is_empty() {
+        return quota.limit;
+    }
+    let consumer = table
+        .consumers()
+        .get(&Name::new(caller).ok()?)
+        .filter(|_| quota.claim.is_none())?;
+    quota.limit_for(&consumer.spec.groups)
+}
+
+/// `GET /v1/usage`
+pub(crate) async fn list(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let filter = ["policy", "caller", "after"].map(|name| call.parameters.get(name));
+    if let Some(policy) = filter[0] {
+        call.principal.check_name(Kind::Policy, policy)?;
+    }
+    let state = call.read(&shared).await?;
+    let table = shared.admin.live.load();
+    let mut page = api::UsagePage::default();
+    for (count, (policy, caller, totals)) in
+        (1..=PAGE_ACCOUNTS).zip(accounts(state.status(), &call, filter))
+    {
+        page.next = (count == PAGE_ACCOUNTS).then(|| format!("{policy}/{caller}"));
+        page.items.extend(
+            totals
+                .0
+                .into_iter()
+                .rev()
+                .map(|(period, Amount(used, estimated))| api::PeriodUsage {
+                    limit: limit(&table, &policy, caller, &period),
+                    policy: policy.to_string(),
+                    caller: caller.to_owned(),
+                    period,
+                    used,
+                    estimated,
+                }),
+        );
+    }
+    Ok(json_at(StatusCode::OK, state.revision(), &page))
+}
+
+/// `POST /v1/usage/resets`
+pub(crate) async fn reset(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let body: api::UsageReset = read(&shared, &call, request).await?;
+    match (&body.policy, &body.caller) {
+        (Some(policy), _) => call.principal.check_name(Kind::Policy, policy)?,
+        (None, Some(_)) => {}
+        (None, None) => {
+            return Err(Problem::invalid_at(
+                "/caller".to_owned(),
+                "name a caller, a policy or both".to_owned(),
+            ));
+        }
+    }
+    let state = current_state(&shared, &call).await?;
+    let table = table_of(&shared, &call, &state).await?;
+    let found = accounts(
+        state.status(),
+        &call,
+        [body.policy.as_deref(), body.caller.as_deref(), None],
+    );
+    let erased = found
+        .filter_map(|(policy, caller, totals)| {
+            let period = if body.history {
+                String::new()
+            } else {
+                table
+                    .quotas()
+                    .get(&policy)?
+                    .calendar
+                    .period(now())
+                    .label
+                    .to_string()
+            };
+            (totals.within(&period) > 0).then(|| (format!("{policy}/{caller}"), period))
+        })
+        .collect_vec();
+    for policy in erased
+        .iter()
+        .filter_map(|(id, _)| id.split('/').next())
+        .dedup()
+    {
+        call.trail.resource(Kind::Policy, policy);
+    }
+    if let Some(caller) = &body.caller {
+        call.trail.resource(Kind::Consumer, caller);
+    }
+    for part in erased.chunks(ENTRY_ACCOUNTS_MAX) {
+        result_of(
+            propose(&shared, &call, Entry::Erase(part.to_vec()).command()).await?,
+            Shape::Single,
+        )?;
+    }
+    Ok(json_at(
+        StatusCode::OK,
+        state.revision(),
+        &api::UsageResetResult {
+            count: erased.len(),
+        },
+    ))
+}
+
+/// Returns the policies whose quotas have no room for further callers.
+pub(crate) fn full(table: &Snapshot) -> impl Iterator<Item = &Name> {
+    let by_team = table
+        .quotas()
+        .keys()
+        .into_group_map_by(|name| table.team_of(name));
+    by_team
+        .into_values()
+        .filter(|names| table.room_for_callers(names[0]) == 0)
+        .flatten()
+}
+
+/// Explains the quotas of a request, without counting it.
+pub(super) fn steps(
+    shared: &Shared,
+    table: &Snapshot,
+    chain: &[AttachedPolicy],
+    callers: &[Caller],
+) -> Vec<Step> {
+    let steps = chain.iter().enumerate().filter_map(|(policy, attached)| {
+        let quota = attached.spec().and(table.quotas().get(&attached.name))?;
+        let verdict =
+            match shared
+                .admin
+                .live
+                .meters()
+                .admit(table, &attached.name, quota, callers, now())
+            {
+                Ok((_, Some(state))) => format!(
+                    "passes: {} of {} would be left",
+                    state.left, state.quota.requests
+                ),
+                Ok(_) => "passes: it is only counted".to_owned(),
+                Err(denial) if quota.can_refuse() => format!("refuses: {}", denial.detail()),
+                Err(denial) => format!("passes uncounted: {}", denial.detail()),
+            };
+        Some(Step {
+            policy,
+            section: None,
+            verdict,
+        })
+    });
+    steps.collect()
+}

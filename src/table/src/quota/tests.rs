@@ -1,0 +1,127 @@
+//! Simulates nodes that share a quota.
+
+use serde_json::json;
+
+use super::*;
+use crate::model::spec::parse_policy_settings;
+use crate::model::usage::Entry;
+use crate::model::{Command, CommandBody, State, StatusChanges};
+use crate::policy::Claims;
+
+struct World {
+    state: State,
+    table: Snapshot,
+    settings: Arc<QuotaSettings>,
+    nodes: Vec<Meters>,
+    now: Timestamp,
+}
+
+impl World {
+    fn new(count: usize, limit: u64) -> World {
+        let spec = json!({"quota": {"limit": limit, "per": "Day", "by": "claim:sub"}});
+        let nodes = Vec::from_iter((0..count).map(|_| Meters::default()));
+        nodes.iter().for_each(|node| node.set_cluster(count, false));
+        World {
+            state: State::default(),
+            table: Snapshot::with_keyring(Arc::default()),
+            settings: parse_policy_settings(&spec).unwrap().spec.1.quota.unwrap(),
+            nodes,
+            now: Timestamp(1),
+        }
+    }
+
+    fn admitted(&self, node: usize, name: &str, requests: usize) -> usize {
+        let callers = [Caller {
+            consumer: None,
+            credential: "".into(),
+            claims: Some(Claims(json!({"sub": name}).into())),
+            groups: [].into(),
+        }];
+        let policy = Name::new("p").unwrap();
+        let tickets = (0..requests).flat_map(|_| {
+            self.nodes[node].admit(&self.table, &policy, &self.settings, &callers, self.now)
+        });
+        tickets.fold(0, |count, (ticket, _)| {
+            self.nodes[node].charge(ticket, Amount(1, 0));
+            count + 1
+        })
+    }
+
+    fn apply(&mut self, body: CommandBody) {
+        let old = self.state.clone();
+        self.state.apply(&Command {
+            proposed_at: self.now,
+            actor: String::new(),
+            body,
+        });
+        self.table = self.table.updated(&old, &self.state);
+        self.nodes
+            .iter()
+            .for_each(|node| node.follow(old.status(), self.state.status()));
+    }
+
+    /// Logs the urgent reports, each twice.
+    fn tick(&mut self) {
+        self.now.0 += 100;
+        for node in 0..self.nodes.len() {
+            for report in self.nodes[node].take_reports(
+                ReportId {
+                    sender: node as u64,
+                    sequence: self.now.0,
+                },
+                false,
+            ) {
+                (0..2).for_each(|_| self.apply(Entry::Report(report.clone()).command()));
+            }
+            self.nodes[node].sweep(self.state.status());
+        }
+    }
+}
+
+#[test]
+fn a_flood_exceeds_the_quota_by_less_than_300_ms_of_traffic() {
+    for count in [3, 30] {
+        let mut world = World::new(count, 100_000);
+        let mut admitted = 0;
+        for tick in 0..150 {
+            // One node becomes idle with an amount that it has not reported.
+            admitted += (usize::from(tick > 5)..count)
+                .map(|node| world.admitted(node, "a", 1200 / count))
+                .sum::<usize>();
+            world.tick();
+        }
+        assert!((100_000..102_400).contains(&admitted), "{admitted}");
+        assert_eq!(
+            Totals::read(world.state.status(), "p/a")
+                .unwrap()
+                .within(""),
+            admitted as u64
+        );
+    }
+}
+
+#[test]
+fn an_isolated_node_allows_its_share_of_each_period() {
+    let mut world = World::new(3, 40);
+    assert_eq!(world.admitted(0, "a", 10), 10);
+    world.tick();
+    world.nodes[1].set_cluster(3, true);
+    assert_eq!(world.admitted(1, "a", 99), 10);
+    world.now.0 = 86_400_000;
+    assert_eq!(world.admitted(1, "a", 99), 14);
+}
+
+#[test]
+fn only_new_callers_are_refused_if_there_are_too_many() {
+    let mut world = World::new(2, 9);
+    world.admitted(0, "old", 1);
+    world.tick();
+    world.apply(CommandBody::ChangeStatus(StatusChanges {
+        term: None,
+        documents: vec![Callers(CALLERS_MAX).put("other")],
+    }));
+    assert_eq!(
+        ["old", "new"].map(|name| world.admitted(1, name, 1)),
+        [1, 0]
+    );
+}
