@@ -55,7 +55,7 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 17] = [
+const CASES: [Case; 18] = [
     case(
         "reception-unnoticed",
         "I13",
@@ -160,6 +160,14 @@ const CASES: [Case; 17] = [
         "tokens",
         "partition-leader-minority",
         &["I12"],
+        0,
+    ),
+    case(
+        "usage-counted-twice",
+        "final",
+        "quotas",
+        "pause-majority",
+        &["final"],
         0,
     ),
     case(

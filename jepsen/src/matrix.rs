@@ -142,7 +142,7 @@ impl fmt::Display for Totals {
 }
 
 /// The workloads. Each is also run with `none` and with `mix`.
-const WORKLOADS: [&str; 13] = [
+const WORKLOADS: [&str; 14] = [
     "register",
     "txn",
     "set",
@@ -155,6 +155,7 @@ const WORKLOADS: [&str; 13] = [
     "ephemeral",
     "listeners",
     "cache",
+    "quotas",
     "trials",
 ];
 

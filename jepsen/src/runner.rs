@@ -332,6 +332,7 @@ async fn set_up(
         tokens: Arc::default(),
         listeners: Arc::default(),
         cache: Arc::default(),
+        quotas: Arc::default(),
         trials: Arc::default(),
         stop,
     };
@@ -396,6 +397,9 @@ async fn conclude(
         }
         if context.workload == Workload::Listeners {
             wrong.extend(workload::listeners::conclude(context).await);
+        }
+        if context.workload == Workload::Quotas {
+            wrong.extend(workload::quotas::conclude(context).await);
         }
         if context.workload == Workload::Cache {
             wrong.extend(workload::cache::conclude(context));

@@ -34,7 +34,7 @@ const FORMATS = {
   },
 };
 
-// `state` gets the last request. With `isFull`, the response is 429; with `compresses`, it is in gzip.
+// `state` gets the last request. With `isFull`, the response is 429; with `compresses`, it is in gzip; with `stalls`, it has one event and no end.
 export const startModel = (state) =>
   serve(async (request, response) => {
     Object.assign(state, { headers: request.headers, body: await json(request) });
@@ -42,7 +42,8 @@ export const startModel = (state) =>
     const [whole, events] = FORMATS[request.url](state.body);
     const parts = state.body.stream ? events.map((event) => `${event.type ? `event: ${event.type}\n` : ''}data: ${JSON.stringify(event)}\n\n`) : [JSON.stringify(whole)];
     response.setHeader('content-type', state.body.stream ? 'text/event-stream' : 'application/json');
-    if (state.compresses && request.headers['accept-encoding']?.includes('gzip')) return response.setHeader('content-encoding', 'gzip').end(gzipSync(parts.join('')));
+    if (state.compresses ) return response.setHeader('content-encoding', 'gzip').end(gzipSync(parts.join('')));
+    if (state.stalls) return response.write(parts[0]);
     parts.forEach((part) => response.write(part));
     response.end();
   });

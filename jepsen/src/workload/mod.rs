@@ -12,6 +12,7 @@ pub(crate) mod ephemeral;
 pub(crate) mod limits;
 pub(crate) mod listeners;
 pub(crate) mod membership;
+pub(crate) mod quotas;
 mod register;
 mod set;
 pub(crate) mod tokens;
@@ -77,6 +78,8 @@ pub(crate) struct TestContext {
     pub(crate) listeners: Arc<Mutex<listeners::ListenerLog>>,
     /// The observations of the `cache` workload.
     pub(crate) cache: Arc<Mutex<cache::CacheLog>>,
+    /// The observations of the `quotas` workload.
+    pub(crate) quotas: Arc<Mutex<quotas::QuotaLog>>,
     /// The observations of the `trials` workload.
     pub(crate) trials: Arc<Mutex<TrialLog>>,
     /// The signal that tells the clients to stop.
@@ -159,6 +162,7 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
             | Workload::Tokens
             | Workload::Listeners
             | Workload::Cache
+            | Workload::Quotas
             | Workload::Trials => clients.spawn(traffic::write(context, client, choice)),
         };
     }
@@ -182,6 +186,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     }
     if context.workload == Workload::Listeners {
         listeners::start(context, &mut clients);
+    }
+    if context.workload == Workload::Quotas {
+        quotas::start(context, &mut clients)?;
     }
     if context.workload == Workload::Cache {
         cache::start(context, &mut clients);

@@ -338,6 +338,7 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         Workload::Ephemeral,
         Workload::Listeners,
         Workload::Cache,
+        Workload::Quotas,
         Workload::Trials,
     ];
     let requested = keyword(map, "workload")?;

@@ -1,0 +1,43 @@
+// Measures how far a flood exceeds a quota on NODES nodes, and the cost of CONSUMERS consumers.
+import assert from 'node:assert/strict';
+import { statSync } from 'node:fs';
+import { setTimeout } from 'node:timers/promises';
+
+import { serve, startCluster, until } from '../../console/cluster.mjs';
+import { addEphemeral, apply, policy, route, service, statusOf, succeeds } from '../helpers.mjs';
+
+const [count, limit, consumers] = Object.entries({ NODES: 3, LIMIT: 100_000, CONSUMERS: 10_000 }).map(([name, usual]) => Number(process.env[name] ?? usual));
+const key = (index) => `Zr8sLq2vXw9pKd4nTy7b${index}`;
+const consumer = (index) => ({ kind: 'Consumer', name: `c${index}`, spec: { apiKeys: [{ name: 'a', key: key(index) }] } });
+const call = (turn, path, index = 0) => statusOf(1 + (turn % count), path, { headers: { 'x-api-key': key(index) } });
+const metered = (name, most) => [policy(name, { authentication: { apiKey: {} }, quota: { limit: most } }), route(name, [name], 'app')];
+const total = (name, index = 0) => JSON.parse(succeeds(`usage c${index} --policy ${name} -o json`)).items[0]?.used;
+const inParallel = (work) => Promise.all(Array.from({ length: 30 }, (_, lane) => work(lane)));
+let received = 0;
+await startCluster();
+for (let id = 4; id <= count; id++) await addEphemeral(id);
+apply([service('app', await serve((_, response) => response.end(`${++received}`))), consumer(0), ...metered('few', 10), ...metered('flood', limit), ...metered('many', 1e6)]);
+
+for (let turn = 0; turn < 15; turn++) await Promise.all([call(turn, '/few'), setTimeout(200)]);
+assert.equal(received, 10);
+
+received = 0;
+const start = Date.now();
+await inParallel(async (lane) => {
+  while ((await call(lane, '/flood')) === 200);
+});
+console.log(`${count} nodes admitted ${received} of ${limit}, or ${Math.round(((received - limit) / received) * (Date.now() - start))} ms more`);
+assert.ok(received >= limit);
+await until('the total equals the count of the backend', () => total('flood') === received);
+
+const indexes = Array.from({ length: consumers }, (_, index) => index);
+for (let first = 0; first < consumers; first += 5000) apply(indexes.slice(first, first + 5000).map(consumer));
+const size = () => succeeds('backup now') && statSync('now').size;
+const before = size();
+await inParallel(async (lane) => {
+  for (let index = lane; index < consumers; index += 30) assert.equal(await call(index, '/many', index), 200);
+});
+await until('the last consumer is counted', () => total('many', consumers - 1));
+const after = size();
+console.log(`${consumers} consumers: ${Math.round((after - before) / consumers)} bytes each in a backup`);
+process.exit(0);
