@@ -115,6 +115,8 @@ impl NodeConfig {
             .map(|(index, listener)| {
                 let of_http = if listener.role.http3 {
                     "http3"
+                } else if listener.role.merges_slashes {
+                    "merge_slashes"
                 } else {
                     "routes"
                 };

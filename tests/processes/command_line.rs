@@ -341,6 +341,11 @@ items:
             &["APISIX", "docs/migrating.md"],
         ),
         (
+            "server: {port: 80}\nspring.cloud: {}",
+            1,
+            &["Spring", "docs/migrating.md"],
+        ),
+        (
             "apiVersion: networking.k8s.io/v1\nkind: Ingress",
             1,
             &["Kubernetes Ingress", "docs/migrating.md"],

@@ -235,7 +235,7 @@ spec:
                           description: 'The header that carries the token. In `Authorization`, the token must follow `Bearer`. Default: `"Authorization"`.'
                           type: string
                         issuer:
-                          description: The required value of `iss`.
+                          description: The value of `iss`. Required without `withoutIssuer`.
                           type: string
                         jwksUrl:
                           description: The URL of the issuer's keys, for issuers that do not support OpenID Connect Discovery.
@@ -310,8 +310,9 @@ spec:
                               type: string
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
-                      required:
-                      - issuer
+                        withoutIssuer:
+                          description: 'If `true`, the entry is for tokens without `iss`. Needs `jwksUrl`, `keys` or `secret`. Default: `false`.'
+                          type: boolean
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
@@ -928,6 +929,9 @@ spec:
                     maxItems: 10000
                     nullable: true
                     type: array
+                  hidesNothing:
+                    description: 'If `true`, other spellings of the rule''s path may reach a backend, instead of getting 400. Default: `false`.'
+                    type: boolean
                   retryAfter:
                     description: 'The value of `Retry-After`. Type: duration, 1s to 8760h.'
                     type: string
@@ -1348,7 +1352,7 @@ spec:
         "spec.authentication.basic": "realm forward",
         "spec.authentication.certificate": "",
         "spec.authentication.exemptAddresses": "",
-        "spec.authentication.jwt": "issuer audiences jwksUrl keys secret secretEncoding tls algorithms leeway header cookie queryParam claimHeaders groupsClaim forward",
+        "spec.authentication.jwt": "issuer withoutIssuer audiences jwksUrl keys secret secretEncoding tls algorithms leeway header cookie queryParam claimHeaders groupsClaim forward",
         "spec.authentication.jwt.algorithms": "",
         "spec.authentication.jwt.audiences": "",
         "spec.authentication.jwt.claimHeaders": "*",
@@ -1413,7 +1417,7 @@ spec:
         "spec.requestHeaderModifier.add": "name value template",
         "spec.requestHeaderModifier.remove": "",
         "spec.requestHeaderModifier.set": "name value template",
-        "spec.respond": "statusCode contentType body retryAfter exemptAddresses",
+        "spec.respond": "hidesNothing statusCode contentType body retryAfter exemptAddresses",
         "spec.respond.exemptAddresses": "",
         "spec.responseHeaderModifier": "set add remove cookies location",
         "spec.responseHeaderModifier.add": "name value template",

@@ -34,16 +34,26 @@ pub(crate) fn check_access(
     let ApiAccess::Direct(servers, Some(token)) = access else {
         return Ok(None);
     };
+    check_secret(("token", token), servers, written, stored)
+}
+
+/// Checks the secret in the field `name` of a type that `Registry` lacks.
+pub(crate) fn check_secret(
+    (name, secret): (&str, &Secret),
+    servers: &RegistryServers,
+    written: &Value,
+    stored: Option<Value>,
+) -> Result<Option<String>, Vec<FieldError>> {
     let changed = stored.and_then(|it| {
         ["type", "addresses", "tls"]
             .into_iter()
             .find(|field| it[field] != written[field])
     });
     match changed {
-        Some(field) if matches!(token, Secret::Kept { .. }) => {
-            Err(vec![at("/token", not_kept(field))])
+        Some(field) if matches!(secret, Secret::Kept { .. }) => {
+            Err(vec![at(format!("/{name}"), not_kept(field))])
         }
-        _ => Ok(unencrypted("token", servers)),
+        _ => Ok(unencrypted(name, servers)),
     }
 }
 

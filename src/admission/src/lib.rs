@@ -165,6 +165,18 @@ fn admit(
             parsed.warnings.extend(warning);
             (Content::Other, parsed.warnings)
         }
+        Kind::Discovery if let Some(parsed) = spec::parse_eureka(spec) => {
+            let mut parsed = parsed?;
+            if let Some((_, password)) = &parsed.spec.login {
+                parsed.warnings.extend(discoveries::check_secret(
+                    ("password", password),
+                    &parsed.spec.servers,
+                    spec,
+                    sealer.stored_document(key),
+                )?);
+            }
+            (Content::Other, parsed.warnings)
+        }
         Kind::Discovery => {
             let mut parsed = parse_discovery(spec)?;
             let registry = parsed.spec.registry;

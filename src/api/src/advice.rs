@@ -1,5 +1,6 @@
 //! Advice about valid settings, and the requests that need no credential.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -81,4 +82,32 @@ pub struct OpenRule {
 pub struct Users {
     /// The kinds and names of the first three.
     pub items: Vec<String>,
+}
+
+/// An example request for each match, and for each border of a policy's place.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Probes {
+    /// The requests.
+    pub items: Vec<Probe>,
+    /// Whether the search has reached a limit.
+    pub incomplete: bool,
+}
+
+/// A request that a rule matches.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Probe {
+    /// The method.
+    pub method: String,
+    /// The host pattern, or `*` for all hosts.
+    pub host: String,
+    /// The path.
+    pub path: String,
+    /// The query, which may be empty.
+    pub query: String,
+    /// The names in the query, without escapes.
+    pub parameters: Vec<String>,
+    /// The headers.
+    pub headers: BTreeMap<String, String>,
 }

@@ -140,6 +140,12 @@ pub(super) fn other_gateway(fields: &Map<String, Value>) -> Option<String> {
         || has_any(&["apisix", "routes", "upstreams", "upstream", "uri", "uris"])
     {
         "an APISIX configuration"
+    } else if (has_any(&["server"]) && !fields["server"]["port"].is_null())
+        || fields.keys().any(|key| {
+            matches!(key.split('.').next(), Some("spring" | "eureka" | "zuul")) && has_any(&[key])
+        })
+    {
+        "a Spring configuration"
     } else if kind == "Ingress" {
         "a Kubernetes Ingress"
     } else {

@@ -22,6 +22,7 @@ mod chart_secrets;
 mod check;
 mod client;
 mod cluster;
+mod compare;
 mod completions;
 mod consumer;
 mod delete;
@@ -289,6 +290,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             open: true, output, ..
         } => lint::open(&client, output).await,
         ClientCommand::Lint { output, .. } => return lint::run(&client, output).await,
+        ClientCommand::Compare(arguments) => return compare::run(&client, &arguments).await,
         ClientCommand::Usage(arguments) => usage::run(&client, arguments).await,
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await

@@ -50,14 +50,18 @@ use std::time::Duration;
 /// | 39 | `literalPath`; any method in `access` and `cors` |
 /// | 40 | a service's `fallback`, `retryBuffer`, `credentials`, `grpcWeb` and zones; `apiKey.headers` and `resourceMetadata`; sessions that wrap a backend's own |
 /// | 41 | a policy's `quota` |
+/// | 42 | Eureka; `mergeSlashes`, `respond.hidesNothing` and `jwt.withoutIssuer` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    42
+    43
 } else {
-    41
+    42
 };
 
 /// The feature level required for quotas, and for the entries that change their totals.
 pub const QUOTA_LEVEL: u32 = 41;
+
+/// The feature level required for Eureka, and for the options that ports from other gateways need.
+pub const MIGRATION_LEVEL: u32 = 42;
 
 /// The feature level required for fallbacks of endpoints, credentials, zones, gRPC-Web and resource metadata.
 pub const FAILOVER_LEVEL: u32 = 40;

@@ -17,13 +17,16 @@ pub use super::kinds::certificate::{parse_certificate, parse_certificate_resourc
 pub use super::kinds::consumer::expiry::{Expiries, expiries, parse as parse_expiry};
 pub use super::kinds::consumer::parse_consumer;
 pub use super::kinds::consumer::spec::*;
+pub use super::kinds::discovery::eureka::EurekaSpec;
 pub use super::kinds::discovery::ingress::{IngressSettings, StatusWrites};
 pub use super::kinds::discovery::instance::{Instance, InstanceStatus};
 pub use super::kinds::discovery::kubernetes::{
     ApiAccess, Front, GatewayMode, GatewaySettings, KubernetesSpec, Via,
 };
 pub use super::kinds::discovery::spec::*;
-pub use super::kinds::discovery::{parse_discovery, parse_kubernetes};
+pub use super::kinds::discovery::{
+    parse_discovery, parse_eureka, parse_kubernetes, route_template_of,
+};
 pub use super::kinds::grpc_route::{parse_grpc_route, read_grpc_route};
 pub use super::kinds::listener::parse_listener;
 pub use super::kinds::listener::spec::*;

@@ -193,6 +193,11 @@ impl Matched {
             .flatten();
         others
             .filter(|attached| snapshot.can_refuse(attached))
+            .filter(|attached| {
+                !snapshot
+                    .sections_of(attached)
+                    .is_some_and(|sections| sections.hides_nothing())
+            })
             .map(|attached| attached.name)
             .find(|name| !is_passed(name))
     }

@@ -175,12 +175,12 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
     else {
         return BTreeMap::new();
     };
-    let is_grpc = service.spec.protocol.carries_grpc();
+    let protocol = service.spec.protocol;
     let instances = state
         .endpoints()
         .of(&source)
         .filter_map(|(_, document)| Instance::read(document));
-    let selected = instances.filter(|instance| instance.is_selected(selector, is_grpc));
+    let selected = instances.filter(|instance| instance.serves(selector, protocol));
     let selected: Vec<(String, Instance)> = selected
         .filter_map(|instance| Some((instance.address(selector.port)?, instance)))
         .collect();
@@ -238,10 +238,10 @@ pub fn missing_instances(service: &Service, state: &State) -> Option<String> {
     if instances.is_empty() {
         return Some(format!("the registry lists no instance of {name:?}"));
     }
-    let is_grpc = service.spec.protocol.carries_grpc();
+    let protocol = service.spec.protocol;
     let mut selected = instances
         .iter()
-        .filter(|instance| instance.is_selected(selector, is_grpc))
+        .filter(|instance| instance.serves(selector, protocol))
         .peekable();
     if selected.peek().is_none() {
         return Some(format!(

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use super::compile::reason;
 use crate::model::spec::{
-    BackendRef, Instance, MostlyOne, RouteSpec, RouteTemplate, canonical, parse_discovery,
-    parse_route,
+    BackendRef, Instance, MostlyOne, RouteSpec, RouteTemplate, canonical, parse_route,
+    route_template_of,
 };
 use crate::model::{EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State, Timestamp};
 
@@ -69,10 +69,7 @@ pub(super) fn generated(state: &State) -> (Generated, Rejected) {
     let mut resources = Generated::new();
     let mut rejected = Rejected::new();
     for discovery in state.resources_after(Kind::Discovery, None) {
-        let spec = serde_json::from_slice(&discovery.spec)
-            .ok()
-            .and_then(|document| parse_discovery(&document).ok());
-        let Some(template) = spec.and_then(|parsed| parsed.spec.routes) else {
+        let Some(template) = route_template_of(&discovery.spec) else {
             continue;
         };
         let source = names_of(discovery);
@@ -81,7 +78,7 @@ pub(super) fn generated(state: &State) -> (Generated, Rejected) {
                 || Instance::read(document)
                     .is_some_and(|name| name.has_all(&template.tags, &template.metadata))
         };
-        for (service, _) in state
+        for (service, entry) in state
             .endpoints()
             .of(&source)
             .filter(|(service, document)| template.includes(service) && opts_in(document))
@@ -93,7 +90,10 @@ pub(super) fn generated(state: &State) -> (Generated, Rejected) {
                 continue;
             }
             for (kind, spec) in [
-                (Kind::Service, service_spec(discovery, &template, service)),
+                (
+                    Kind::Service,
+                    service_spec(discovery, &template, service, entry),
+                ),
                 (Kind::Route, route),
             ] {
                 let key = ResourceKey::new(kind, name.clone());
@@ -150,8 +150,17 @@ fn names_of(discovery: &Resource) -> EndpointSource {
     EndpointSource::names(discovery.key.name.clone(), discovery.created_revision)
 }
 
-fn service_spec(discovery: &Resource, template: &RouteTemplate, service: &str) -> Value {
+fn service_spec(
+    discovery: &Resource,
+    template: &RouteTemplate,
+    service: &str,
+    entry: &[u8],
+) -> Value {
     let mut spec = template.service.clone();
+    let scheme = Instance::read(entry).and_then(|name| name.scheme);
+    if scheme.as_deref() == Some(Instance::TLS) && spec.get("protocol").is_none() {
+        spec["protocol"] = json!("https");
+    }
     spec["discovery"] = json!({"source": discovery.key.name, "service": service});
     if template.is_opt_in() {
         spec["discovery"]["tags"] = json!(template.tags);

@@ -1,4 +1,4 @@
-//! The calls of `raftgate lint`.
+//! The calls of `raftgate lint` and `raftgate compare`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use axum::extract::{Request, State as Shares};
 use axum::response::Response;
 use http::StatusCode;
 use itertools::Itertools as _;
+use percent_encoding::percent_decode_str;
 
 use super::{Config, Dismissed, RULES, Subject, all, visible};
 use crate::handlers::invalidations::{current_state, read};
@@ -18,7 +19,7 @@ use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
-use crate::table::witness::openings;
+use crate::table::witness::{self, openings};
 use crate::write::{Shape, propose, result_of};
 use crate::{Shared, api};
 
@@ -61,6 +62,51 @@ pub(crate) async fn exposure(
             StatusCode::OK,
             table.revision,
             &api::Exposure {
+                items: items.collect(),
+                incomplete,
+            },
+        ))
+    })
+    .await
+}
+
+/// `GET /v1/probes`
+pub(crate) async fn probes(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let table = shared.admin.live.load();
+    offload(usize::MAX, move || {
+        let (found, incomplete) =
+            witness::probes(&table, |route| call.principal.sees(route.as_str()));
+        let items = found.into_iter().map(|witness| {
+            let query = witness.query.unwrap_or_default();
+            let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+            let headers = witness.headers.iter().map(|(name, value)| {
+                (
+                    name.to_string(),
+                    String::from_utf8_lossy(value.as_bytes()).into_owned(),
+                )
+            });
+            // nginx compares the names of parameters without decoding them.
+            let unreserved = [("%2D", "-"), ("%2E", "."), ("%5F", "_")];
+            api::Probe {
+                method: witness.method.to_string(),
+                host: witness.host,
+                path: witness.path,
+                parameters: pairs
+                    .map(|(name, _)| percent_decode_str(name).decode_utf8_lossy().into_owned())
+                    .collect(),
+                query: unreserved
+                    .iter()
+                    .fold(query, |text, (escape, plain)| text.replace(escape, plain)),
+                headers: headers.collect(),
+            }
+        });
+        Ok(json_at(
+            StatusCode::OK,
+            table.revision,
+            &api::Probes {
                 items: items.collect(),
                 incomplete,
             },

@@ -38,3 +38,9 @@ sticky-drain:
 - Service/a: {endpoints: [{address: "a:1", weight: 0}]}
   Route/r: {rules: [{backendRefs: [{name: a}]}]}
 - Route/r: {rules: [{sessionPersistence: {}, backendRefs: [{name: a}]}]}
+nginx-host:
+- Route/a: {hostnames: [a_b.test]}
+- Route/a: {hostnames: [_]}
+nginx-variable:
+- Policy/a: {requestHeaderModifier: {set: [{name: X-Price, value: $5}]}}
+- Policy/a: {requestHeaderModifier: {set: [{name: X-Real-IP, value: $remote_addr}]}}

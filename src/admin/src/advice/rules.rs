@@ -97,6 +97,20 @@ pub(super) const RULES: &[Rule] = &[
         inputs: STICKY,
         check: sticky_drain,
     },
+    Rule {
+        name: "nginx-host",
+        text: "the hostname {} matches only itself; for all hosts, omit `hostnames`",
+        subjects: &[(Route, "\"_\""), (GrpcRoute, "\"_\"")],
+        inputs: &[],
+        check: nginx_host,
+    },
+    Rule {
+        name: "nginx-variable",
+        text: "a `value` is sent literally; replace {}",
+        subjects: &[(Route, "$"), (GrpcRoute, "$"), (Policy, "$")],
+        inputs: &[],
+        check: nginx_variable,
+    },
 ];
 
 fn list(value: &Value) -> &[Value] {
@@ -282,4 +296,49 @@ fn sticky_drain(Subject { key, spec, config }: &Subject<'_>) -> Option<String> {
         .keys(STICKY)
         .find(|route| list(&config.get(route)["rules"]).iter().any(is_sticky))
         .map(ToString::to_string)
+}
+
+fn nginx_host(Subject { spec, .. }: &Subject<'_>) -> Option<String> {
+    list(&spec["hostnames"])
+        .contains(&json!("_"))
+        .then(|| "`_`".to_owned())
+}
+
+fn nginx_variable(Subject { spec, .. }: &Subject<'_>) -> Option<String> {
+    let owners = list(&spec["rules"])
+        .iter()
+        .flat_map(|rule| list(&rule["backendRefs"]).iter().chain([rule]));
+    let filters = owners
+        .flat_map(|owner| list(&owner["filters"]))
+        .chain([spec]);
+    let modifiers = filters.flat_map(|filter| {
+        [
+            &filter["requestHeaderModifier"],
+            &filter["responseHeaderModifier"],
+        ]
+    });
+    let headers = modifiers
+        .flat_map(|modifier| [&modifier["set"], &modifier["add"]])
+        .flat_map(list);
+    let values = headers.filter_map(|header| header["value"].as_str());
+    values
+        .flat_map(|value| value.split('$').skip(1))
+        .find_map(|rest| {
+            let name = rest
+                .trim_start_matches('{')
+                .split(|letter: char| !letter.is_ascii_lowercase() && letter != '_')
+                .next()?;
+            let own = match name {
+                "remote_addr" => "address",
+                "host" | "http_host" | "server_name" => "host",
+                "scheme" => "header:X-Forwarded-Proto",
+                "uri" => "path",
+                _ => {
+                    return name
+                        .contains('_')
+                        .then(|| format!("${name} with a `template`"));
+                }
+            };
+            Some(format!("${name} with `template: \"{{{own}}}\"`"))
+        })
 }

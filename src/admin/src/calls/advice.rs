@@ -35,6 +35,15 @@ pub(super) fn entries() -> Vec<Entry> {
         group
             .call(
                 Method::GET,
+                "/v1/probes",
+                calls::probes,
+                "getProbes",
+                "List an example request for each rule",
+            )
+            .returns::<api::Probes>(200, "The requests."),
+        group
+            .call(
+                Method::GET,
                 "/v1/services/{name}/users",
                 calls::users,
                 "getServiceUsers",

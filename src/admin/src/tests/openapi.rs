@@ -88,6 +88,7 @@ async fn every_described_response_of_every_call_occurs() {
         ("PUT /v1/services/a/endpoints/1", registration.clone()),
         ("GET /v1/advice", Value::Null),
         ("GET /v1/exposure", Value::Null),
+        ("GET /v1/probes", Value::Null),
         ("GET /v1/usage", Value::Null),
         ("POST /v1/usage/resets", json!({"caller": "a"})),
         ("GET /v1/services/a/users", Value::Null),

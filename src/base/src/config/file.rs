@@ -149,6 +149,7 @@ pub(super) struct ListenerFile {
     pub(super) trusted_proxies: Vec<String>,
     pub(super) drain_timeout: Option<Span>,
     pub(super) escaped_slashes: Option<EscapedSlashesChoice>,
+    pub(super) merge_slashes: Option<bool>,
     pub(super) header_bytes_max: Option<Size>,
     pub(super) header_read_timeout: Option<Span>,
     pub(super) idle_timeout: Option<Span>,

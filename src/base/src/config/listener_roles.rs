@@ -65,6 +65,7 @@ pub(super) fn resolve(index: usize, file: &mut ListenerFile) -> Checked<Listener
         stream,
         is_named: choice(key("routes"), file.routes.as_deref(), &routes)? == Some(true),
         http3: file.http3 == Some(true),
+        merges_slashes: file.merge_slashes == Some(true),
         ..ListenerRole::default()
     })
 }
@@ -82,6 +83,7 @@ fn stray_key(file: &ListenerFile, mode: StreamMode) -> Option<&'static str> {
         ("trusted_proxies", !file.trusted_proxies.is_empty()),
         ("debug_headers", file.debug_headers),
         ("hide_names", file.hide_names),
+        ("merge_slashes", file.merge_slashes.is_some()),
         ("min_revision", file.min_revision),
         ("escaped_slashes", file.escaped_slashes.is_some()),
         ("idle_timeout", file.idle_timeout.is_some()),

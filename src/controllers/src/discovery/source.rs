@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::Options;
 use super::instances::{Counts, InstanceSet, Instances};
-use super::registries::{self, Access, NAMES, Report};
+use super::registries::{self, Access, NAMES, Report, Settings};
 use super::target::Target;
 use crate::model::limits::DEPLOY_OPTIONS_LEVEL;
-use crate::model::spec::{DiscoverySpec, Instance, RouteTemplate};
+use crate::model::spec::{Instance, RouteTemplate};
 use crate::model::{EndpointChange, EndpointSource, Name, Revision, State};
 use crate::observe::Metrics;
 use crate::raft::RegistryStatus;
@@ -32,7 +32,7 @@ const PROBLEMS_MAX: usize = 5;
 pub(super) struct Source {
     name: Name,
     created_revision: Revision,
-    spec: DiscoverySpec,
+    spec: Settings,
     target: Target,
     options: Options,
     services: watch::Receiver<BTreeSet<String>>,
@@ -57,7 +57,7 @@ impl Source {
     pub(super) fn new(
         name: Name,
         created_revision: Revision,
-        spec: DiscoverySpec,
+        spec: Settings,
         target: Target,
         options: Options,
         services: watch::Receiver<BTreeSet<String>>,
@@ -87,7 +87,7 @@ impl Source {
         };
         // The client runs in its own task. Dropping the `JoinSet` aborts it when this task ends.
         let mut client = tokio::task::JoinSet::new();
-        client.spawn(registries::follow(self.spec.registry.clone(), access));
+        client.spawn(registries::follow(self.spec.client.clone(), access));
         self.follow_services();
         let mut next_write = Instant::now();
         let mut waiting = Vec::new();

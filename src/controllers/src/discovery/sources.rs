@@ -8,11 +8,11 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::MissedTickBehavior;
 
-use super::registries::NAMES;
+use super::registries::{NAMES, Settings};
 use super::source::{Source, remove_metrics};
 use super::target::Target;
 use super::{Extension, Following, Options};
-use crate::model::spec::{parse_discovery, parse_service};
+use crate::model::spec::{parse_service, route_template_of};
 use crate::model::{
     EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
 };
@@ -182,14 +182,13 @@ impl Sources {
             name: name.as_str().to_owned(),
             ..RegistryStatus::default()
         }));
-        let (services, task) = match parse_discovery(&serde_json::from_slice(&resource.spec).ok()?)
-        {
-            Ok(parsed) => {
+        let (services, task) = match Settings::read(&serde_json::from_slice(&resource.spec).ok()?) {
+            Some(settings) => {
                 let services = watch::Sender::new(services);
                 let source = Source::new(
                     name.clone(),
                     resource.created_revision,
-                    parsed.spec,
+                    settings,
                     self.target.clone(),
                     self.options.clone(),
                     services.subscribe(),
@@ -197,7 +196,7 @@ impl Sources {
                 );
                 (Some(services), tokio::spawn(source.run()))
             }
-            Err(_) => {
+            None => {
                 let following = Following {
                     resource: resource.clone(),
                     target: self.target.clone(),
@@ -283,10 +282,7 @@ fn wanted(service: &Resource) -> Option<(Name, String)> {
 /// Returns the listed services that get a generated route, plus [`NAMES`] so that the list stays up
 /// to date.
 fn with_routes(discovery: &Resource, state: &State) -> Vec<String> {
-    let spec = serde_json::from_slice(&discovery.spec)
-        .ok()
-        .and_then(|document| parse_discovery(&document).ok());
-    let Some(template) = spec.and_then(|parsed| parsed.spec.routes) else {
+    let Some(template) = route_template_of(&discovery.spec) else {
         return Vec::new();
     };
     let names = EndpointSource::names(discovery.key.name.clone(), discovery.created_revision);

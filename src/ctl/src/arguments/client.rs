@@ -144,6 +144,8 @@ pub enum ClientCommand {
         #[arg(value_name = "KIND/NAME", value_parser = resource)]
         resource: Option<ResourceKey>,
     },
+    /// Send the same requests to two gateways, and show the differences
+    Compare(Box<super::CompareArguments>),
     /// Show or reset the usage of quotas
     Usage(crate::usage::UsageArguments),
     /// Show advice about settings that are valid, but probably unintended; exit with 3 if there is any
@@ -433,7 +435,7 @@ pub struct DeleteArguments {
 
 /// Arguments of `route set`.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("parts").args(["hosts", "any_host", "path", "to"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("parts").args(["hosts", "any_host", "path", "strip_prefix", "to"]).required(true).multiple(true))]
 pub struct RouteArguments {
     /// The route's name
     pub name: String,
@@ -446,6 +448,9 @@ pub struct RouteArguments {
     /// Path prefix, or a template if it contains `{...}`; defaults to `/` for a new route
     #[arg(long)]
     pub path: Option<String>,
+    /// Remove the path prefix from the requests that the service gets; `=false` keeps it again
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub strip_prefix: Option<bool>,
     /// Service name, or a backend address (HOST:PORT, unix:/PATH). An address becomes the only endpoint of a service named
     /// after the route. Required for a new route. Repeat it with weights to split the requests:
     /// `--to v1=90 --to v2=10`

@@ -4,6 +4,7 @@ mod access;
 mod certificate;
 mod certs;
 mod client;
+mod compare;
 mod entries;
 mod gateway;
 mod impact;
@@ -21,6 +22,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 pub use clap_complete::Shell;
+pub use compare::CompareArguments;
 
 pub use self::access::*;
 pub use self::certificate::*;
@@ -56,7 +58,7 @@ const VERIFIED: [&str; 9] = [
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences or `lint` has advice, 4 --max-harm is exceeded, a trial is aborted or --verify finds harm."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff`, `compare` or `ingress check` found differences or `lint` has advice, 4 --max-harm is exceeded, a trial is aborted or --verify or `compare` finds harm."
 )]
 pub struct Arguments {
     /// The command to run.

@@ -42,6 +42,7 @@ pub(super) fn change_route(
         let mut rule =
             Fields::from_iter([("matches".to_owned(), json!([{"path": path_match(path)}]))]);
         set_backends(&mut rule);
+        change_rewrite(&mut rule, arguments)?;
         let mut spec = json!({"rules": [rule]});
         if !arguments.hosts.is_empty() {
             spec["hostnames"] = json!(arguments.hosts);
@@ -79,6 +80,7 @@ pub(super) fn change_route(
     set_backends(rule);
     parts.push(part("path", &path_before, &path(rule)));
     parts.push(part("service", &backends_before, &backends(rule)));
+    parts.extend(change_rewrite(rule, arguments)?);
     Ok(Value::Object(spec))
 }
 
@@ -129,6 +131,35 @@ fn change_protocol(spec: &mut Value, name: &str, address: &str, parts: &mut Vec<
     };
     spec["protocol"] = json!(after);
     parts.push(part(&format!("protocol of service {name}"), &before, after));
+}
+
+/// Adds or removes the filter of `--strip-prefix`, and describes the change.
+fn change_rewrite(rule: &mut Fields, arguments: &RouteArguments) -> anyhow::Result<Option<String>> {
+    let Some(strips) = arguments.strip_prefix else {
+        return Ok(None);
+    };
+    let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"});
+    let own = json!({"type": "URLRewrite", "urlRewrite": {"path": path}});
+    let mut filters: Vec<Value> =
+        serde_json::from_value(rule.remove("filters").unwrap_or(json!([])))?;
+    let index = filters
+        .iter()
+        .position(|filter| filter["type"] == "URLRewrite");
+    match index {
+        None => filters.extend(strips.then_some(own)),
+        Some(index) if strips && filters[index]["urlRewrite"]["path"] == path => {}
+        Some(index) if filters[index] == own => drop(filters.remove(index)),
+        Some(_) => bail!(
+            "route {} has another URLRewrite; edit it in a file and use `raftgate apply`",
+            arguments.name
+        ),
+    }
+    if !filters.is_empty() {
+        rule.insert("filters".to_owned(), filters.into());
+    }
+    let [before, after] =
+        [index.is_some(), strips].map(|strips| if strips { "stripped" } else { "kept" });
+    Ok(Some(part("prefix", before, after)))
 }
 
 /// Returns the only object in `list`, inserting one if the list is empty.
@@ -261,6 +292,7 @@ mod tests {
         RouteArguments {
             name: "shop".to_owned(),
             hosts,
+            strip_prefix: None,
             any_host: false,
             path: path.map(str::to_owned),
             to: Vec::new(),

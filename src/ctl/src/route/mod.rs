@@ -273,6 +273,7 @@ mod tests {
         })
         .await;
         let arguments = RouteArguments {
+            strip_prefix: None,
             dry_run: false,
             impact: Default::default(),
             name: "orders".to_owned(),

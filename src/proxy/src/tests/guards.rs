@@ -250,3 +250,27 @@ pub(super) fn a_listener_with_named_routes_sees_no_other_route() {
         [200, 404, 200, 200]
     );
 }
+
+#[test]
+pub(super) fn merged_slashes_are_matched_and_forwarded_alike() {
+    let backend = Backend::responding(OK);
+    let mut gateway = Gateway::with_role(crate::model::spec::ListenerRole {
+        merges_slashes: true,
+        ..Default::default()
+    });
+    let rules = [
+        rule("/a/admin", policy("login", true)),
+        rule("/a", json!([])),
+    ];
+    gateway.put(&[
+        (Service, "s", service(&[backend.address])),
+        (Policy, "login", json!({"authentication": {"basic": {}}})),
+        (Route, "r", json!({"rules": rules})),
+    ]);
+    let paths = ["//a///7?b=//", "/a//admin", "/a/b//../admin"];
+    assert_eq!(
+        paths.map(|path| status(&gateway.get(path))),
+        [200, 401, 401]
+    );
+    assert!(backend.seen()[0].bytes.starts_with("GET /a/7?b=// "));
+}

@@ -72,15 +72,19 @@ impl Gateway {
 
     /// Starts a gateway whose listener `only` has `routes: Named`.
     pub(super) fn with_named_routes() -> Gateway {
+        Gateway::with_role(ListenerRole {
+            is_named: true,
+            ..ListenerRole::default()
+        })
+    }
+
+    pub(super) fn with_role(role: ListenerRole) -> Gateway {
         let options = ListenerOptions {
             name: "only".to_owned(),
             ..ListenerOptions::default()
         };
         let mut bound = bind(options, "127.0.0.1:0".parse().unwrap(), 1).unwrap();
-        let role = ListenerRole {
-            is_named: true,
-            ..ListenerRole::default()
-        };
+
         bound.set_roles([OpenListener::new("only", bound.address(), None, role)].into());
         Gateway::serving(bound, &[], RequestSinks::default())
     }

@@ -396,9 +396,7 @@ async fn token<'m>(
         }
         // The unverified issuer is only used to select the method. The issuer is then verified with
         // the rest of the token.
-        if methods.len() > 1
-            && claimed_issuer(&token).is_none_or(|issuer| *issuer != *method.issuer)
-        {
+        if methods.len() > 1 && *claimed_issuer(&token).unwrap_or_default() != *method.issuer {
             continue;
         }
         error = Some(

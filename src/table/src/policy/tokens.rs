@@ -291,6 +291,9 @@ fn verify_with(
     if purpose == Purpose::Logout {
         validation.required_spec_claims.remove("exp");
     }
+    if method.issuer.is_empty() {
+        validation.required_spec_claims.remove("iss");
+    }
     let decoded = decode::<Value>(token, key, &validation);
     let claims = decoded.map_err(|error| {
         TokenError::Refused(match error.kind() {

@@ -34,4 +34,4 @@ pub use self::finding::{Class, Finding, Findings};
 pub(crate) use self::monitor::Monitor;
 pub use self::openings::Openings;
 pub use self::request::{FileListener, Witness};
-pub use self::search::{examine, openings};
+pub use self::search::{examine, openings, probes};

@@ -107,6 +107,14 @@ pub(super) fn examine_with(
 
 /// Returns the rules that pass a stranger's request to a backend, and whether there may be more.
 pub fn openings(table: &Arc<Snapshot>, listeners: &[FileListener]) -> (Openings, bool) {
+    visit_all(table, listeners, |search, area| search.try_overlap(&[area]))
+}
+
+fn visit_all(
+    table: &Arc<Snapshot>,
+    listeners: &[FileListener],
+    mut visit: impl for<'a> FnMut(&mut Search<'a>, Area<'a>) -> Option<()>,
+) -> (Openings, bool) {
     let suspects = BTreeSet::new();
     let changes = Changes::between(table, table, &suspects);
     let [site, _] = sites([table; 2], listeners);
@@ -121,11 +129,38 @@ pub fn openings(table: &Arc<Snapshot>, listeners: &[FileListener]) -> (Openings,
     };
     let end = changes
         .all_areas(|_| true)
-        .try_for_each(|area| search.try_overlap(&[area]));
+        .try_for_each(|area| visit(&mut search, area));
     (
         search.openings.unwrap_or_default(),
         end.is_none() || solver.is_incomplete(),
     )
+}
+
+/// Returns the witnesses of the routes that pass `is_wanted`, with host patterns, and whether there may be more.
+pub fn probes(table: &Arc<Snapshot>, is_wanted: impl Fn(&Name) -> bool) -> (Vec<Witness>, bool) {
+    let mut all = Vec::new();
+    let (_, is_incomplete) = visit_all(table, &[], |search, area| {
+        let is_included = !area.is_stream && is_wanted(&area.rule.route);
+        if let Some(mut witness) = search.conditions(&[area]).filter(|_| is_included) {
+            area.host.clone_into(&mut witness.host);
+            for border in search.borders(&[area])?.iter().chain([area.path()]) {
+                let written = border.pattern.is_none()
+                    && !border.value.contains('{')
+                    && accepts(area.path(), &border.value);
+                let paths = if written {
+                    vec![border.value.to_string()]
+                } else {
+                    search.solver.paths(&[area.path(), border], &[])
+                };
+                all.extend(paths.into_iter().take(1).map(|path| Witness {
+                    path,
+                    ..witness.clone()
+                }));
+            }
+        }
+        (all.len() < OPENINGS_MAX).then_some(())
+    });
+    (all, is_incomplete)
 }
 
 /// One examination. Its methods return `None` once it has reached a limit.

@@ -35,7 +35,7 @@ use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, sorted, system_time};
 use crate::table::decision::{Decision, Ending, Facts, Obstacle};
 use crate::table::{
-    AttachedPolicy, Attachment, CandidateReport, Matched, Service, Snapshot, is_grpc,
+    AttachedPolicy, Attachment, Bypass, CandidateReport, Matched, Service, Snapshot, is_grpc,
 };
 use crate::{Shared, api};
 
@@ -234,7 +234,7 @@ async fn describe_decision(
         .filter(|obstacle| is_certain && has_passed && !is_described(obstacle));
     report.refused = obstacle.map(|obstacle| api::Refusal {
         status: obstacle.status().as_u16(),
-        detail: client.censor(&obstacle.to_string()),
+        detail: client.censor(&with_remedy(&matched.snapshot, obstacle)),
     });
 }
 
@@ -464,5 +464,20 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
         backend_policy: None,
         client_certificate,
         breaker_open_until: open_until.map(system_time),
+    }
+}
+
+/// Describes an obstacle, with the option that removes it if it comes from a fixed response.
+fn with_remedy(table: &Snapshot, obstacle: &Obstacle<'_>) -> String {
+    match obstacle {
+        Obstacle::Ambiguous(Bypass::Guarded {
+            policy: Some(name), ..
+        }) if table
+            .policy(name)
+            .is_some_and(|policy| policy.spec.respond.is_some()) =>
+        {
+            format!("{obstacle}; if its response hides nothing, set `respond.hidesNothing`")
+        }
+        _ => obstacle.to_string(),
     }
 }

@@ -7,7 +7,7 @@ use crate::model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
 use crate::model::{EPHEMERAL_IDS, NodeId};
 
 /// The main feature of each level that has one. `docs/operations.md` has the full list.
-const FEATURES: [(u32, &str); 21] = [
+const FEATURES: [(u32, &str); 22] = [
     (7, "registration"),
     (8, "registries"),
     (9, "policies"),
@@ -29,6 +29,7 @@ const FEATURES: [(u32, &str); 21] = [
     (39, "literal paths"),
     (40, "failover and zones"),
     (41, "quotas"),
+    (42, "Eureka"),
 ];
 
 /// Returns a warning if `level` is not the highest. It says what a raise enables, and what prevents

@@ -8,6 +8,7 @@ mod dns;
 mod dns_secured;
 mod etcd;
 mod etcd_values;
+mod eureka;
 mod nacos;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,10 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use crate::backoff::{Backoff, jittered};
-use crate::model::spec::{Instance, Registry, RegistryServers, Secret, ServerAddress};
+use crate::model::spec::{
+    DiscoverySpec, DropGuard, EurekaSpec, Instance, Registry, RegistryServers, RouteTemplate,
+    Secret, ServerAddress, parse_discovery, parse_eureka,
+};
 use crate::model::{Kind, Name, Revision};
 use crate::secrets::SecretLocation;
 use crate::table::{Live, ServiceId};
@@ -44,6 +48,42 @@ const RETRY_LONGEST_MAX: Duration = Duration::from_secs(30);
 
 /// A pseudo service name that requests the names of all services.
 pub(super) const NAMES: &str = "";
+
+/// A `Discovery` of a type that this crate follows.
+pub(super) struct Settings {
+    pub(super) client: Client,
+    pub(super) guard: DropGuard,
+    pub(super) routes: Option<RouteTemplate>,
+}
+
+#[derive(Clone)]
+pub(super) enum Client {
+    Released(Registry),
+    Eureka(EurekaSpec),
+}
+
+impl Settings {
+    pub(super) fn read(document: &serde_json::Value) -> Option<Settings> {
+        if let Some(parsed) = parse_eureka(document) {
+            let mut spec = parsed.ok()?.spec;
+            return Some(Settings {
+                guard: spec.guard,
+                routes: spec.routes.take(),
+                client: Client::Eureka(spec),
+            });
+        }
+        let DiscoverySpec {
+            registry,
+            guard,
+            routes,
+        } = parse_discovery(document).ok()?.spec;
+        Some(Settings {
+            client: Client::Released(registry),
+            guard,
+            routes,
+        })
+    }
+}
 
 /// The result of querying a registry for one service.
 #[derive(Debug)]
@@ -122,12 +162,13 @@ fn grpc_error(server: &ServerAddress, error: String, advice: &str) -> String {
 }
 
 /// Follows the requested services until the future is dropped.
-pub(super) async fn follow(registry: Registry, access: Access) {
-    match registry {
-        Registry::Consul(consul) => consul::follow(consul, access).await,
-        Registry::Etcd(etcd) => etcd::follow(etcd, access).await,
-        Registry::Nacos(nacos) => nacos::follow(nacos, access).await,
-        Registry::Dns(dns) => dns::follow(dns, access).await,
+pub(super) async fn follow(client: Client, access: Access) {
+    match client {
+        Client::Eureka(eureka) => eureka::follow(&eureka, access).await,
+        Client::Released(Registry::Consul(consul)) => consul::follow(consul, access).await,
+        Client::Released(Registry::Etcd(etcd)) => etcd::follow(etcd, access).await,
+        Client::Released(Registry::Nacos(nacos)) => nacos::follow(nacos, access).await,
+        Client::Released(Registry::Dns(dns)) => dns::follow(dns, access).await,
     }
 }
 

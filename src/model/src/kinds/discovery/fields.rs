@@ -6,7 +6,7 @@ use super::parse::{CONSISTENCIES, FORMATS, RECORDS, TYPES};
 use super::spec::DropGuard;
 use crate::Kind;
 use crate::kinds::{route, service};
-use crate::limits::{DEPLOY_OPTIONS_LEVEL, KUBERNETES_LEVEL, SECURED_DNS_LEVEL};
+use crate::limits::{DEPLOY_OPTIONS_LEVEL, KUBERNETES_LEVEL, MIGRATION_LEVEL, SECURED_DNS_LEVEL};
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Protection, Type};
 
@@ -15,11 +15,11 @@ const TEXT: Type = Type::Text(1..=512);
 const TEXT_OR_EMPTY: Type = Type::Text(0..=512);
 const SEALED: Type = Type::Secret(Protection::Sealed);
 
-const WITH_NAMES: &[&str] = &["Consul", "Etcd", "Nacos"];
+const WITH_NAMES: &[&str] = &["Consul", "Etcd", "Nacos", "Eureka"];
 const CONSUL: &[&str] = &["Consul"];
 const KUBERNETES: &[&str] = &["Kubernetes"];
 const ETCD: &[&str] = &["Etcd"];
-const WITH_LOGIN: &[&str] = &["Etcd", "Nacos"];
+const WITH_LOGIN: &[&str] = &["Etcd", "Nacos", "Eureka"];
 const DNS: &[&str] = &["DNS"];
 
 /// The fields of a generated service that come from the registry.
@@ -36,6 +36,8 @@ pub(super) fn spec() -> Type {
             name,
             if KUBERNETES.contains(&name) {
                 KUBERNETES_LEVEL
+            } else if name == "Eureka" {
+                MIGRATION_LEVEL
             } else {
                 0
             },
@@ -45,7 +47,7 @@ pub(super) fn spec() -> Type {
         Field::required("type", Type::choice_since(types), "The kind of registry."),
         Field::new("guard", guard(), "The protection against a registry that has lost its data.")
             .or(json!({}))
-            .only_for(&["Consul", "Etcd", "Nacos", "DNS"]),
+            .only_for(&["Consul", "Etcd", "Nacos", "DNS", "Eureka"]),
         Field::new(
             "tls",
             service::fields::tls("the registry cannot be reached until it does"),
@@ -60,7 +62,7 @@ pub(super) fn spec() -> Type {
              gateway keeps using the same URL until it fails.",
         )
         .containing_host()
-        .only_for(&["Consul", "Etcd", "Nacos", "Kubernetes"]),
+        .only_for(&["Consul", "Etcd", "Nacos", "Kubernetes", "Eureka"]),
         Field::new(
             "token",
             SEALED,
@@ -133,6 +135,13 @@ pub(super) fn spec() -> Type {
         key_name.since(SECURED_DNS_LEVEL).only_for(DNS),
         key_secret.only_for(DNS),
         key_algorithm.only_for(DNS),
+        Field::new(
+            "preferIpAddress",
+            Type::Bool,
+            "Whether instances are reached at their `ipAddr` instead of their `hostName`.",
+        )
+        .or(false)
+        .only_for(&["Eureka"]),
     ];
     let of_kubernetes = super::kubernetes::fields().map(|it| it.only_for(KUBERNETES));
     Type::object(fields.into_iter().chain(of_kubernetes))
@@ -165,7 +174,7 @@ fn guard() -> Type {
         Field::new(
             "hold",
             up_to_a_day(),
-            "The time for which missing instances are held.",
+            "The time for which missing instances are held. For Eureka, the default is 3m.",
         )
         .or(format_duration(DropGuard::DEFAULT.hold)),
     ])

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::spec::Protocol;
 use crate::spec::ServiceDiscovery;
 use crate::spec::canonical;
 
@@ -99,6 +100,25 @@ impl Instance {
     /// The marker distinguishes an empty list from a missing response. Its document, `{}`, is not a
     /// valid instance, so all raftgate versions skip it when reading.
     pub const EMPTY_LIST_ID: &str = "";
+
+    /// The `scheme` of a port that serves any protocol, but only with TLS.
+    #[doc(hidden)]
+    pub const TLS: &str = "tls";
+    /// The `scheme` of a port that serves any protocol, but only without TLS.
+    #[doc(hidden)]
+    pub const CLEARTEXT: &str = "cleartext";
+
+    /// Works like [`Instance::is_selected`], and also chooses between ports with and without TLS.
+    #[doc(hidden)]
+    pub fn serves(&self, discovery: &ServiceDiscovery, protocol: Protocol) -> bool {
+        match self.scheme.as_deref() {
+            Some(scheme @ (Instance::TLS | Instance::CLEARTEXT)) => {
+                (discovery.port.is_some() || (scheme == Instance::TLS) == protocol.is_over_tls())
+                    && self.has_all(&discovery.tags, &discovery.metadata)
+            }
+            _ => self.is_selected(discovery, protocol.carries_grpc()),
+        }
+    }
 
     /// Creates a ready instance with default settings.
     pub fn new(host: impl Into<String>, port: Option<u16>) -> Instance {

@@ -1,6 +1,7 @@
 //! The `Discovery` kind: a service registry. The `discovery` field of a service, which selects
 //! instances from a registry, is declared here too.
 
+pub(crate) mod eureka;
 pub(super) mod fields;
 pub(crate) mod ingress;
 pub(crate) mod instance;
@@ -10,8 +11,9 @@ pub(crate) mod spec;
 
 use serde_json::Value;
 
+use self::eureka::EurekaSpec;
 use self::kubernetes::KubernetesSpec;
-use self::spec::DiscoverySpec;
+use self::spec::{DiscoverySpec, RouteTemplate};
 use super::columns::{Column, names, or_dash};
 use super::{Declaration, KindInfo, Role};
 use crate::limits::DISCOVERY_LEVEL;
@@ -45,6 +47,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     ],
     validate: |spec| match parse_kubernetes(spec) {
         Some(parsed) => parsed.map(|it| it.warnings),
+        None if let Some(parsed) = parse_eureka(spec) => parsed.map(|parsed| parsed.warnings),
         None => parse_discovery(spec).map(|it| it.warnings),
     },
     role: Role::Setting,
@@ -59,7 +62,26 @@ pub fn parse_kubernetes(
         .then(|| cursor::parse(KIND.spec(), &document.into(), kubernetes::parse))
 }
 
-/// Parses a `Discovery` of any type but Kubernetes, or returns up to 64 errors.
+/// Parses a `Discovery` of type Eureka. Returns `None` for the other types.
+pub fn parse_eureka(document: &Value) -> Option<Result<Parsed<EurekaSpec>, Vec<FieldError>>> {
+    (document["type"] == "Eureka")
+        .then(|| cursor::parse(KIND.spec(), &document.into(), eureka::parse))
+}
+
+/// Returns the `routes` of a stored `Discovery` of any type.
+pub fn route_template_of(spec: &[u8]) -> Option<RouteTemplate> {
+    let document: Value = serde_json::from_slice(spec).ok()?;
+    let Some(eureka) = parse_eureka(&document) else {
+        return parse_discovery(&document).ok()?.spec.routes;
+    };
+    let mut template = eureka.ok()?.spec.routes?;
+    if let Some(service) = document.pointer("/routes/service") {
+        template.service = service.clone();
+    }
+    Some(template)
+}
+
+/// Parses a `Discovery` of any type but Kubernetes and Eureka, or returns up to 64 errors.
 pub fn parse_discovery(document: &Value) -> Result<Parsed<DiscoverySpec>, Vec<FieldError>> {
     let mut parsed = cursor::parse(KIND.spec(), &document.into(), parse::discovery)?;
     if let Some(template) = &mut parsed.spec.routes

@@ -35,14 +35,16 @@ pub(super) enum Type {
     Nacos,
     Dns,
     Kubernetes,
+    Eureka,
 }
 
-pub(super) const TYPES: [(&str, Type); 5] = [
+pub(super) const TYPES: [(&str, Type); 6] = [
     ("Consul", Type::Consul),
     ("Etcd", Type::Etcd),
     ("Nacos", Type::Nacos),
     ("DNS", Type::Dns),
     ("Kubernetes", Type::Kubernetes),
+    ("Eureka", Type::Eureka),
 ];
 
 /// The consistency modes, each with whether it allows stale responses.
@@ -65,8 +67,11 @@ pub(crate) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
         Type::Etcd => etcd(&object, report).map(Registry::Etcd),
         Type::Nacos => nacos(&object, report).map(Registry::Nacos),
         Type::Dns => dns(&object, report).map(Registry::Dns),
-        Type::Kubernetes => {
-            report.error("/type", "a `DiscoverySpec` cannot describe Kubernetes");
+        Type::Kubernetes | Type::Eureka => {
+            report.error(
+                "/type",
+                "a `DiscoverySpec` cannot describe Kubernetes or Eureka",
+            );
             None
         }
     };
@@ -220,7 +225,7 @@ pub(crate) fn dns_server(text: &str, default_port: u16) -> Result<SocketAddr, &'
     with_port.map_err(|_| "must be the IP address of a DNS server, with or without a port, such as \"10.0.0.2:53\"")
 }
 
-fn drop_guard(cursor: &Cursor<'_>, report: &mut Report) -> Option<DropGuard> {
+pub(super) fn drop_guard(cursor: &Cursor<'_>, report: &mut Report) -> Option<DropGuard> {
     let object = cursor.object(report)?;
     let max_drop_percent = object.integer("maxDropPercent", report);
     let hold = object.duration("hold", report);
@@ -230,7 +235,7 @@ fn drop_guard(cursor: &Cursor<'_>, report: &mut Report) -> Option<DropGuard> {
     })
 }
 
-fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTemplate> {
+pub(super) fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTemplate> {
     let object = cursor.object(report)?;
     let [include, exclude, tags, hostnames]: [Vec<String>; 4] =
         ["include", "exclude", "tags", "hostnames"].map(|name| object.each(name, text, report));
@@ -319,6 +324,16 @@ pub(super) fn servers(
     default_port: u16,
     report: &mut Report,
 ) -> Option<RegistryServers> {
+    servers_at(object, default_port, |url| url, report)
+}
+
+/// Works like [`servers`], and reads only the part of each URL that `origin` returns.
+pub(super) fn servers_at(
+    object: &Object<'_>,
+    default_port: u16,
+    origin: fn(&str) -> &str,
+    report: &mut Report,
+) -> Option<RegistryServers> {
     let tls = object.optional("tls", |field| tls::tls(field, report));
     let field = object.require("addresses", report)?;
     let fields = field.list(report)?;
@@ -326,7 +341,15 @@ pub(super) fn servers(
         field.fail(report, "must not be empty");
         return None;
     }
-    let read = |text: &str| server_address(text, default_port);
+    let read = |text: &str| {
+        // A URL with a path is a client's own setting, and so has its scheme's port by default.
+        let of_scheme = if text.starts_with("https") { 443 } else { 80 };
+        let has_path = origin(text).len() < text.trim().trim_end_matches('/').len();
+        server_address(
+            origin(text),
+            if has_path { of_scheme } else { default_port },
+        )
+    };
     let addresses: Vec<ServerAddress> = fields
         .iter()
         .filter_map(|field| field.read(read, report))
@@ -387,7 +410,7 @@ fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String
 }
 
 /// Parses `username` and `password`, which must either both be present or both be absent.
-fn login(object: &Object<'_>, report: &mut Report) -> Option<Option<(String, Secret)>> {
+pub(super) fn login(object: &Object<'_>, report: &mut Report) -> Option<Option<(String, Secret)>> {
     let username = object.optional("username", |field| text(field, report));
     let password = object.optional("password", |field| secret(field, report));
     match (username?, password?) {

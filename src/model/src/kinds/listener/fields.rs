@@ -5,6 +5,7 @@ use super::spec::CIPHER_SUITES;
 use crate::Kind;
 use crate::kinds::service::parse::tls::VERSIONS;
 use crate::limits::HTTP3_LEVEL;
+use crate::limits::MIGRATION_LEVEL;
 use crate::schema::{Field, Type};
 
 const PORT: Type = Type::Integer(1..=65_535);
@@ -29,6 +30,7 @@ pub(super) fn spec() -> Type {
         flag("hideNames", "Whether error responses omit the names of resources."),
         flag("minRevision", "Whether requests can wait for a revision, with `Raftgate-Min-Revision`."),
         Field::new("escapedSlashes", Type::choice(&SLASHES), "The handling of `%2F` and `%5C`. By default, a `%2F` is forwarded if that is safe."),
+        flag("mergeSlashes", "Whether `//a///b` is matched and forwarded as `/a/b`.").since(MIGRATION_LEVEL),
         Field::new("drainTimeout", Type::duration("0s", "24h"), "The time that connections have to finish after a deletion or at shutdown.").or("30s"),
         timeout("headerReadTimeout", "The time limit for a PROXY header, a handshake, or a request's headers.").or("10s"),
         timeout("idleTimeout", "The time limit between requests.").or("620s"),

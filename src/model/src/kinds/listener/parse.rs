@@ -36,7 +36,8 @@ pub(super) const CLIENT_AUTHS: [(&str, (bool, bool)); 3] = [
     ("InsecureFallback", (false, true)),
 ];
 
-const OF_REQUESTS: [&str; 12] = [
+const OF_REQUESTS: [&str; 13] = [
+    "mergeSlashes",
     "redirectToHttps",
     "http2",
     "trustedProxies",
@@ -78,6 +79,7 @@ pub(super) fn listener(cursor: &Cursor<'_>, report: &mut Report) -> Option<Liste
     role.is_named = object.choice("routes", &ROUTES, report)?;
     let proxy_protocol = object.boolean("proxyProtocol", report)?;
     role.http3 = object.boolean("http3", report)?;
+    role.merges_slashes = object.boolean("mergeSlashes", report)?;
     let suites = tls
         .as_ref()
         .filter(|_| role.stream.is_none())

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
+use itertools::Itertools as _;
 
 use crate::Name;
 use crate::path::EscapedSlashes;
@@ -63,6 +64,8 @@ pub struct ListenerRole {
     pub admits_unverified: bool,
     /// Whether the port is also bound for UDP, and serves HTTP/3.
     pub http3: bool,
+    /// Whether repeated slashes in a path count as one.
+    pub merges_slashes: bool,
 }
 
 /// Returns the reason why a listener cannot have HTTP/3, if there is one. `cipher_suites` is `None`
@@ -84,6 +87,16 @@ pub fn http3_obstacle(
 }
 
 impl ListenerRole {
+    /// Returns the path without repeated slashes, if it has any and the listener merges them.
+    #[inline]
+    pub fn merged_path(&self, path: &str) -> Option<String> {
+        (self.merges_slashes && path.contains("//")).then(|| {
+            path.chars()
+                .dedup_by(|one, other| [*one, *other] == ['/'; 2])
+                .collect()
+        })
+    }
+
     /// Returns true if a team needs `Listener/NAME` in its scope to name the listener.
     pub fn is_reserved(&self) -> bool {
         self.is_named || self.stream == Some(StreamMode::Tcp)

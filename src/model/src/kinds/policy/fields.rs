@@ -11,6 +11,7 @@ use crate::Kind;
 use crate::kinds::route::fields::{backend, capitalise, cors, methods};
 
 use crate::kinds::service::fields::tls;
+use crate::limits::MIGRATION_LEVEL;
 use crate::limits::{
     LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, RENEWAL_LEVEL, SHARED_SECRET_LEVEL,
 };
@@ -120,7 +121,7 @@ fn addresses() -> Type {
 }
 
 fn respond() -> Type {
-    Type::object([
+    Type::object([ Field::new("hidesNothing", Type::Bool, "If `true`, other spellings of the rule's path may reach a backend, instead of getting 400.").harmless().or(false).since(MIGRATION_LEVEL),
         Field::new("statusCode", Type::Integer(200..=599), "The status.")
             .harmless()
             .or(503),
@@ -280,7 +281,7 @@ fn issuer() -> Type {
         "The keys, as in RFC 7517.",
     );
     Type::object([
-        Field::required("issuer", LONG_TEXT, "The required value of `iss`."),
+        Field::new("issuer", LONG_TEXT, "The value of `iss`. Required without `withoutIssuer`."), Field::new("withoutIssuer", Type::Bool, "If `true`, the entry is for tokens without `iss`. Needs `jwksUrl`, `keys` or `secret`.").or(false).since(MIGRATION_LEVEL),
         Field::new(
             "audiences",
             LONG_TEXT.list(ENTRIES_MAX),

@@ -79,6 +79,14 @@ impl<'p> Sections<'p> {
             .any(|guard| self.status(guard).is_some())
     }
 
+    /// Returns true if other spellings of a path may get around the policy, because it only has a harmless response.
+    pub fn hides_nothing(self) -> bool {
+        self.options.is_some_and(|options| options.hides_nothing)
+            && Guard::ALL
+                .into_iter()
+                .all(|guard| guard == Guard::Respond || self.status(guard).is_none())
+    }
+
     /// Returns true if the policy has this section, and its settings keep some clients out.
     pub fn protects(self, guard: Guard) -> bool {
         let spec = self.spec;

@@ -49,6 +49,8 @@ pub struct PolicyOptions {
     pub namespace: Option<Arc<str>>,
     /// The field `authentication.apiKey.headers`.
     pub key_headers: Vec<HeaderName>,
+    /// The field `respond.hidesNothing`.
+    pub hides_nothing: bool,
     /// The scopes of `authentication.resourceMetadata`, if the policy has that field.
     pub published_scopes: Option<Vec<String>>,
 }
@@ -112,6 +114,21 @@ pub(super) fn parse(
         modifiers.auth = auth_options::parse(&field, report);
     }
     modifiers.body_bytes_max = policy.peek("limits").and_then(|it| body_limit(&it, report));
+    modifiers.hides_nothing = policy
+        .peek("respond")
+        .and_then(|section| section.peek("hidesNothing")?.boolean(report))
+        == Some(true);
+    if let Some(status) = policy
+        .peek("respond")
+        .and_then(|section| section.peek("statusCode"))
+        && modifiers.hides_nothing
+        && status.text().starts_with('4')
+    {
+        report.warn(
+            status.path(),
+            "refuses a path, but `hidesNothing` lets its other spellings pass",
+        );
+    }
     modifiers.place = policy
         .peek("appliesTo")
         .and_then(|field| place::parse(&field, report));

@@ -115,7 +115,7 @@ fn invalid_specs_are_reported() {
         (
             json!({"type": "DNS", "routes": {}}),
             "/routes",
-            "applies only to type Consul, Etcd, Nacos, not to DNS",
+            "applies only to type Consul, Etcd, Nacos, Eureka, not to DNS",
         ),
         (json!({"type": "DNS", "tls": {}}), "/tls", "needs `servers`"),
         (

@@ -87,7 +87,9 @@ pub(super) fn admit<'c>(
         return Err(ProxyError::misdirected());
     }
     let mut has_checked_slash = false;
-    let path = match uri.path() {
+    let role = listener.role_of(options);
+    let merged = role.and_then(|open| open.role.merged_path(uri.path()));
+    let path = match merged.as_deref().unwrap_or(uri.path()) {
         "*" => None,
         path => match path::normalize(path, options.escaped_slashes) {
             Ok(Cow::Borrowed(_)) => None,
@@ -102,9 +104,9 @@ pub(super) fn admit<'c>(
     };
     Ok(Admitted {
         options,
-        role: listener.role_of(options),
+        role,
         authority,
-        path: NormalPath(path),
+        path: NormalPath(path.or(merged)),
         has_checked_slash,
     })
 }

@@ -79,6 +79,7 @@ pub(crate) fn respond(
             .jwt
             .iter()
             .map(|method| &*method.issuer)
+            .filter(|issuer| !issuer.is_empty())
             .unique()
             .collect_vec();
         let mut document = json!({"bearer_methods_supported": ["header"]});

@@ -35,6 +35,7 @@ over_http3! {
         an_authorization_service_sees_the_headers_that_it_replaces
         a_preflight_finds_the_rule_of_the_request_that_it_announces
         a_listener_with_named_routes_sees_no_other_route
+        merged_slashes_are_matched_and_forwarded_alike
     }
     policies {
         the_backend_learns_the_consumer_and_a_client_cannot_forge_it

@@ -24,7 +24,7 @@ const TYPING_PAUSE_MS = 300;
 const OPTIONAL = ' optional';
 const REQUIRED = ' required';
 
-const blank = () => ({ name: '', host: '', path: '', backend: '', https: OPTIONAL, access: 'open', issuer: '', clientId: '', clientSecret: '', key: newKey() });
+const blank = () => ({ name: '', host: '', path: '', prefix: 'kept', backend: '', https: OPTIONAL, access: 'open', issuer: '', clientId: '', clientSecret: '', key: newKey() });
 /** @typedef {ReturnType<typeof blank>} Entries */
 
 let entries = blank();
@@ -84,7 +84,8 @@ function resourcesOf(entries) {
     matches: [{ path, headers: [{ name: 'X-Forwarded-Proto', value: 'http' }] }],
     filters: [{ type: 'RequestRedirect', requestRedirect: { scheme: 'https', port: port === 443 ? undefined : port, statusCode: 308 } }],
   };
-  const rules = [{ matches: [{ path }], backendRefs: [{ name: isAddress ? name : backend }] }, ...(https === OPTIONAL ? [] : [redirect])];
+  const filters = entries.prefix === 'kept' ? undefined : [{ type: 'URLRewrite', urlRewrite: { path: { type: 'ReplacePrefixMatch', replacePrefixMatch: '/' } } }];
+  const rules = [{ matches: [{ path }], filters, backendRefs: [{ name: isAddress ? name : backend }] }, ...(https === OPTIONAL ? [] : [redirect])];
   const oidc = { issuer: entries.issuer.trim(), clientId: entries.clientId.trim(), clientSecret: entries.clientSecret || undefined };
   /** @type {[unknown, string, object][]} */
   const all = [
@@ -133,6 +134,7 @@ function fields() {
     'div.stack.padded',
     entry('Host; empty for all', 'host', { placeholder: 'shop.example.com' }),
     entry('Path prefix', 'path', { placeholder: '/' }),
+    h('label.row', h('input', { type: 'checkbox', name: 'prefix', checked: entries.prefix !== 'kept', value: entries.prefix === 'kept' ? 'stripped' : 'kept', onchange: entering('prefix') }), 'Strip the prefix'),
     entry('Backend: an address, or the name of a service', 'backend', { placeholder: '10.0.0.7:8080', required: true }),
     choice('HTTPS', 'https', [[OPTIONAL, 'Optional'], [REQUIRED, 'Required: redirect HTTP'], ...certificates]),
     lacksListener && banner('warning', 'This node has no HTTPS listener. The route then works only behind a trusted proxy that ends TLS.'),

@@ -98,12 +98,14 @@ impl Question {
         let listener = taking.unwrap_or(named);
         let source = source(fields)?;
         set_forwarding_headers(&mut headers, listener, source)?;
-        let normal = normalize(uri.path(), listener.escaped_slashes);
+        let merged = listener.open.role.merged_path(uri.path());
+        let merged = merged.as_deref().unwrap_or(uri.path());
+        let normal = normalize(merged, listener.escaped_slashes);
         let has_checked_slash =
             normal == Err(PathError::EscapedSlash) && local.checks_slashes.contains(&listener.name);
         let path = match is_whole_server(&method, uri.path()) {
             true => Ok(Cow::Borrowed("*")),
-            false if has_checked_slash => normalize(uri.path(), EscapedSlashes::Keep),
+            false if has_checked_slash => normalize(merged, EscapedSlashes::Keep),
             false => normal,
         };
         let path = path.map_err(|error| at("/url", error.to_string()))?;

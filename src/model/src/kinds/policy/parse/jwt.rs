@@ -49,9 +49,7 @@ pub(crate) fn methods(authentication: &Object<'_>, report: &mut Report) -> Box<[
 fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
     let object = cursor.object(report)?;
     let text = |field: &Cursor<'_>, report: &mut Report| field.string(report).map(Box::<str>::from);
-    let issuer = object
-        .require("issuer", report)
-        .and_then(|field| text(&field, report));
+    let issuer = issuer(&object, report);
     let secret = shared_secret(&object, report);
     let keys = issuer
         .as_deref()
@@ -112,6 +110,25 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         groups_claim: ClaimPath(groups_claim?),
         forward: forward?,
     })
+}
+
+/// Returns the issuer, which is empty for `withoutIssuer`.
+fn issuer(object: &Object<'_>, report: &mut Report) -> Option<Box<str>> {
+    if !object.boolean("withoutIssuer", report)? {
+        return object.string("issuer", report).map(Box::from);
+    }
+    let problem = if object.get("issuer").is_some() {
+        "cannot be combined with `issuer`: add a second entry to `jwt`"
+    } else if ["jwksUrl", "keys", "secret"]
+        .iter()
+        .all(|name| object.get(name).is_none())
+    {
+        "needs `jwksUrl`, `keys` or `secret`"
+    } else {
+        return Some(Box::default());
+    };
+    object.get("withoutIssuer")?.fail(report, problem);
+    None
 }
 
 /// Parses an algorithm, which must suit the issuer's kind of key (RFC 8725 §3.1).

@@ -1,0 +1,118 @@
+//! Tests `compare`, and the options that ports from other gateways need.
+
+use std::fs;
+use std::sync::{Arc, Mutex};
+
+use axum::Router;
+use axum::extract::Request;
+use http::StatusCode;
+use serde_json::json;
+
+use crate::harness::{Backend, Cluster};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compare_finds_an_opened_path_and_sends_nothing_unsafe() {
+    let cluster = Cluster::start().await;
+    let seen = Arc::new(Mutex::new(String::new()));
+    let record = Arc::clone(&seen);
+    let page = async move |request: Request| {
+        *record.lock().unwrap() += &format!("{request:?}\n");
+        format!(
+            "{} {} {:?}",
+            request.uri(),
+            fastrand::u64(..),
+            request.headers().get("x-key")
+        )
+    };
+    let backend = Backend::serve("127.0.0.1:0", Router::new().fallback(page)).await;
+    let guarded = Backend::serve(
+        "127.0.0.1:0",
+        Router::new().fallback(async || StatusCode::UNAUTHORIZED),
+    )
+    .await;
+    let run = async |words: String, status| {
+        let (code, text) = cluster.command(0, &words).await;
+        assert_eq!(code, Some(status), "{words}: {text}");
+        text
+    };
+    run(
+        format!(
+            "route set api --path /api --strip-prefix --wait --to {}",
+            backend.address
+        ),
+        0,
+    )
+    .await;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let file = log.path().display();
+    fs::write(
+        &log,
+        "DELETE /api/1\nhttp://a:LOGGED@b.invalid/api/it's?key=LOGGED\n",
+    )
+    .unwrap();
+    let compare = |old: &dyn ToString, flags: &str| {
+        format!(
+            "compare --rate 999 --log {file} --old {} --new {} {flags}",
+            old.to_string(),
+            cluster.nodes[0].proxy("")
+        )
+    };
+
+    assert!(
+        run(compare(&guarded.address, "--dry-run"), 0)
+            .await
+            .contains(r"/api/it'\''s'")
+    );
+    assert_eq!(*seen.lock().unwrap(), "");
+    assert!(
+        run(compare(&cluster.nodes[1].proxy(""), ""), 0)
+            .await
+            .contains("no differences")
+    );
+    let text = run(compare(&guarded.address, ""), 4).await;
+    assert!(
+        text.contains("OPENED") && text.contains("401 -> 200  Route api"),
+        "{text}"
+    );
+    assert!(
+        run(compare(&backend.address, ""), 4)
+            .await
+            .contains("mergeSlashes")
+    );
+    let text = run(compare(&backend.address, "--no-probes -H x-key:GIVEN"), 3).await;
+    assert!(
+        text.contains("/api/it's -> /it's") && !text.contains("GIVEN"),
+        "{text}"
+    );
+    let arrived = ["DELETE", "LOGGED", "GIVEN"].map(|word| seen.lock().unwrap().contains(word));
+    assert_eq!(arrived, [false, false, true]);
+    assert!(
+        run(compare(&backend.address, "--exclude /"), 1)
+            .await
+            .contains("nothing was compared")
+    );
+    assert!(
+        run(compare(&"127.0.0.1:0", ""), 1)
+            .await
+            .contains("unreachable")
+    );
+    run(
+        "route set api --strip-prefix=false --wait --yes".to_owned(),
+        0,
+    )
+    .await;
+    run(compare(&backend.address, "--no-probes"), 0).await;
+
+    cluster
+        .put(
+            0,
+            "/v1/policies/ok",
+            &json!({"respond": {"statusCode": 200}}),
+        )
+        .await;
+    let route =
+        json!({"policies": ["ok"], "rules": [{"matches": [{"path": {"value": "/api/health"}}]}]});
+    cluster.put(0, "/v1/routes/ok?wait=live", &route).await;
+    let (_, text) = cluster.command(0, "explain http://a/api/HEALTH").await;
+    assert!(text.contains("`respond.hidesNothing`"), "{text}");
+}
