@@ -19,7 +19,7 @@ const PRESERVED: &str = "x-kubernetes-preserve-unknown-fields";
 fn schema(ty: &Type) -> Value {
     match ty {
         Type::Bool => json!({"type": "boolean"}),
-        Type::Count => json!({"type": "integer", "minimum": 0}),
+        _ if ty.is_count() => json!({"type": "integer", "minimum": 0}),
         Type::Integer(range) => {
             json!({"type": "integer", "minimum": range.start(), "maximum": range.end()})
         }

@@ -253,7 +253,7 @@ fn slot((at, counts): (u64, Counts)) -> api::TrafficSlot {
         at: slot_time(at),
         seconds: counts.millis as f64 / 1000.0,
         statuses: counts.statuses.into(),
-        buckets: counts.buckets.into(),
+        buckets: counts.all_buckets().into(),
         figures: figures_with(&counts, ErrorOrigins::default()),
     }
 }

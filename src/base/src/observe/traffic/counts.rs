@@ -35,67 +35,44 @@ impl From<Counts> for Slot {
         let narrow = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
         Slot {
             statuses: counts.statuses.map(narrow),
-            buckets: counts.buckets.map(narrow),
+            buckets: counts.all_buckets().map(narrow),
         }
     }
 }
 
 /// The requests of a period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Reported", into = "Reported")]
 pub struct Counts {
     /// The responses with a status below 300, and with 3xx, 4xx and 5xx.
     pub statuses: [u64; 4],
-    /// The requests by duration.
-    pub buckets: Buckets,
+    /// The requests by duration. The last bucket has all above 10 seconds, as older members expect.
+    pub buckets: [u64; 12],
+    /// The parts of the last bucket that belong to later ones.
+    #[serde(default)]
+    pub(in crate::observe) later: [u64; 3],
     /// The part of the period in which a node was running.
     pub millis: u64,
 }
 
-/// The form of [`Counts`] between members. Older ones have a single bucket above 10 seconds.
-#[derive(Serialize, Deserialize)]
-struct Reported {
-    statuses: [u64; 4],
-    buckets: [u64; 12],
-    millis: u64,
-    /// The parts of the last bucket that belong to later ones.
-    #[serde(default)]
-    later: [u64; 3],
-}
+impl Counts {
+    /// Returns the requests in each bucket of [`BUCKET_BOUNDS`].
+    #[doc(hidden)]
+    pub fn all_buckets(&self) -> Buckets {
+        let mut all = Buckets::default();
+        all[..12].copy_from_slice(&self.buckets);
+        all[12..].copy_from_slice(&self.later);
+        all[11] = self.later.into_iter().fold(all[11], u64::saturating_sub);
+        all
+    }
 
-impl From<Counts> for Reported {
-    fn from(
-        Counts {
-            statuses,
-            buckets: all,
-            millis,
-        }: Counts,
-    ) -> Reported {
+    pub(super) fn with_buckets(self, all: Buckets) -> Counts {
         let [mut buckets @ .., first, second, third] = all;
         let later = [first, second, third];
         buckets[11] = later.into_iter().fold(buckets[11], u64::saturating_add);
-        Reported {
-            statuses,
-            buckets,
-            millis,
-            later,
-        }
-    }
-}
-
-impl From<Reported> for Counts {
-    fn from(reported: Reported) -> Counts {
-        let mut buckets = Buckets::default();
-        buckets[..12].copy_from_slice(&reported.buckets);
-        buckets[12..].copy_from_slice(&reported.later);
-        buckets[11] = reported
-            .later
-            .into_iter()
-            .fold(buckets[11], u64::saturating_sub);
         Counts {
-            statuses: reported.statuses,
             buckets,
-            millis: reported.millis,
+            later,
+            ..self
         }
     }
 }
@@ -103,8 +80,18 @@ impl From<Reported> for Counts {
 /// Combines the requests of different routes or nodes in the same period.
 impl AddAssign for Counts {
     fn add_assign(&mut self, other: Counts) {
-        let own = self.statuses.iter_mut().chain(&mut self.buckets);
-        for (sum, more) in own.zip(other.statuses.into_iter().chain(other.buckets)) {
+        let own = self
+            .statuses
+            .iter_mut()
+            .chain(&mut self.buckets)
+            .chain(&mut self.later);
+        for (sum, more) in own.zip(
+            other
+                .statuses
+                .into_iter()
+                .chain(other.buckets)
+                .chain(other.later),
+        ) {
             *sum = sum.saturating_add(more);
         }
         self.millis = self.millis.max(other.millis);
@@ -115,9 +102,9 @@ impl From<Slot> for Counts {
     fn from(slot: Slot) -> Counts {
         Counts {
             statuses: slot.statuses.map(u64::from),
-            buckets: slot.buckets.map(u64::from),
-            millis: 0,
+            ..Counts::default()
         }
+        .with_buckets(slot.buckets.map(u64::from))
     }
 }
 
@@ -145,10 +132,12 @@ impl Counts {
         let cumulative = bounded.map(|bucket| bucket.cumulative_count());
         let cumulative = cumulative.chain([sample.get_sample_count()]);
         let mut below = 0;
-        for ((sum, seen), total) in self.buckets.iter_mut().zip(seen).zip(cumulative) {
+        let mut all = self.all_buckets();
+        for ((sum, seen), total) in all.iter_mut().zip(seen).zip(cumulative) {
             let count = total - std::mem::replace(&mut below, total);
             *sum += count - std::mem::replace(seen, count);
         }
+        *self = self.with_buckets(all);
     }
 
     /// Returns the number of requests with any status.
@@ -182,7 +171,7 @@ impl Counts {
         let total = self.buckets.into_iter().fold(0, u64::saturating_add);
         let mut rank = quantile * total as f64;
         let mut lower = 0.0;
-        for (count, upper) in self.buckets.into_iter().zip(BUCKET_BOUNDS) {
+        for (count, upper) in self.all_buckets().into_iter().zip(BUCKET_BOUNDS) {
             let count = count as f64;
             if count > 0.0 && rank <= count {
                 return Some(lower + (upper - lower) * rank / count);

@@ -155,7 +155,7 @@ impl Metrics {
         let mut all = Counts::default();
         increases.iter().for_each(|(_, counts)| all += *counts);
         // Unlike those of the routes, this histogram includes the requests without a service.
-        all.buckets = Buckets::default();
+        all = all.with_buckets(Buckets::default());
         all.add_durations(&self.request_duration, &mut traffic.seen_durations);
         traffic.all.add(at, all.into());
         increases.extend(traffic.connections.drain());

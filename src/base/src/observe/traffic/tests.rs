@@ -92,7 +92,7 @@ fn a_pair_loses_its_ring_only_if_it_is_idle_or_another_fails() {
 #[test]
 fn long_requests_keep_their_buckets_and_older_members_can_read_them() {
     let mut counts = Counts::default();
-    counts.buckets[13] = 2;
+    counts = counts.with_buckets(std::array::from_fn(|index| 2 * u64::from(index == 13)));
     assert_eq!(counts.quantile(0.5), Some(360.0));
     let sent = serde_json::to_value(counts).unwrap();
     assert_eq!(sent["buckets"].as_array().unwrap()[11..], [2]);

@@ -79,7 +79,7 @@ pub(super) fn field() -> Field {
     let limit = || {
         field(
             "limit",
-            Type::Count,
+            Type::COUNT,
             "The amount for each caller and period. Without it, the usage is only counted.",
         )
     };
