@@ -122,7 +122,7 @@ groups:
       - alert: RaftgateTooFewVoters
         expr: >-
           count by (job, instance) (raftgate_member_reachable{role="voter"}) < 3 and sum by (job, instance) (raftgate_member_reachable) >= 3
-        for: 15m
+        for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The cluster of {{ $labels.instance }} survives no failure until its learners are promoted"

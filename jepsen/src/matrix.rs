@@ -488,7 +488,7 @@ mod tests {
             requests.iter().map(Request::name).collect();
         assert_eq!(
             (names.len(), requests.len()),
-            (26 + Fault::ALL.len(), 26 + Fault::ALL.len())
+            (28 + Fault::ALL.len(), 28 + Fault::ALL.len())
         );
         assert!(
             requests

@@ -104,13 +104,13 @@ await view.click('Create the route');
 await view.shows('Route secure is created');
 assert.equal(await request(proxy(1), 'secure.test', '/'), 308);
 
-// The editor finds the line of an error, and describes the field there.
+// The editor finds the line of an error, and describes the field there. Adjacent cases differ in their line, so that no click hits a stale error.
 await view.go('new/routes?yaml=1');
 for (const [text, line, help] of [
   ['rules:\n  - name: a\n  -   name: b\n      timeouts:\n        request: soon', 8, 'spec.rules.timeouts.request'],
   ['hostnames:\n  - a.test\n  - "*"\n  rules: [{}]', 6, 'spec.hostnames'],
-  ['rules: [\n    {name: a,\n     backendRefs: [{name: v1, weight: x}]}]', 6, 'spec.rules'],
   ['rules: [{}]\n  hostname: a.test', 5, 'Fields:'],
+  ['rules: [\n    {name: a,\n     backendRefs: [{name: v1, weight: x}]}]', 6, 'spec.rules'],
 ]) {
   await view.fill('textarea', `kind: Route\nname: a\nspec:\n  ${text}`);
   await view.click(`Line ${line}`);
