@@ -86,7 +86,8 @@ for (const { expr, annotations } of rules) {
   for (const [name] of expr.matchAll(/raftgate_\w+/g)) assert.ok(source.includes(`"${name}"`), name);
   const [page, anchor] = annotations.remedy.split('#');
   assert.ok(existsSync(inProject(page)), page);
-  if (anchor) assert.match(readFileSync(inProject(page), 'utf8'), new RegExp(`^#+ ${anchor.replaceAll('-', ' ')}$`, 'mi'));
+  // An anchor omits the apostrophes of its heading.
+  if (anchor) assert.match(readFileSync(inProject(page), 'utf8').replaceAll("'", ''), new RegExp(`^#+ ${anchor.replaceAll('-', ' ')}$`, 'mi'));
 }
 
 const demo = await startDemo();
