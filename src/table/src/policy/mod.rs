@@ -40,6 +40,7 @@ mod passwords;
 mod preflight;
 mod rate_limits;
 mod refusal;
+mod sections;
 mod session_claims;
 mod session_tokens;
 mod sessions;
@@ -77,6 +78,7 @@ pub use self::logouts::{LogoutQueue, QueuedLogout};
 use self::passwords::Passwords;
 pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
 pub use self::refusal::{Reason, Refusal};
+pub use self::sections::{Section, steps};
 pub use self::session_claims::User;
 pub use self::session_tokens::SessionTokens;
 pub use self::sessions::{
@@ -91,70 +93,9 @@ pub use self::withheld::{IdentityHeaders, hide};
 use crate::limits::Limits;
 use crate::model::Name;
 use crate::model::spec::{
-    AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse, PolicySpec,
+    AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse,
 };
 use crate::{AttachedPolicy, Consumer, Consumers, Matched, Policy};
-
-/// A policy section that can reject a request. The variants are in evaluation order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Section {
-    /// Allow and deny lists for the client's address.
-    Addresses,
-    /// A fixed response from the gateway.
-    Respond,
-    /// Rate limits that apply before authentication.
-    RateLimit,
-    /// Authentication of the caller.
-    Authentication,
-    /// Authorization by an external service.
-    ExternalAuth,
-    /// Access rules for callers and methods.
-    Access,
-    /// Rate limits that depend on the authenticated caller.
-    CallerRateLimit,
-}
-
-impl Section {
-    const ALL: [Section; 7] = [
-        Section::Addresses,
-        Section::Respond,
-        Section::RateLimit,
-        Section::Authentication,
-        Section::ExternalAuth,
-        Section::Access,
-        Section::CallerRateLimit,
-    ];
-
-    /// Returns the section's field name in a policy document.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Section::Addresses => "addresses",
-            Section::Respond => "respond",
-            Section::RateLimit | Section::CallerRateLimit => "rateLimit",
-            Section::Authentication => "authentication",
-            Section::ExternalAuth => "externalAuth",
-            Section::Access => "access",
-        }
-    }
-
-    fn is_in(self, spec: &PolicySpec) -> bool {
-        match self {
-            Section::Addresses => spec.addresses.is_some(),
-            Section::Respond => spec.respond.is_some(),
-            Section::RateLimit => spec
-                .rate_limit
-                .as_ref()
-                .is_some_and(|limit| !limit.needs_caller()),
-            Section::CallerRateLimit => spec
-                .rate_limit
-                .as_ref()
-                .is_some_and(|limit| limit.needs_caller()),
-            Section::Authentication => spec.authentication.is_some(),
-            Section::ExternalAuth => spec.external_auth.is_some(),
-            Section::Access => spec.access.is_some(),
-        }
-    }
-}
 
 /// The request to evaluate.
 #[derive(Debug)]
@@ -300,24 +241,6 @@ const LOGIN_COOKIES_MAX: usize = 200;
 
 const EXEMPT_PREFLIGHT: Verdict = Verdict::Exempt("CORS preflights are exempt");
 
-/// Returns the sections that can reject a request, in evaluation order, each with its policy and
-/// that policy's index in the chain.
-pub fn steps(chain: &[AttachedPolicy]) -> impl Iterator<Item = (usize, &AttachedPolicy, Section)> {
-    let has = |attached: &AttachedPolicy, section: Section| {
-        attached
-            .policy
-            .as_ref()
-            .is_some_and(|policy| section.is_in(&policy.spec))
-    };
-    Section::ALL.into_iter().flat_map(move |section| {
-        let policies = chain
-            .iter()
-            .enumerate()
-            .filter(move |(_, attached)| has(attached, section));
-        policies.map(move |(index, attached)| (index, attached, section))
-    })
-}
-
 /// Evaluates the policies of `chain` for a request.
 ///
 /// # Errors
@@ -442,12 +365,8 @@ impl<S: AuthService> Evaluation<'_, S> {
             Section::Authentication => match &spec.authentication {
                 None => Verdict::Passes,
                 Some(methods) => {
-                    self.authentication(
-                        &attached.name,
-                        methods,
-                        spec.access.as_deref().unwrap_or_default(),
-                    )
-                    .await
+                    let access = spec.access.as_deref().unwrap_or_default();
+                    Box::pin(self.authentication(&attached.name, methods, access)).await
                 }
             },
             Section::ExternalAuth => match &spec.external_auth {

@@ -59,6 +59,9 @@ impl IdentityHeaders {
     /// Removes and returns the client's values, so that no policy relies on them. This also applies to
     /// a trusted proxy, because most proxies forward whatever a client sends.
     pub fn remove_forged(&self, headers: &mut HeaderMap) -> HeaderMap {
+        if !self.reserves_consumer && self.names.is_empty() {
+            return HeaderMap::new();
+        }
         remove_where(headers, |name| self.contains(name) && !is_credential(name))
     }
 

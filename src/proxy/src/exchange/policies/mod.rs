@@ -172,7 +172,13 @@ impl Exchange<'_> {
             &mut head.headers,
         ));
         let shaping = shaping(decision);
-        self.scripts = Scripts::of(&matched.snapshot, &shaping);
+        // Scripts, caches and header modifiers are all part of a policy's options.
+        let has_options = chain
+            .iter()
+            .any(|attached| matched.snapshot.modifiers_of(attached).is_some());
+        self.scripts = has_options
+            .then(|| Scripts::of(&matched.snapshot, &shaping))
+            .flatten();
         if self.scripts.is_some()
             || shaping.len() < chain.len()
             || chain
@@ -289,14 +295,17 @@ impl Exchange<'_> {
         if matches!(decision.obstacle(), Some(Obstacle::TooLarge)) {
             return Err(ProxyError::body_too_large().into());
         }
-        let keyed = Lookup::keyed_headers(&matched.snapshot, chain, &head.headers);
+        let keyed =
+            has_options.then(|| Lookup::keyed_headers(&matched.snapshot, chain, &head.headers));
         hide(&hidden, &mut head.headers, &mut head.uri);
         caller_headers.confinement = confinement;
         caller_headers.accept(callers, claim_headers, &mut head.headers);
         if !matched.snapshot.quotas().is_empty() {
             self.open_bill(matched, chain, head, &caller_headers)?;
         }
-        if let Some(backend) = backend {
+        if let Some(backend) = backend
+            && let Some(keyed) = keyed
+        {
             backend.add_modifiers(&shaping);
             if !backend.has_failed_over {
                 self.cache = Lookup::begin(routed, chain, head, backend, &caller_headers, keyed);

@@ -275,6 +275,7 @@ fn send_options(
 
 /// Forwards `Expect: 100-continue` (RFC 9110 §10.1.1). The body is not read until the backend
 /// requests it, and reading it sends 100 (Continue) to the client.
+#[inline(always)]
 fn wait_for_continue(
     mut head: request::Parts,
     mut body: RequestBody,
