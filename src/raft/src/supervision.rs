@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::shared::{Raft, Shared};
@@ -17,7 +18,14 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// the same as a storage failure.
 pub(super) async fn watch_core(shared: Arc<Shared>, raft: Raft) {
     let mut metrics = raft.metrics();
+    let mut server = raft.server_metrics();
     let ended = async {
+        // Only the full metrics have the reason, but they change several times for each write.
+        while server.borrow_and_update().state != ServerState::Shutdown {
+            if server.changed().await.is_err() {
+                break;
+            }
+        }
         loop {
             if let Err(error) = &metrics.borrow_and_update().running_state {
                 return error.to_string();

@@ -146,7 +146,7 @@ pub(crate) fn of_write(
                 .any(|(kind, _)| state.resources_after(*kind, None).next().is_some())
         };
         changed(state, operations, rule.subjects).next().is_some()
-            || (has_subjects() && changed(state, operations, rule.inputs).next().is_some())
+            || (changed(state, operations, rule.inputs).next().is_some() && has_subjects())
     })?;
     let state = state.clone();
     let operations = operations.to_vec();

@@ -198,6 +198,23 @@ pub(crate) fn path_value(match_type: PathMatchType, text: &str) -> Result<String
     if !text.starts_with('/') {
         return Err("must start with `/`".to_owned());
     }
+    // One pass spares most paths the searches.
+    let is_suspect = |pair: &[u8]| matches!(pair, [b'/', b'/' | b'.'] | [_, b'%' | b'#' | b'?']);
+    if text.as_bytes().windows(2).any(is_suspect) {
+        check_sequences(text)?;
+    }
+    if match_type == PathMatchType::PathTemplate {
+        return Template::parse(text).map(|template| template.to_string());
+    }
+    let value = path::normalize(text, EscapedSlashes::Keep).map_err(|error| error.to_string())?;
+    Ok(match (match_type, value.strip_suffix('/')) {
+        (PathMatchType::PathPrefix, Some(shorter)) if !shorter.is_empty() => shorter.to_owned(),
+        _ => value.into_owned(),
+    })
+}
+
+/// Refuses the sequences that no normalised path has.
+fn check_sequences(text: &str) -> Result<(), String> {
     let probe = text.to_ascii_lowercase().replace("%2e", ".");
     if let Some(sequence) = ["//", "/./", "/../", "%2f", "#", "?"]
         .into_iter()
@@ -211,14 +228,7 @@ pub(crate) fn path_value(match_type: PathMatchType, text: &str) -> Result<String
     {
         return Err(format!("must not end in `{ending}`"));
     }
-    if match_type == PathMatchType::PathTemplate {
-        return Template::parse(text).map(|template| template.to_string());
-    }
-    let value = path::normalize(text, EscapedSlashes::Keep).map_err(|error| error.to_string())?;
-    Ok(match (match_type, value.strip_suffix('/')) {
-        (PathMatchType::PathPrefix, Some(shorter)) if !shorter.is_empty() => shorter.to_owned(),
-        _ => value.into_owned(),
-    })
+    Ok(())
 }
 
 /// Parses a list of named conditions. If a name is repeated, only its first occurrence is used
