@@ -109,3 +109,17 @@ async fn a_listener_that_has_just_failed_is_not_shown_as_programmed() {
         assert!(output.contains(state), "{output}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_listeners_of_a_file_are_listed_and_only_resources_are_not_allowed() {
+    let cluster = Cluster::start_single("").await;
+    let (_, output) = cluster.command(0, "get listeners").await;
+    assert!(output.contains("serves HTTP on 127."), "{output}");
+    assert!(!output.contains("NotAllowed"), "{output}");
+
+    cluster
+        .put(0, "/v1/listeners/web", &json!({"port": 1}))
+        .await;
+    let (_, output) = cluster.command(0, "get listeners").await;
+    assert!(output.contains("node 1: NotAllowed"), "{output}");
+}

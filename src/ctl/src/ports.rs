@@ -5,11 +5,12 @@ use itertools::Itertools as _;
 use super::client::Client;
 use super::print::{GOOD, WARN, out, styled};
 use super::stored::find_at;
-use crate::api::Ports;
+use crate::api::{FileListener, Ports};
 use crate::model::Revision;
 
 /// Prints the failures of all listeners, or only of `wanted` if it is given. A node that has
-/// not reached `newest`, the latest revision of those listeners, is shown as pending.
+/// not reached `newest`, the latest revision of those listeners, is shown as pending. Without
+/// `wanted`, this also prints the listeners of the nodes' files.
 pub(super) async fn print_ports(
     client: &Client,
     wanted: Option<&str>,
@@ -36,11 +37,15 @@ pub(super) async fn print_ports(
             node.truncated
                 .then(|| styled(WARN, "further listeners have failed")),
         );
-        if states.is_empty() || node.revision < Some(newest) {
+        let has_resources = newest > Revision::ZERO;
+        if has_resources && (states.is_empty() || node.revision < Some(newest)) {
             states.push(match node.state_of("", newest) {
                 (state, "") => styled(GOOD, state),
                 (state, reason) => format!("{state}: {reason}"),
             });
+        }
+        if wanted.is_none() {
+            states.extend(node.file_listeners.iter().map(describe));
         }
         lines.extend(states.into_iter().map(|state| (state, node.id)));
     }
@@ -59,4 +64,18 @@ pub(super) async fn print_ports(
         out(format!("node {}: {state}", ids.iter().join(", ")));
     }
     Ok(())
+}
+
+fn describe(listener: &FileListener) -> String {
+    let FileListener {
+        name,
+        protocol,
+        address,
+        hostname,
+    } = listener;
+    let host = hostname
+        .as_ref()
+        .map(|host| format!(" for {host}"))
+        .unwrap_or_default();
+    format!("{name} serves {protocol} on {address}{host}, from the node's file")
 }
