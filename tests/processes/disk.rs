@@ -147,6 +147,15 @@ async fn a_failed_sync_permanently_stops_raft_on_the_leader() {
         (leader != failing as u64 + 1).then_some(())
     })
     .await;
+    // An unrelated election may precede the failed sync.
+    eventually("the sync has failed", || async {
+        let request = cluster
+            .client
+            .get(cluster.nodes[failing].admin("/readyz/control"));
+        let control = request.send().await.ok()?.text().await.ok()?;
+        control.contains("storage failed").then_some(())
+    })
+    .await;
     // The disk recovers, but the process cannot know which writes were lost, so Raft stays stopped.
     fs::remove_file(cluster.nodes[failing].dir.join("fail")).unwrap();
     wait_for_responses(&traffic, 100).await;

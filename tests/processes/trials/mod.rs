@@ -437,7 +437,8 @@ async fn guards_can_be_tried_and_revocations_reach_both_groups() {
     assert_eq!(
         shop.count(|status, _| status != 200),
         0,
-        "the issuer's keys came too late: {trial}"
+        "503 means late keys, and 0 a timeout: {:?} {trial}",
+        shop.seen
     );
     assert!(
         shop.run(0, &format!("trial abort {id}"), 0)
