@@ -4,6 +4,7 @@
 # With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`. POLICY=limit, key, quota, script or jwt adds a policy, which needs openssl.
 # With HTTP2=1, the client is h2load. With WRITES=1, it counts all threads of the node for one write of a route.
 # With RECORDED=COUNT, it fails if the result is over 3% higher. PROFILE=DIRECTORY keeps the files for callgrind_annotate.
+# RATE=N sends N requests per second. Timers and samples then add the same share on a slow machine as on a fast one.
 # With TRIAL=1, a trial of the route runs in its last step, so that half of the requests get the change.
 # POLICY=gzip compresses 20 KB of JSON, and POLICY=cache measures a hit of 1 KiB. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
 set -euo pipefail
@@ -33,6 +34,11 @@ case ${POLICY-} in
         ;;
     *) echo "POLICY must be limit, key, quota, script, jwt, cache or gzip" >&2; exit 2 ;;
 esac
+(($# > 0)) || { echo "usage: $0 PROGRAM..." >&2; exit 2; }
+for name in RATE RECORDED; do
+    [[ ${!name-1} =~ ^[1-9][0-9]*$ ]] || { echo "$name must be a positive number without separators" >&2; exit 2; }
+done
+need "$@"
 [ -z "${WRITES-}" ] || requests=1000
 start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }"
 counting=(valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts")
@@ -74,12 +80,12 @@ send() {
                 printf "%sfail\nrequest PUT\nurl 127.0.0.1:18581/v1/routes/r%d\n", (i > 1 ? "next\n" : ""), i
                 printf "json {\"rules\":[{\"matches\":[{\"path\":{\"value\":\"/%d-%d\"}}],\"backendRefs\":[{\"name\":\"all\"}]}]}\n", i, run
             }
-        }' | curl -s --fail-early -K - | wc -c
+        }' | curl -s ${RATE:+--rate "$RATE/s"} --fail-early -K - | wc -c
     elif [ -n "${HTTP2-}" ]; then
-        h2load -n "$1" -H "${header/%:/: 1}" http://127.0.0.1:18591/1 |
+        h2load ${RATE:+--rps "$RATE"} -n "$1" -H "${header/%:/: 1}" http://127.0.0.1:18591/1 |
             awk -v count="$1" '/^status codes:/ && $3 != count { exit 1 } /^traffic:/ { gsub(/[()]/, ""); print $(NF - 1) }'
     else
-        curl -fs -H "$header" "127.0.0.1:18591/[1-$1]" | wc -c
+        curl -fs ${RATE:+--rate "$RATE/s"} -H "$header" "127.0.0.1:18591/[1-$1]" | wc -c
     fi
 }
 for program in "$@"; do
@@ -87,7 +93,12 @@ for program in "$@"; do
     if [ "$program" = haproxy ]; then start_haproxy; else start_raftgate "$program"; fi
     send 1000 >/dev/null
     callgrind_control --zero "$node" >/dev/null 2>&1
+    started=$SECONDS
     bytes=$(send $requests)
+    if [ -n "${RATE-}" ] && (((SECONDS - started - 1) * RATE > requests * 5 / 4)); then
+        echo "this machine cannot keep $RATE requests per second under valgrind; stop other work, or lower RATE" >&2
+        exit 1
+    fi
     callgrind_control --dump "$node" >/dev/null 2>&1
     # HAProxy has only one thread.
     threads=("$(grep -lE 'raftgate(::|_)proxy::(exchange|connection)::' "$work"/counts.1-* || echo "$work/counts.1-01")")
