@@ -2,8 +2,9 @@
 # CPU time for a file over HTTPS, next to nginx. Both have one worker, and the rounds alternate. Needs nginx, wrk and openssl.
 # Usage: benches/files.sh PROGRAM
 set -euo pipefail
-program=$(realpath "$1")
 . "$(dirname "$0")/three-nodes.sh"
+need_programs "$@"
+program=${programs[0]}
 need nginx wrk openssl
 cd "$work"
 mkdir www

@@ -10,6 +10,9 @@
 set -euo pipefail
 . "$(dirname "$0")/three-nodes.sh"
 . "$(dirname "$0")/samples.sh"
+need_programs "$@"
+need_positive RATE "${RATE:-1}"
+need_positive RECORDED "${RECORDED-1}"
 need valgrind nginx curl
 requests=5000 response='return 200 ok;'
 # Valgrind counts each byte of a `rep stosb` as an instruction, so glibc is made to clear and copy memory with vector instructions.
@@ -34,11 +37,6 @@ case ${POLICY-} in
         ;;
     *) echo "POLICY must be limit, key, quota, script, jwt, cache or gzip" >&2; exit 2 ;;
 esac
-(($# > 0)) || { echo "usage: $0 PROGRAM..." >&2; exit 2; }
-for name in RATE RECORDED; do
-    [[ ${!name-1} =~ ^[1-9][0-9]*$ ]] || { echo "$name must be a positive number without separators" >&2; exit 2; }
-done
-need "$@"
 [ -z "${WRITES-}" ] || requests=1000
 start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }"
 counting=(valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts")
@@ -88,9 +86,9 @@ send() {
         curl -fs ${RATE:+--rate "$RATE/s"} -H "$header" "127.0.0.1:18591/[1-$1]" | wc -c
     fi
 }
-for program in "$@"; do
+for program in "${programs[@]}"; do
     rm -rf "$work/data" "$work"/counts*
-    if [ "$program" = haproxy ]; then start_haproxy; else start_raftgate "$program"; fi
+    if [ "${program##*/}" = haproxy ]; then start_haproxy; else start_raftgate "$program"; fi
     send 1000 >/dev/null
     callgrind_control --zero "$node" >/dev/null 2>&1
     started=$SECONDS

@@ -17,6 +17,27 @@ need() {
     done
 }
 
+# need_programs ARGUMENT...: prints the script's opening comment and exits, unless there are arguments. Sets `programs` to their absolute paths.
+need_programs() {
+    if [[ ${1:--} = -* ]]; then
+        sed -n '1d; /^#/!q; s/^# \?//p' "$0" >&2
+        exit 2
+    fi
+    programs=()
+    local argument found
+    for argument in "$@"; do
+        found=$(PATH=.:$PATH type -P "$argument") || { echo "$argument is not a program; give the path of a raftgate build" >&2; exit 2; }
+        programs+=("$(realpath "$found")")
+    done
+}
+
+# need_positive NAME VALUE...: exits unless each value of the setting is a positive number.
+need_positive() {
+    for value in "${@:2}"; do
+        [[ $value =~ ^[1-9][0-9]*$ ]] || { echo "$1 has \"$value\"; use a positive number, written only with digits" >&2; exit 2; }
+    done
+}
+
 # start_nginx SERVER...: an nginx with these servers.
 start_nginx() {
     cat >"$work/nginx.conf" <<NGINX

@@ -4,8 +4,13 @@
 # Usage: [ROUNDS=9] [CLIENTS='1 64'] [IDLE_SECONDS=20] benches/writes.sh PROGRAM...
 set -euo pipefail
 . "$(dirname "$0")/three-nodes.sh"
+need_programs "$@"
+read -ra client_counts <<<"${CLIENTS:-1 64}"
+need_positive CLIENTS "${client_counts[@]}"
+need_positive ROUNDS "${ROUNDS:=9}"
+need_positive IDLE_SECONDS "${IDLE_SECONDS:=20}"
 need etcd raftgate-load curl
-mapfile -t programs < <(echo etcd; realpath "$@")
+programs=(etcd "${programs[@]}")
 seconds=2
 cd "$work"
 
@@ -30,12 +35,12 @@ microseconds() { for pid in "${pids[@]:3*$1:3}"; do cat "/proc/$pid/stat"; done 
 summary() { cut -d ' ' -f "$1" "$2" | sort -g | awk '{ all[NR] = $1 } END { printf "%s (%s-%s)", all[int((NR + 1) / 2)], all[1], all[NR] }'; }
 
 for index in "${!programs[@]}"; do idle[index]=$(microseconds "$index"); done
-sleep "${IDLE_SECONDS:=20}"
+sleep "$IDLE_SECONDS"
 for index in "${!programs[@]}"; do
     echo "idle, ${programs[index]##*/}: $((($(microseconds "$index") - idle[index]) / IDLE_SECONDS / 1000)) ms of CPU time per second"
 done
-for clients in ${CLIENTS:-1 64}; do
-    for round in $(seq "${ROUNDS:-9}"); do
+for clients in "${client_counts[@]}"; do
+    for round in $(seq "$ROUNDS"); do
         for index in "${!programs[@]}"; do
             ((index == 0)) && mode=etcd || mode=routes
             # A single client visits each node in turn, because the leader is faster.

@@ -49,11 +49,17 @@ def per_request(proxy: Proxy, seconds: float, requests: int) -> float:
 
 
 def http2(proxy: Proxy, seconds: int, cpu: Clock) -> float:
-    before = cpu()
-    text = output(["h2load", "-t1", "-c8", "-m8", f"-D{seconds}", f"http://127.0.0.1:{proxy.http2_port}{PATH}"])
-    if "protocol: h2c" not in text or not (requests := re.search(r"(\d+) succeeded, 0 failed", text)):
+    command = ["h2load", "-t1", "-c8", "-m8", "--warm-up-time=300ms", f"-D{seconds}", f"http://127.0.0.1:{proxy.http2_port}{PATH}"]
+    text, readings = "", []
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as client:
+        for line in client.stdout or ():
+            # h2load prints this when it starts to count requests, and when it stops.
+            if line.startswith("Main benchmark duration"):
+                readings.append(cpu())
+            text += line
+    if len(readings) != 2 or "protocol: h2c" not in text or not (requests := re.search(r"(\d+) succeeded, 0 failed", text)):
         raise BenchmarkError(f"{proxy.program}: {text}")
-    return per_request(proxy, cpu() - before, int(requests[1]))
+    return per_request(proxy, readings[1] - readings[0], int(requests[1]))
 
 
 def paced(proxy: Proxy, seconds: int, _: Clock) -> float:
