@@ -266,20 +266,13 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         "{blind}"
     );
     assert_eq!(blind["digest"], good["digest"]);
-    let metrics = cluster
-        .client
-        .get(cluster.nodes[0].admin("/metrics"))
-        .send()
-        .await
-        .unwrap()
-        .text()
-        .await
-        .unwrap();
-    let expiry = metrics
-        .lines()
-        .filter(|line| line.starts_with("raftgate_certificate_expiry_seconds{"))
-        .count();
-    assert_eq!(expiry, PADS + 3, "{metrics}");
+    eventually("an expiry for each certificate", async || {
+        let request = cluster.client.get(cluster.nodes[0].admin("/metrics"));
+        let metrics = request.send().await.unwrap().text().await.unwrap();
+        let series = metrics.matches("\nraftgate_certificate_expiry_seconds{");
+        (series.count() == PADS + 3).then_some(())
+    })
+    .await;
 
     // Save the history and a backup from the API, so that they are searched along with the data
     // files.

@@ -257,12 +257,7 @@ impl PublisherTask {
         let live = self.live.load();
         // There is nothing to rebuild before the first table is published.
         if live.published_at().is_some() {
-            let next = live.rebuilt(&self.published);
-            self.note_certificates(&live, &next);
-            self.metrics
-                .table_not_compiled
-                .set(next.counts().not_compiled as i64);
-            self.store(next, live);
+            self.store(live.rebuilt(&self.published), live);
             self.check = Check::new();
         }
         self.prepared = None;
@@ -271,7 +266,9 @@ impl PublisherTask {
     /// Publishes `next`, which was built from `self.published`, with its trials in place of `old`.
     fn store(&mut self, mut next: Snapshot, old: Arc<Snapshot>) {
         next.set_trial_tables(self.trials.follow(&self.published, &next));
-        self.live.store(Arc::new(next));
+        let next = Arc::new(next);
+        self.live.store(Arc::clone(&next));
+        self.export(&old, &next);
         // The tables of trials are freed here too, after the snapshot that contains them.
         let of_trials = old.trial_tables().iter().map(|it| Arc::clone(&it.table));
         let of_trials = Vec::from_iter(of_trials);
@@ -372,25 +369,27 @@ impl PublisherTask {
             None => old.updated(&self.published, &state),
         };
         next.has_local_endpoints = has_local_endpoints;
-        let revision = next.revision;
-        let counts = next.counts();
-        self.note_certificates(&old, &next);
-        let revision_count = revision.0.saturating_sub(old.revision.0);
+        let revision_count = next.revision.0.saturating_sub(old.revision.0);
         crash_point("table-built");
         self.published = state;
         self.store(next, old);
         crash_point("table-published");
-        self.metrics.table_revision.set(revision.0 as i64);
-        self.metrics.table_routes.set(counts.routes as i64);
-        self.metrics.table_services.set(counts.services as i64);
-        self.metrics
-            .table_not_compiled
-            .set(counts.not_compiled as i64);
         self.metrics
             .table_publish_duration
             .observe(started.elapsed().as_secs_f64());
-        tracing::debug!(%revision, routes = counts.routes, services = counts.services, "table published");
         revision_count
+    }
+
+    /// Updates the table's metrics. They describe what is served, so `live` must be published.
+    fn export(&self, old: &Snapshot, live: &Snapshot) {
+        let metrics = &self.metrics;
+        let counts = live.counts();
+        self.note_certificates(old, live);
+        metrics.table_routes.set(counts.routes as i64);
+        metrics.table_services.set(counts.services as i64);
+        metrics.table_not_compiled.set(counts.not_compiled as i64);
+        metrics.table_revision.set(live.revision.0 as i64);
+        tracing::debug!(revision = %live.revision, routes = counts.routes, services = counts.services, "table published");
     }
 
     /// Updates the expiry metric for the certificates that changed.
