@@ -78,21 +78,6 @@ async fn the_commands_show_requests_and_problems_of_other_nodes() {
     let split = json!({"hostnames": ["split.test"], "rules": [{"backendRefs": backends}]});
     cluster.put(0, "/v1/routes/split", &split).await;
     let http = cluster.client.clone();
-    let requests = async {
-        loop {
-            for path in ["/200", "/503?secret"] {
-                http.get(cluster.nodes[2].proxy(path)).send().await.unwrap();
-            }
-        }
-    };
-    let (status, tail) = tokio::select! {
-        output = cluster.command(0, "tail --status 5xx -n 5") => output,
-        () = requests => unreachable!(),
-    };
-    assert_eq!(status, Some(0), "{tail}");
-    assert_eq!(tail.matches("/503").count(), 5, "{tail}");
-    assert!(!tail.contains("/200") && !tail.contains("secret"), "{tail}");
-
     let prints = async |cluster: &Cluster, command: &str, part: &str| {
         eventually(part, || async {
             let (_, output) = cluster.command(0, command).await;
@@ -100,8 +85,26 @@ async fn the_commands_show_requests_and_problems_of_other_nodes() {
         })
         .await;
     };
-    prints(&cluster, "status", "critical: Route r fails").await;
-    prints(&cluster, "status", "raftgate undo 2").await;
+    let requests = async {
+        loop {
+            for path in ["/200", "/503?secret"] {
+                http.get(cluster.nodes[2].proxy(path)).send().await.unwrap();
+            }
+        }
+    };
+    let commands = async {
+        let (status, tail) = cluster.command(0, "tail --status 5xx -n 5").await;
+        assert_eq!(status, Some(0), "{tail}");
+        assert_eq!(tail.matches("/503").count(), 5, "{tail}");
+        assert!(!tail.contains("/200") && !tail.contains("secret"), "{tail}");
+        prints(&cluster, "status", "critical: Route r fails").await;
+        // Blaming a revision takes more failures than `tail` has waited for.
+        prints(&cluster, "status", "raftgate undo 2").await;
+    };
+    tokio::select! {
+        () = commands => {}
+        () = requests => unreachable!(),
+    }
     prints(&cluster, "top --errors", "\nr  ").await;
     prints(&cluster, "get services", "1/1").await;
     prints(&cluster, "get route split", "s=90,t=10").await;
