@@ -67,6 +67,9 @@ pub(super) struct Shared {
     pub(super) initial_members: BTreeMap<NodeId, String>,
     /// The hash of the cluster name and the initial members.
     pub(super) members_hash: Bytes,
+    /// The time by which the cluster should have its first feature level, if this process has
+    /// helped to form it.
+    pub(super) first_level_due: OnceLock<Instant>,
     /// The peer address that this node advertises when it joins a cluster.
     pub(super) peer_address: String,
     pub(super) admin_address: String,

@@ -140,6 +140,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         writes: WriteWatch::default(),
         unreached_by: watch::Sender::new(None),
         further_writes: OnceLock::new(),
+        first_level_due: OnceLock::new(),
         other_cluster: watch::Sender::new(None),
         key_sharing: former.map_or_else(Arc::default, |it| Arc::clone(&it.key_sharing)),
         count_sharing: former.map_or_else(Arc::default, |it| Arc::clone(&it.count_sharing)),

@@ -193,17 +193,21 @@ const FIRST_LEVEL_PAUSE: Duration = Duration::from_millis(20);
 /// succeed. The caller must sync the identity and then start Raft.
 pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
     let mut polls = 0;
-    loop {
+    let cluster = loop {
         let hellos = shared.hellos().await;
         let lowest = shared.lowest().ok_or("cluster.initial_members is empty")?;
         match next_step(shared.node_id(), lowest, &shared.members_hash, &hellos) {
             Step::Stop(reason) => return Err(reason),
-            Step::Found => return Ok(ClusterId::random()),
-            Step::Adopt(id) => return Ok(id),
+            Step::Found => break ClusterId::random(),
+            Step::Adopt(id) => break id,
             Step::Wait(reason) => log_waiting(&mut polls, &reason),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    };
+    shared
+        .first_level_due
+        .get_or_init(|| Instant::now() + FIRST_LEVEL_DEADLINE);
+    Ok(cluster)
 }
 
 fn log_waiting(polls: &mut u32, reason: &str) {

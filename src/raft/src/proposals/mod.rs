@@ -165,12 +165,18 @@ impl Shared {
     }
 
     /// Refuses a command that needs a higher feature level than the cluster has. It waits briefly
-    /// first, because a new cluster sets its first level just after electing its first leader.
+    /// first, because this node may not have applied a recent raise.
     async fn check_level(&self, needed: u32, deadline: Instant) -> Result<(), ProposeError> {
         if self.states.borrow().feature_level() >= needed {
             return Ok(());
         }
         let mut states = self.states.clone();
+        if let Some(&due) = self.first_level_due.get() {
+            // A new cluster gets its first level several round trips after its first leader.
+            let is_set = states.wait_for(|state| state.feature_level() > 0);
+            let is_set = self.stopping.run_until_cancelled(is_set);
+            let _ = tokio::time::timeout_at(deadline.min(due), is_set).await;
+        }
         let is_reached = states.wait_for(|state| state.feature_level() >= needed);
         // The wait ends on a timeout or when the node stops. The level is checked below in either
         // case.

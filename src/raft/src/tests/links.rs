@@ -41,8 +41,8 @@ async fn distant_link(listener: TcpListener, target: SocketAddr, round_trip: Dur
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_round_trip_above_the_heartbeat_keeps_the_leader() {
+/// Starts three nodes and their links, without waiting for a leader.
+async fn distant_cluster(round_trip: Duration) -> (Cluster, JoinSet<()>) {
     let mut cluster = Cluster::prepare(3).await;
     cluster.settings = RaftSettings {
         heartbeat: Duration::from_millis(100),
@@ -53,13 +53,37 @@ async fn a_round_trip_above_the_heartbeat_keeps_the_leader() {
     for (id, address) in cluster.members.clone() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = listener.local_addr().unwrap();
-        let round_trip = Duration::from_millis(130);
         links.spawn(distant_link(bind(&address).await, target, round_trip));
         let members = cluster.members.clone();
         cluster
             .start_as(id, Some(id), members, None, listener)
             .await;
     }
+    (cluster, links)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_waits_for_the_first_level_of_a_distant_cluster() {
+    let (cluster, _links) = distant_cluster(Duration::from_millis(350)).await;
+    let command = Command {
+        proposed_at: Timestamp::default(),
+        actor: "test".to_owned(),
+        body: CommandBody::Discard(crate::model::UploadId([7; 16])),
+    };
+    let outcome = cluster
+        .node(1)
+        .propose(command, Instant::now() + 3 * SOON)
+        .await;
+    assert!(
+        matches!(outcome, Ok(Outcome::Applied { .. })),
+        "{outcome:?}"
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_round_trip_above_the_heartbeat_keeps_the_leader() {
+    let (cluster, _links) = distant_cluster(Duration::from_millis(130)).await;
     let leader = cluster.leader().await;
     put_at(&cluster.node(leader), "orders", "far").await;
     let term = cluster.node(leader).status().term;

@@ -482,7 +482,11 @@ async fn a_new_cluster_accepts_a_command_that_needs_its_first_level() {
     let staged = stage(Instant::now() + SOON);
     cluster.start_node(2).await;
     cluster.start_node(3).await;
-    assert!(matches!(staged.await.unwrap(), Ok(Outcome::Applied { .. })));
+    let outcome = staged.await.unwrap();
+    assert!(
+        matches!(outcome, Ok(Outcome::Applied { .. })),
+        "{outcome:?}"
+    );
     cluster.stop().await;
 }
 
