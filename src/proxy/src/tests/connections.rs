@@ -295,9 +295,16 @@ fn a_drain_serves_all_connected_clients() {
                 .unwrap()
                 .block_on(handle.drain());
         });
-        for client in &mut clients {
-            client.send(GET);
-            assert_eq!(status(&client.response()), 200);
+        // The first exchange lets the drain begin. The others must not wait for each other, because
+        // a drain closes idle connections after a second.
+        let (first, others) = clients.split_at_mut(1);
+        for group in [first, others] {
+            for client in &mut *group {
+                client.send(GET);
+            }
+            for client in group {
+                assert_eq!(status(&client.response()), 200);
+            }
         }
         draining.join().unwrap();
     }

@@ -7,7 +7,9 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::echo::Echo;
-use super::frames::{ACK, DATA, END, GOAWAY, PING, RST_STREAM, Wire, frame, get as get_head, head};
+use super::frames::{
+    ACK, DATA, END, GOAWAY, PING, RST_STREAM, WINDOW_UPDATE, Wire, frame, get as get_head, head,
+};
 use super::gateway::{Backend, Gateway, OK, route_to, service, status};
 use super::http2::{block_on, connect, get, h2c, next_head};
 use crate::ListenerOptions;
@@ -181,9 +183,17 @@ fn an_early_response_waits_for_the_rest_of_its_request() {
         [next_head(&mut wire), next_head(&mut wire)],
         [(400, false); 2]
     );
-    for _ in 0..100 {
-        wire.send(&frame(DATA, 0, 3, &[7; 4096]));
-        std::thread::sleep(Duration::from_millis(1));
+    let mut window = 65_535;
+    for _ in 0..25 {
+        while window < 16_384 {
+            let received = wire.frame().unwrap();
+            assert_ne!(received.kind, RST_STREAM, "stream {}", received.stream);
+            if (received.kind, received.stream) == (WINDOW_UPDATE, 3) {
+                window += received.number(0);
+            }
+        }
+        wire.send(&frame(DATA, 0, 3, &[7; 16_384]));
+        window -= 16_384;
     }
     wire.send(&frame(DATA, END, 3, b""));
     let reset = std::iter::from_fn(|| wire.frame())

@@ -138,10 +138,11 @@ fn a_breaker_opens_for_a_failing_service_and_closes_when_it_recovers() {
             .write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes())
             .is_ok()
     });
-    let gateway = gateway(
-        &[&backend],
-        json!({"breaker": {"minRequests": 10, "openFor": "300ms", "probes": 2}}),
-    );
+    let open_for = |time| {
+        let breaker = json!({"minRequests": 10, "openFor": time, "probes": 2});
+        gateway(&[&backend], json!({"breaker": breaker}))
+    };
+    let gateway = open_for("1m");
     let statuses: Vec<u16> = (0..20).map(|_| status(&gateway.request(GET))).collect();
     assert_eq!(
         (statuses[..10].to_vec(), statuses[10..].to_vec()),
@@ -153,6 +154,9 @@ fn a_breaker_opens_for_a_failing_service_and_closes_when_it_recovers() {
             .contains("the circuit breaker for service s is open")
     );
     assert_eq!(backend.seen().len(), 10);
+
+    let gateway = open_for("300ms");
+    block_until("the breaker opens", || status(&gateway.request(GET)) == 503);
     code.store(200, Ordering::SeqCst);
     block_until("the service gets requests again", || {
         status(&gateway.request(GET)) == 200

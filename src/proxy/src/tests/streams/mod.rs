@@ -438,24 +438,30 @@ fn an_option_ends_the_connections_of_an_endpoint_that_is_removed_or_unhealthy() 
 
     // This endpoint fails its check once it accepts no further connections.
     let failing = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let check = "healthCheck: {active: {type: TCP, interval: 100ms, timeout: 100ms}}";
+    let check = "healthCheck: {active: {type: TCP, interval: 100ms, timeout: 10s}}";
     let addresses = [failing.local_addr().unwrap(), replica.address];
     gateway.put_tcp_service(
         "s",
         &addresses,
         &format!("{{closeWhenDown: true, {check}}}"),
     );
-    let mut clients = Vec::new();
-    block_until("connections to both", || {
-        clients.push(gateway.connect());
-        let attempts = gateway
-            .metrics
-            .upstream_connects
-            .with_label_values(&["s", "opened"]);
-        clients.len() >= 4 && attempts.get() > 8
-    });
     failing.set_nonblocking(true).unwrap();
-    let _open = Vec::from_iter(std::iter::from_fn(|| failing.accept().ok()));
+    let mut clients = Vec::new();
+    let mut accepted = Vec::new();
+    block_until("two clients at the failing endpoint", || {
+        let mut client = gateway.connect();
+        client.send("x");
+        clients.push(client);
+        while let Ok((stream, _)) = failing.accept() {
+            stream.set_nonblocking(true).unwrap();
+            accepted.push(stream);
+        }
+        // The connections of health checks have no data.
+        let of_clients = accepted
+            .iter()
+            .filter(|stream| matches!(stream.peek(&mut [0]), Ok(1)));
+        of_clients.count() >= 2
+    });
     drop(failing);
     let ended = gateway
         .metrics
