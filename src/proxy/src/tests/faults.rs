@@ -33,8 +33,10 @@ pub(super) fn every_error_response_names_its_cause() {
         false
     });
     let rule = |path: &str, backends: serde_json::Value| {
+        let may_hang = matches!(path, "/slow" | "/unresolved");
+        let timeout = if may_hang { "200ms" } else { "20s" };
         json!({"matches": [{"path": {"type": "Exact", "value": path}}], "backendRefs": backends,
-               "timeouts": {"backendRequest": "200ms"}})
+               "timeouts": {"backendRequest": timeout}})
     };
     let to = |name: &str| json!([{"name": name}]);
     let rules = json!({"rules": [

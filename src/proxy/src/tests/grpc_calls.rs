@@ -47,6 +47,8 @@ fn text(value: impl Into<Bytes>) -> Text {
 /// The server's counters.
 #[derive(Debug, Default)]
 struct Counts {
+    /// The number of calls that have begun to wait for their cancellation.
+    waiting: AtomicUsize,
     /// The number of calls that were cancelled before they finished.
     cancelled: AtomicUsize,
     /// The number of messages produced by the endless stream.
@@ -74,6 +76,7 @@ async fn unary(request: Request<Text>, counts: Arc<Counts>) -> Result<Response<T
         )),
         b"late" => {
             let _guard = UntilDone(&counts);
+            counts.waiting.fetch_add(1, Ordering::SeqCst);
             std::future::pending().await
         }
         _ => {
@@ -466,11 +469,11 @@ pub(super) fn a_deadline_ends_the_call_at_the_gateway() {
 pub(super) fn the_backend_sees_that_the_client_cancels() {
     through_gateway(|gateway, mut client, counts| async move {
         let calling = call(&mut client, UNARY, Request::new(text("late")));
-        assert!(
-            tokio::time::timeout(Duration::from_millis(300), calling)
-                .await
-                .is_err()
-        );
+        let has_arrived = || counts.waiting.load(Ordering::SeqCst) == 1;
+        tokio::select! {
+            response = calling => panic!("{response:?}"),
+            () = until("the backend's call", has_arrived) => {}
+        }
         until("the end of the backend's call", || {
             counts.cancelled.load(Ordering::SeqCst) == 1
         })

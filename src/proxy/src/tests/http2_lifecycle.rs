@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use raftgate_testing::wait::until;
 use serde_json::json;
 
 use super::echo::Echo;
@@ -17,20 +18,26 @@ use crate::model::Kind::{Route, Service};
 
 #[test]
 pub(super) fn a_stream_that_is_reset_resets_the_request_to_the_backend() {
-    let backend = Backend::raw(|stream| {
+    let (report, events) = std::sync::mpsc::channel();
+    let backend = Backend::with(move |_, _, stream| {
+        report.send("request").unwrap();
         // Read until the gateway closes the connection, and never respond.
-        let mut stream = stream;
-        std::io::copy(&mut stream, &mut std::io::sink()).ok();
+        std::io::copy(stream, &mut std::io::sink()).ok();
+        report.send("end").unwrap();
+        false
     });
     let gateway = Gateway::to(&backend);
     block_on(async {
         let mut sender = connect(gateway.address).await;
-        let pending =
-            tokio::time::timeout(Duration::from_millis(200), sender.send_request(get("/")));
-        assert!(pending.await.is_err(), "the backend never responds");
-        while gateway.metrics.requests_active.get() > 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::select! {
+            response = sender.send_request(get("/")) => panic!("{response:?}"),
+            () = until("the request", || events.try_recv() == Ok("request")) => {}
         }
+        until("the end at the backend", || events.try_recv() == Ok("end")).await;
+        until("the end of the exchange", || {
+            gateway.metrics.requests_active.get() == 0
+        })
+        .await;
     });
 }
 
@@ -49,7 +56,7 @@ pub(super) fn a_stalled_stream_gets_504_and_other_streams_continue() {
         ),
     ];
     let options = ListenerOptions {
-        stream_idle_timeout: Duration::from_millis(300),
+        stream_idle_timeout: Duration::from_secs(2),
         ..ListenerOptions::default()
     };
     let gateway = Gateway::start(options, &documents);

@@ -381,7 +381,7 @@ pub(super) fn other_protocols_pass_and_end_with_either_side() {
 #[test]
 pub(super) fn a_silent_tunnel_ends() {
     let options = ListenerOptions {
-        stream_idle_timeout: Duration::from_millis(300),
+        stream_idle_timeout: Duration::from_secs(2),
         ..ListenerOptions::default()
     };
     let gateway = gateway_to(echo_server(), options);
