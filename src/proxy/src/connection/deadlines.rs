@@ -42,6 +42,9 @@ impl ClientConnection {
         {
             self.since.set(now);
         }
+        if self.since.get() >= self.timeout_start.get() {
+            self.timeout_start.set(now);
+        }
         if self.is_too_slow(now) {
             self.worker().metrics.slow_clients.inc();
             // Once the response has started, closing is the only way to report an error.
@@ -78,7 +81,7 @@ impl ClientConnection {
             },
             Phase::Ending => return,
         };
-        if inactive_for < limit {
+        if now.saturating_duration_since(self.timeout_start.get()) < limit {
             return;
         }
         match self.phase.get() {

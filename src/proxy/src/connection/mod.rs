@@ -90,6 +90,9 @@ pub(super) struct ClientConnection {
     /// The time of the last activity while idle or in an exchange. In other phases, the time at
     /// which the phase started.
     since: Cell<Instant>,
+    /// The first tick after `since`. Timeouts count from here, because `since` comes from the
+    /// worker's clock, which stands still between ticks.
+    timeout_start: Cell<Instant>,
     /// The milliseconds that replace the listener's `stream_idle_timeout` for this exchange.
     idle_millis: Cell<Option<NonZeroU32>>,
     is_stalled: Cell<bool>,
@@ -139,6 +142,7 @@ impl ClientConnection {
             .map(|rate| Box::new(MinRate::new(rate, options.body_rate_window, now)));
         ClientConnection {
             since: Cell::new(now),
+            timeout_start: Cell::new(now),
             min_rate,
             peer,
             parent,

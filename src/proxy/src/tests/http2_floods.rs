@@ -396,8 +396,8 @@ fn a_connection_of_pings_alone_does_not_live_past_its_idle_time() {
         },
         &backend,
     );
-    let mut wire = Wire::open(gateway.address);
     let started = Instant::now();
+    let mut wire = Wire::open(gateway.address);
     let mut got_goaway = false;
     let mut pings = 0..300;
     while wire.send(&frame(PING, 0, 0, &[7; 8])) {

@@ -204,6 +204,24 @@ pub(super) fn waiting_for_the_backend_does_not_count_against_the_client() {
 }
 
 #[test]
+fn a_timeout_that_starts_between_two_ticks_does_not_expire_early() {
+    let limit = crate::worker::TICK * 9 / 10;
+    let options = ListenerOptions {
+        idle_timeout: limit,
+        header_read_timeout: limit,
+        ..ListenerOptions::default()
+    };
+    let gateway = Gateway::start(options, &[]);
+    for _ in 0..5 {
+        // The previous connection has ended at a tick.
+        std::thread::park_timeout(limit / 2);
+        let begun = Instant::now();
+        assert!(gateway.connect().is_closed());
+        assert!(begun.elapsed() >= limit, "{:?}", begun.elapsed());
+    }
+}
+
+#[test]
 fn a_client_that_reads_nothing_is_closed_after_the_idle_timeout() {
     let (backend, ended) = endless();
     let limit = Duration::from_secs(4);
