@@ -470,6 +470,14 @@ async fn a_repeated_mistake_is_reported_and_each_revision_has_its_own_hosts() {
     shop.make(MISTAKES[2]).await;
     shop.make(MISTAKES[2]).await;
 
+    // The next revision is compared with the sampled requests since the undo.
+    let at_undo = blog_requests().await.unwrap();
+    eventually("the blog has recovered", async || {
+        blog_requests()
+            .await
+            .filter(|count| *count >= at_undo + 100)
+    })
+    .await;
     shop.succeed("delete route blog --yes").await;
     let of_blog = format!(
         "Since revision {}, 100% of the requests to blog.test get 404",
