@@ -26,6 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn main() -> ExitCode {
     // First, because parsing the arguments would already claim huge pages.
     server::disable_huge_pages();
+    raftgate_base::testing::follow_environment();
     ctl::complete();
     run(Arguments::of_process(VERSION))
 }
@@ -89,6 +90,13 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
     }
     if let Some(problem) = config.local.problem_of_kernel() {
         tracing::error!("{problem}");
+    }
+    // aws-lc has no feature for this, and `cargo install --git` ignores `.cargo/config.toml`.
+    if option_env!("AWS_LC_SYS_NO_JITTER_ENTROPY").is_none() {
+        tracing::warn!(
+            "this build seeds its random numbers from CPU jitter, which aborts on some virtual \
+         machines; install it again with AWS_LC_SYS_NO_JITTER_ENTROPY=1"
+        );
     }
     observe::arm_crash_points();
     let announce = if is_standalone {

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use crate::model::Timestamp;
 use crate::model::clock::SKEW_MAX;
@@ -17,7 +17,7 @@ static AGREEMENT: Agreement = Agreement::new();
 
 /// Returns the time.
 pub fn now() -> Timestamp {
-    AGREEMENT.correct(Timestamp::of(SystemTime::now()), uptime())
+    AGREEMENT.correct(Timestamp::of(crate::time::wall()), uptime())
 }
 
 /// Records the present time as a majority of the voters shows it.

@@ -9,7 +9,10 @@ pub mod membership;
 pub mod memory;
 pub mod observe;
 pub mod pb;
+pub mod priority;
 pub mod secrets;
+pub mod testing;
+pub mod time;
 pub mod tls;
 
 // Other crates appear as modules, so that all paths start with `crate::`.

@@ -4,6 +4,8 @@
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use crate::time;
+
 #[derive(Debug)]
 struct Period {
     id: u64,
@@ -34,7 +36,7 @@ impl MembershipLease {
     pub fn may_have_been_removed(&self, time: Instant) -> bool {
         self.0.get().is_some_and(|period| {
             let period = period.read().unwrap_or_else(PoisonError::into_inner);
-            time < period.since || Instant::now() >= period.until
+            time < period.since || time::now() >= period.until
         })
     }
 }

@@ -38,10 +38,19 @@ pub fn manual_pages() -> Vec<PathBuf> {
     pages
 }
 
-/// Returns the seeds that an environment variable names, as in `17..18`, or else the first `count`.
+/// Returns the number of a test's random cases: `all` with `ALL_CASES`, as in CI, or else an eighth.
+pub fn cases(all: u64) -> u64 {
+    if std::env::var_os("ALL_CASES").is_some() {
+        all
+    } else {
+        all.div_ceil(8)
+    }
+}
+
+/// Returns the seeds that an environment variable names, as in `17..18`, or else the first [`cases`].
 pub fn seeds(variable: &str, count: u64) -> std::ops::Range<u64> {
     let Ok(text) = std::env::var(variable) else {
-        return 0..count;
+        return 0..cases(count);
     };
     let range = text
         .split_once("..")

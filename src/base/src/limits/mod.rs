@@ -26,6 +26,7 @@ use siphasher::sip::SipHasher13;
 use tokio::sync::Notify;
 
 use self::buckets::{Buckets, Charge};
+use crate::time;
 
 /// The maximum time that an empty bucket may take to fill.
 pub const FILLS_WITHIN_MAX: Duration = Duration::from_secs(366 * 86_400);
@@ -99,7 +100,7 @@ impl Default for Limits {
     fn default() -> Limits {
         Limits {
             buckets: OnceLock::new(),
-            began: Instant::now(),
+            began: time::now(),
             seed: OnceLock::new(),
             members: AtomicU64::new(pack(1, 1)),
             urgent: Notify::new(),

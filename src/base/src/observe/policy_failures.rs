@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{LogThrottle, Metrics};
 use crate::model::{Name, Revision};
+use crate::time;
 
 /// The time for which a failure is a problem.
 const RECENT: Duration = Duration::from_secs(60);
@@ -17,12 +18,12 @@ pub(super) struct FailingPolicies(Mutex<BTreeMap<Name, (Instant, String)>>);
 impl FailingPolicies {
     fn note(&self, policy: &Name, cause: String) {
         let mut failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        failing.insert(policy.clone(), (Instant::now(), cause));
+        failing.insert(policy.clone(), (time::now(), cause));
     }
 
     fn recent(&self) -> Vec<(Name, String)> {
         let mut failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        failing.retain(|_, (at, _)| at.elapsed() < RECENT);
+        failing.retain(|_, (at, _)| time::since(*at) < RECENT);
         let recent = failing.iter();
         recent
             .map(|(name, (_, cause))| (name.clone(), cause.clone()))
@@ -42,7 +43,7 @@ impl Metrics {
     ) {
         static LOGGED: LazyLock<LogThrottle<(Name, Option<usize>)>> =
             LazyLock::new(LogThrottle::default);
-        let now = Instant::now();
+        let now = time::now();
         if let Some(times) = LOGGED.note((policy.clone(), line), now) {
             tracing::warn!(%policy, %revision, cause, times, "a script failed");
         }
@@ -62,7 +63,7 @@ impl Metrics {
     #[doc(hidden)]
     pub fn note_login_failure(&self, policy: &Name, problem: &'static str, cause: &str) {
         static LOGGED: LazyLock<LogThrottle<(Name, &str)>> = LazyLock::new(LogThrottle::default);
-        if let Some(times) = LOGGED.note((policy.clone(), problem), Instant::now()) {
+        if let Some(times) = LOGGED.note((policy.clone(), problem), time::now()) {
             tracing::warn!(%policy, cause, times, "{problem}");
         }
         self.login_failures

@@ -19,6 +19,7 @@ pub struct Testbed {
     program: PathBuf,
     subnet: Subnet,
     directory: TempDir,
+    is_under_test: bool,
 }
 
 impl Testbed {
@@ -28,6 +29,15 @@ impl Testbed {
             program: program.into(),
             subnet: Subnet::claim(),
             directory: TempDir::with_prefix_in("raftgate-", parent).unwrap(),
+            is_under_test: false,
+        }
+    }
+
+    /// Sets [`Node::is_under_test`] for all nodes. Benchmarks do not.
+    pub fn under_test(self) -> Testbed {
+        Testbed {
+            is_under_test: true,
+            ..self
         }
     }
 
@@ -59,7 +69,8 @@ impl Testbed {
         let host = self.host(number);
         let dir = self.path().join(format!("node{number}"));
         fs::create_dir_all(&dir).unwrap();
-        let node = Node::new(self.program.clone(), number, host.clone(), dir);
+        let mut node = Node::new(self.program.clone(), number, host.clone(), dir);
+        node.is_under_test = self.is_under_test;
         let config = format!(
             "{id}data_dir = {:?}\n[cluster]\nname = \"{name}\"\npeer_address = \"{host}:7081\"\n\
              {origin}\n[admin]\naddress = \"{host}:9081\"\n\

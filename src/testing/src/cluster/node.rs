@@ -26,6 +26,8 @@ pub struct Node {
     pub wrapper: Vec<String>,
     /// The URL scheme of the admin API.
     pub scheme: &'static str,
+    /// Whether the process samples every request and keeps its priorities; see `raftgate_base::testing`.
+    pub is_under_test: bool,
     process: Option<Child>,
 }
 
@@ -40,6 +42,7 @@ impl Node {
             environment: Vec::new(),
             wrapper: Vec::new(),
             scheme: "http",
+            is_under_test: false,
             process: None,
         }
     }
@@ -73,6 +76,7 @@ impl Node {
             .unwrap();
         let environment = self.environment.iter().map(|(name, value)| (name, value));
         let mut command = serve(&self.program, &self.wrapper, &self.config_file());
+        command.envs(self.is_under_test.then_some(("TESTING_RAFTGATE", "1")));
         command.envs(environment).stdout(Stdio::null()).stderr(log);
         command
     }
