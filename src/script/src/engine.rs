@@ -9,7 +9,7 @@ use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Thread, VmState};
 
 use crate::api::{self, Current};
-use crate::budget::Budget;
+use crate::budget::{Budget, Usage};
 use crate::job::{Failure, Job, Step, printable};
 use crate::message::Start;
 use crate::model::spec::Script;
@@ -128,7 +128,7 @@ impl Engine {
             .map_err(|error| failure(script, &error))?;
         let limit = script.cpu_limit.unwrap_or_default().max(LOAD_TIME_MAX);
         engine.resume(&thread, MultiValue::new(), limit, limit).1?;
-        engine.load_time = loading.used();
+        engine.load_time = loading.used().total;
         engine.functions = FUNCTIONS.map(|name| engine.lua.globals().raw_get(name).ok());
         let globals = engine.lua.globals();
         let mut names = globals.pairs::<String, Function>().flatten();
@@ -218,10 +218,14 @@ impl Engine {
         arguments: MultiValue,
         left: Duration,
         total: Duration,
-    ) -> (Duration, Result<(), Failure>) {
+    ) -> (Usage, Result<(), Failure>) {
         self.watch.budget.replace(Some(Budget::new(left)));
         let result = thread.resume::<()>(arguments);
-        let used = self.watch.budget.take().map_or(left, |it| it.used());
+        let used = self
+            .watch
+            .budget
+            .take()
+            .map_or_else(Usage::default, |budget| budget.used());
         let result = match (self.watch.overruns.take(), result) {
             (0, result) => result.map_err(|error| {
                 let mut failure = failure(&self.script, &error);
@@ -277,7 +281,8 @@ impl Engine {
             .current
             .take()
             .expect("only this function removes the job");
-        job.used += used;
+        job.used += used.charged();
+        job.occupied = used.total.max(self.load_time);
         // A response is final, even if the script could not suspend itself and caught that error.
         let step = result.and_then(|()| match (job.pending.take(), running.is_resumable()) {
             (Some(step @ Step::Responds(_)), _) => Ok(step),

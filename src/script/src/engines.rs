@@ -76,7 +76,7 @@ impl Engines {
             Ok(found) => found,
             Err(failure) => return (job, Err(failure)),
         };
-        job.load_time = state.engine.load_time;
+        job.occupied = state.engine.load_time;
         let (mut job, step) = state.engine.step(job, &mut thread);
         // Luau does not collect garbage when it reaches its limit.
         state.count(state.engine.memory(state.memory_max));

@@ -78,8 +78,8 @@ pub struct Job {
     pub(crate) facts: Arc<Facts>,
     pub(crate) has_response_function: bool,
     pub(crate) used: Duration,
-    /// The CPU time in which the state that runs the job was loaded.
-    pub(crate) load_time: Duration,
+    /// The longer of the times for which the last step and the script's loading occupied a thread.
+    pub(crate) occupied: Duration,
     pub(crate) calls: usize,
     /// The number of bytes that the script has added to headers and metadata.
     pub(crate) added_bytes: usize,
@@ -156,7 +156,7 @@ impl Job {
             facts,
             has_response_function: false,
             used: Duration::ZERO,
-            load_time: Duration::ZERO,
+            occupied: Duration::ZERO,
             calls: 0,
             added_bytes: 0,
             metadata: BTreeMap::new(),

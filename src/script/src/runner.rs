@@ -80,14 +80,13 @@ impl Runner {
                 false => team.cloned().map(Lane::Team).or_else(slow),
             };
         }
-        let before = job.used;
+
         let (mut job, step) = match job.lane.clone() {
             Some(lane) => self.on_lane(lane, job).await?,
             None => self.engines.borrow_mut().step(job),
         };
         // A script that cannot be loaded would be compiled for each request.
-        let longest = job.used.saturating_sub(before).max(job.load_time);
-        if longest >= SLOW_STEP || (step.is_err() && job.used.is_zero()) {
+        if job.occupied >= SLOW_STEP || (step.is_err() && job.used.is_zero()) {
             self.engines.borrow_mut().forget(&job.instance);
             self.slow
                 .borrow_mut()
@@ -143,8 +142,7 @@ pub(crate) fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         .name("script".to_owned())
         .stack_size(STACK_BYTES);
     let spawned = builder.spawn(move || {
-        // On Linux this affects only the calling thread.
-        let _ = rustix::process::nice(NICENESS);
+        raftgate_base::priority::lower(NICENESS);
         work();
     });
     spawned.map(drop)

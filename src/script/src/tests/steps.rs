@@ -134,7 +134,7 @@ async fn run_thrice(script: &Value) -> Vec<(bool, String)> {
 #[tokio::test]
 async fn a_raised_limit_applies_off_the_worker() {
     let source = "function envoy_on_request(h)
-        local start = os.clock() while os.clock() - start < 0.05 do end h:headers():add('x-run', 1) end";
+        for _ = 1, 125000 do end h:headers():add('x-run', 1) end";
     let runs = run_thrice(&json!({"source": source, "cpuLimit": "1s"})).await;
     assert!(runs.iter().all(|(has_lane, _)| *has_lane));
     let endless =
