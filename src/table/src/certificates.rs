@@ -11,7 +11,6 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
@@ -27,6 +26,7 @@ use crate::model::spec::Chain;
 use crate::model::spec::{CertificateSpec, Secret, parse_certificate_resource};
 use crate::model::{Kind, Name, Resource, Revision, Timestamp};
 use crate::secrets::{Keyring, SecretLocation};
+use crate::time;
 
 /// The certificates for one host, in order of precedence.
 type Ranked = OrdMap<(Revision, Name), Arc<Certificate>>;
@@ -151,7 +151,7 @@ pub(super) fn best_at<'a>(
 }
 
 pub(super) fn now() -> Timestamp {
-    Timestamp::of(SystemTime::now())
+    Timestamp::of(time::wall())
 }
 
 impl Snapshot {

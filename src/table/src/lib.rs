@@ -98,7 +98,7 @@ mod unreadable;
 pub mod witness;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{limits, observe, secrets};
+use raftgate_base::{limits, observe, secrets, time};
 use raftgate_model as model;
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use http::HeaderMap;
 
 use crate::model::Name;
 use crate::policy::client_address;
+use crate::time;
 
 /// The time for which a claimed address is remembered.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(600);
@@ -59,13 +60,13 @@ impl Troubles {
 
     /// Records that a service has passed a request to its fallback.
     pub fn note_fallback(&self, service: &Name, cause: String) {
-        lock(&self.fallbacks).insert(service.clone(), (cause, Instant::now()));
+        lock(&self.fallbacks).insert(service.clone(), (cause, time::now()));
     }
 
     /// Returns the services that have done so in the last minute, each with the latest cause.
     pub fn fallbacks(&self) -> Vec<(Name, String)> {
         let mut all = lock(&self.fallbacks);
-        all.retain(|_, (_, at)| at.elapsed() < FALLBACK_LIFETIME);
+        all.retain(|_, (_, at)| time::since(*at) < FALLBACK_LIFETIME);
         all.iter()
             .map(|(name, (cause, _))| (name.clone(), cause.clone()))
             .collect()
@@ -79,14 +80,14 @@ impl Troubles {
             && let Ok(mut claims) = self.claims.try_lock()
             && (claims.len() < CLAIMS_MAX || claims.contains_key(&peer))
         {
-            claims.insert(peer, (client, Instant::now()));
+            claims.insert(peer, (client, time::now()));
         }
     }
 
     /// Returns such recent peers, each with a client that it has named.
     pub fn claims(&self) -> Vec<[IpAddr; 2]> {
         let mut claims = lock(&self.claims);
-        claims.retain(|_, (_, at)| at.elapsed() < CLAIM_LIFETIME);
+        claims.retain(|_, (_, at)| time::since(*at) < CLAIM_LIFETIME);
         claims
             .iter()
             .map(|(peer, (client, _))| [*peer, *client])

@@ -46,7 +46,7 @@ mod tls;
 pub mod wire;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{backoff, config, descriptors, observe, pb, secrets};
+use raftgate_base::{backoff, config, descriptors, observe, pb, secrets, time};
 use raftgate_model as model;
 use raftgate_table::{self as table, policy};
 

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::tokens::library_algorithm;
 use crate::model::Digest;
 use crate::model::spec::{Jwk, KeyMaterial, KeySource};
+use crate::time;
 
 /// The maximum number of keys kept per issuer.
 const KEYS_MAX: usize = 100;
@@ -158,13 +159,17 @@ impl IssuerKeys {
             .cloned();
         if let (None, KeySource::Inline(text)) = (&present, source) {
             // Inline keys were validated when the policy was written.
-            let set = KeySet::parse(text.as_bytes(), SystemTime::now()).ok()?;
+            let set = KeySet::parse(text.as_bytes(), time::wall()).ok()?;
             self.set(source.clone(), set);
             return self.get(source);
         }
+        // A clock that is set back must not end the keys.
         let is_fresh = |set: &Arc<KeySet>| {
             matches!(source, KeySource::Inline(_))
-                || set.fetched_at.elapsed().is_ok_and(|age| age < KEPT)
+                || time::wall()
+                    .duration_since(set.fetched_at)
+                    .unwrap_or_default()
+                    < KEPT
         };
         present.filter(is_fresh)
     }
@@ -238,7 +243,7 @@ impl IssuerKeys {
         self.requested_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(reason, Instant::now());
+            .insert(reason, time::now());
         self.asking.send_replace(());
     }
 
@@ -258,7 +263,8 @@ impl IssuerKeys {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .get(&reason)
-            .map(Instant::elapsed);
+            .copied()
+            .map(time::since);
         match last {
             // Another request has just triggered a fetch.
             Some(since) if since < FETCH_TIMEOUT => {}

@@ -95,6 +95,7 @@ use crate::model::Name;
 use crate::model::spec::{
     AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse,
 };
+use crate::time;
 use crate::{AttachedPolicy, Consumer, Consumers, Matched, Policy};
 
 /// The request to evaluate.
@@ -460,7 +461,7 @@ impl<S: AuthService> Evaluation<'_, S> {
             return Verdict::Passes;
         };
         let now =
-            *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(Instant::now);
+            *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(time::now);
         let ask = |policy: &Policy, settings, counts| {
             rate_limits::ask(
                 &self.checks.limits,

@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 
 use super::guesses::{Admission, Digest, Guess, Guesses, Outcome, Source};
 use super::hashes::{DUMMY_HASH, verify};
+use crate::time;
 
 const THREADS: usize = 2;
 /// The maximum number of passwords that can be queued for hashing.
@@ -134,7 +135,7 @@ impl Passwords {
 
     fn begin(&self, login: Login<'_>, guess: Guess) -> Result<Progress, PasswordError> {
         let mut cache = lock(&self.cache);
-        let now = Instant::now();
+        let now = time::now();
         let source = cache.guesses.source(login.client, now);
         // Check the limits first, because otherwise the cache would let a client test any number of
         // guesses.
@@ -182,7 +183,7 @@ impl Passwords {
 
 impl CheckCache {
     fn finish(&mut self, job: &Job, is_correct: bool) {
-        let now = Instant::now();
+        let now = time::now();
         self.guesses.finish(job.source, job.guess, is_correct, now);
         if is_correct {
             if self.correct.len() >= USERS_MAX {
@@ -233,8 +234,7 @@ fn start(cache: &Arc<Mutex<CheckCache>>) -> SyncSender<Job> {
 }
 
 fn work(jobs: &Mutex<Receiver<Job>>, cache: &Mutex<CheckCache>) {
-    // On Linux this affects only the calling thread.
-    let _ = rustix::process::nice(NICENESS);
+    raftgate_base::priority::lower(NICENESS);
     loop {
         let Ok(job) = lock(jobs).recv() else { return };
         let matches = verify(

@@ -13,6 +13,7 @@ use super::{Caller, Question};
 use crate::limits::{KeyHasher, Limits, Rate, Verdict};
 use crate::model::Name;
 use crate::model::spec::{LimitKey, Quota, RateLimit};
+use crate::time;
 use crate::{Policy, Snapshot};
 
 /// The state of a rate limit after a request.
@@ -126,7 +127,7 @@ pub fn limit_usage<'t>(limits: &Limits, table: &'t Snapshot) -> Vec<(&'t Name, L
             },
         ));
     }
-    for (rate, left) in limits.remaining(&rates, Instant::now()) {
+    for (rate, left) in limits.remaining(&rates, time::now()) {
         let (_, usage) = &mut usages[owners[rate]];
         usage.remaining_min = if usage.keys == 0 {
             left

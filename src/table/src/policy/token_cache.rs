@@ -132,6 +132,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: .ci/run runs it"]
     fn many_callers_are_remembered_within_the_limit() {
         let mut cache = TokenCache::default();
         assert_eq!(misses(&mut cache, 50_000, 0), 0.0);

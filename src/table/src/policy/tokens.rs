@@ -5,7 +5,7 @@
 //! method or keys used to verify it change.
 
 use std::sync::{Arc, Mutex, Once, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use aws_lc_rs::{hmac, signature as crypto};
 use base64::Engine as _;
@@ -22,6 +22,7 @@ use super::Checks;
 use super::issuer_keys::{FETCH_TIMEOUT, IssuerKeys, KeySet, LOGIN_FETCH_TIMEOUT, Provider};
 use super::token_cache::{TokenCache, Verified};
 use crate::model::spec::{AccessRule, ClaimRule, JwtMethod, SharedSecret, SignatureAlgorithm};
+use crate::time;
 
 /// The maximum token size. Longer tokens are rejected without being parsed.
 pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;
@@ -185,7 +186,7 @@ impl Tokens {
 }
 
 fn now() -> u64 {
-    SystemTime::now()
+    time::wall()
         .duration_since(UNIX_EPOCH)
         .unwrap_or(Duration::ZERO)
         .as_secs()

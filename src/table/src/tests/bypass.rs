@@ -284,7 +284,8 @@ fn no_random_path_reaches_a_guarded_path_without_its_guard() {
         "a", "b", "A", "B", "c:d", "c%3Ad", "", "a;x", ";", "..;", ".;x", "..%3B", "..%2Fa", "b%2F",
     ];
     let mut refusals = 0;
-    for seed in 0..60 {
+    let count = raftgate_testing::cases(60);
+    for seed in 0..count {
         let mut rng = Rng::with_seed(seed);
         let random_rule = |rng: &mut Rng| {
             let path: String = (0..rng.usize(1..3))
@@ -327,5 +328,5 @@ fn no_random_path_reaches_a_guarded_path_without_its_guard() {
             }
         }
     }
-    assert!(refusals > 100, "{refusals}");
+    assert!(refusals as u64 > count * 5 / 3, "{refusals}");
 }

@@ -23,6 +23,7 @@ use super::{Service, ServiceId, Snapshot};
 use crate::model::trial::{Tally, TrialId};
 use crate::model::{Kind, Name, ResourceKey};
 use crate::observe::KnownBug;
+use crate::time;
 
 /// The time for which a grant lasts.
 pub const GRANT_TIME: Duration = Duration::from_secs(3);
@@ -43,7 +44,7 @@ impl Default for Trials {
     fn default() -> Trials {
         Trials {
             process: uuid::Uuid::new_v4().as_u64_pair().1,
-            origin: Instant::now(),
+            origin: time::now(),
             requested: watch::Sender::default(),
         }
     }

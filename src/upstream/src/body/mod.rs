@@ -19,6 +19,7 @@ use self::body_copy::{BodyCopy, CopyWatch, Tap, tap};
 use self::client_body::{ClientBody, ClientBodyError};
 use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
+use crate::time;
 use crate::wire::Trailers;
 
 /// The progress of a request body.
@@ -411,11 +412,9 @@ impl Stream {
 
     fn complete(&self) {
         self.progress.set(BodyState::Complete);
-        self.progress.completed_at.set(
-            self.progress
-                .completed_at()
-                .or_else(|| Some(Instant::now())),
-        );
+        self.progress
+            .completed_at
+            .set(self.progress.completed_at().or_else(|| Some(time::now())));
         self.taps.iter().for_each(Tap::complete);
     }
 }

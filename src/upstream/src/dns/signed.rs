@@ -1,7 +1,7 @@
 //! DNS messages over a stream, optionally signed with a key (RFC 8945).
 
 use std::io;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::model::Timestamp;
 use crate::model::spec::DnsKey;
+use crate::time;
 
 /// The permitted clock skew, in seconds (RFC 8945 §10).
 const CLOCK_SKEW_MAX: u16 = 300;
@@ -30,7 +31,7 @@ pub fn sign(request: &mut Message, key: &DnsKey, secret: &str) -> io::Result<Opt
         CLOCK_SKEW_MAX,
     )
     .map_err(io::Error::other)?;
-    let now = Timestamp::of(SystemTime::now()).seconds().cast_unsigned();
+    let now = Timestamp::of(time::wall()).seconds().cast_unsigned();
     request.finalize(&signer, now).map_err(io::Error::other)
 }
 

@@ -86,8 +86,14 @@ fn resolver(settings: &str, servers: &[SocketAddr]) -> Resolver {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn servers_are_tried_in_turn_and_errors_do_not_mean_not_found() {
+    // The paused clock jumps to the next timer. This one lets the sockets be polled in between.
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
     let table: [(&[Script], &str); 12] = [
         (&[Knows], "found"),
         (&[ABSENT], "absent"),

@@ -5,6 +5,7 @@ use std::rc::{Rc, Weak};
 use std::time::Instant;
 
 use super::Endpoint;
+use crate::time;
 
 /// The maximum number of idle connections per endpoint and worker. With more concurrent clients
 /// than this, connections are opened and closed repeatedly.
@@ -55,7 +56,7 @@ impl IdleBudget {
 
     /// Returns the time of the last sweep.
     pub(crate) fn now(&self) -> Instant {
-        self.now.get().unwrap_or_else(Instant::now)
+        self.now.get().unwrap_or_else(time::now)
     }
 
     /// Returns true if an endpoint with `count` idle connections has reached its limit.

@@ -52,6 +52,7 @@ use super::tls::{Secured, TlsClient, TlsProblem};
 use crate::model::Name;
 use crate::model::spec::{Protocol, ProxyVersion};
 use crate::observe::Counter;
+use crate::time;
 
 /// The maximum time that a connection stays idle.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -227,7 +228,7 @@ impl Endpoint {
             while self.oldest().is_some() {
                 self.close_oldest();
             }
-            self.shared.sweep(Instant::now(), Duration::ZERO);
+            self.shared.sweep(time::now(), Duration::ZERO);
         }
     }
 
@@ -253,7 +254,7 @@ impl Endpoint {
 
     /// Counts a request that was sent to the endpoint, or that could not be sent.
     pub fn count_attempt(&self, is_failure: bool) {
-        self.count_timed_attempt(Instant::now(), is_failure, None);
+        self.count_timed_attempt(time::now(), is_failure, None);
     }
 
     /// Like [`Endpoint::count_attempt`], with the time until the response's headers arrived.
@@ -276,7 +277,7 @@ impl Endpoint {
     /// Ends an expired ejection. If a probe is due, opens a connection in the background to check
     /// whether the endpoint has recovered.
     pub(super) fn probe_if_due(self: &Rc<Self>, connect_timeout: Duration) {
-        if self.health.begins_probe(Instant::now()) {
+        if self.health.begins_probe(time::now()) {
             self.probe(connect_timeout);
         }
     }
@@ -436,20 +437,20 @@ impl Endpoint {
                 })?)
             }
         };
-        let begun = Instant::now();
+        let begun = time::now();
         let opened = timeout(connect_timeout, open(slot))
             .await
             .unwrap_or_else(|_| Err(self.not_in_time()));
         match self.counted(&opened) {
             Ok(_) => {
-                if self.health.note_opened(Instant::now()) {
+                if self.health.note_opened(time::now()) {
                     tracing::info!(service = %self.connects.service, endpoint = %self.label, "the endpoint is accepting connections again");
                 }
             }
             Err(failure) => {
                 // Reaching the process's open-file limit is not the endpoint's fault.
                 let is_of_endpoint = !matches!(failure, SendFailure::TooMany { .. });
-                if is_of_endpoint && self.health.note_failed(begun, Instant::now(), failure) {
+                if is_of_endpoint && self.health.note_failed(begun, time::now(), failure) {
                     let error = failure as &dyn std::error::Error;
                     tracing::warn!(service = %self.connects.service, endpoint = %self.label, error, "cannot connect to the endpoint; its requests go to the other endpoints \
                          of the service");

@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::SendFailure;
 use crate::http1::Http1;
+use crate::time;
 
 /// The maximum age at which an attempt can be taken over by another request. The age is also capped
 /// at a quarter of the connect timeout.
@@ -43,7 +44,7 @@ impl Opening {
     ) -> Opening {
         Opening {
             number,
-            begun: Instant::now(),
+            begun: time::now(),
             opened,
             _task: AbortOnDropHandle::new(task),
         }
@@ -67,7 +68,7 @@ impl Spare {
     pub(crate) fn take(&self, connect_timeout: Duration) -> Option<Opening> {
         let mut openings = self.openings.borrow_mut();
         let last = openings.last_entry()?;
-        (last.get().begun.elapsed() < TAKEOVER_AGE_MAX.min(connect_timeout / 4))
+        (time::since(last.get().begun) < TAKEOVER_AGE_MAX.min(connect_timeout / 4))
             .then(|| last.remove())
     }
 

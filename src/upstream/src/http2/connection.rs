@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::STREAMS_MAX;
+use crate::time;
 use crate::wire::Http2Io;
 
 /// The flow-control window of one response.
@@ -98,7 +99,7 @@ impl Begun {
         self.state
             .backed_up_since
             .get()
-            .is_none_or(|since| since.elapsed() < BACKED_UP_MAX)
+            .is_none_or(|since| time::since(since) < BACKED_UP_MAX)
     }
 
     /// Returns true if the connection can accept another request.
@@ -186,7 +187,7 @@ where
         outbox: outbox.clone(),
         state: Rc::clone(&state),
         settings_sender: Some(settings_sender),
-        started: Instant::now(),
+        started: time::now(),
         window_factor: 1,
     };
     let watched = (outbox.clone(), Rc::clone(&state));
@@ -238,7 +239,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
             // The receiver is gone if the handshake timed out.
             let _ = settings_sender.send(Ok(()));
             this.window_factor =
-                (this.started.elapsed().as_millis() / NEAR_MILLIS).min(WINDOW_FACTOR_MAX) as u32;
+                (time::since(this.started).as_millis() / NEAR_MILLIS).min(WINDOW_FACTOR_MAX) as u32;
         }
         // This fails until the endpoint has acknowledged the first settings.
         if this.window_factor > 1
@@ -257,7 +258,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
         let backed_up_since = this.state.backed_up_since.take();
         this.state.backed_up_since.set(
             sent.is_pending()
-                .then(|| backed_up_since.unwrap_or_else(Instant::now)),
+                .then(|| backed_up_since.unwrap_or_else(time::now)),
         );
         let is_broken = matches!(sent, Poll::Ready(Err(_)));
         match polled {
@@ -289,7 +290,8 @@ async fn silence<I: AsyncWrite + Unpin>(
             state.is_response_due.set(false);
             continue;
         }
-        let has_recent_pong = last_pong.is_some_and(|since| since.elapsed() < IDLE_PING_INTERVAL);
+        let has_recent_pong =
+            last_pong.is_some_and(|since| time::since(since) < IDLE_PING_INTERVAL);
         let is_due = state.is_response_due.get() || (state.streams.get() > 0 && !has_recent_pong);
         let Some(pings) = pings.as_mut().filter(|_| is_due) else {
             continue;
@@ -302,7 +304,7 @@ async fn silence<I: AsyncWrite + Unpin>(
         }
         // The acknowledgement itself does not count as traffic.
         outbox.take_heard();
-        last_pong = Some(Instant::now());
+        last_pong = Some(time::now());
         state.is_response_due.set(false);
     }
 }
@@ -355,7 +357,7 @@ mod tests {
         has_response
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_endpoint_is_pinged_and_dropped_if_it_does_not_reply() {
         locally(async {
             assert!(gets_response(false).await, "it answered each ping");
@@ -364,7 +366,7 @@ mod tests {
         .await;
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_endpoint_is_dropped_even_if_all_exchanges_are_cancelled() {
         locally(async {
             let (ours, theirs) = tokio::io::duplex(64 * 1024);
@@ -386,7 +388,7 @@ mod tests {
         .await;
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_endpoint_gets_no_requests_while_it_does_not_read() {
         locally(async {
             let (ours, theirs) = tokio::io::duplex(1024);
@@ -436,7 +438,7 @@ mod tests {
         .await;
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_unused_connection_is_closed() {
         locally(async {
             let (ours, theirs) = tokio::io::duplex(64 * 1024);

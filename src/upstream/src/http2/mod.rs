@@ -23,6 +23,7 @@ use tokio::sync::{Mutex, Notify};
 pub(super) use self::connection::{Begun, HandshakeError, handshake};
 pub(super) use self::exchange::{Exchange, ResponseStream, Unsent};
 use super::error::SendFailure;
+use crate::time;
 
 /// The maximum number of streams per connection, even if the endpoint allows more.
 const STREAMS_MAX: u32 = 256;
@@ -101,7 +102,7 @@ impl Http2Pool {
     fn add(self: &Rc<Self>, begun: Begun, is_reserved: bool) -> Slot {
         let connection = Rc::new(Http2 {
             begun,
-            idle_since: Cell::new(Instant::now()),
+            idle_since: Cell::new(time::now()),
             is_reserved: Cell::new(is_reserved),
         });
         self.connections.borrow_mut().push(Rc::clone(&connection));
@@ -182,7 +183,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         if self.connection.begun.remove_stream() == 0 {
-            self.connection.idle_since.set(Instant::now());
+            self.connection.idle_since.set(time::now());
             if self.connection.is_reserved.replace(false) {
                 // The connection is no longer reserved, so many waiters can use it.
                 self.pool.freed.notify_waiters();

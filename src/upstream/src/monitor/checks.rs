@@ -13,6 +13,7 @@ use super::check::check;
 use super::health::EndpointHealth;
 use crate::endpoint::Endpoint;
 use crate::model::spec::ActiveCheck;
+use crate::time;
 
 /// The maximum rate of checks. With more endpoints than this allows, the intervals get longer.
 const CHECKS_PER_SECOND: u32 = 2_000;
@@ -32,7 +33,7 @@ pub(super) struct Pace {
 
 impl Pace {
     async fn turn(&self) {
-        let now = Instant::now();
+        let now = time::now();
         let turn = self.next.get().map_or(now, |next| next.max(now));
         self.next
             .set(Some(turn + Duration::from_secs(1) / CHECKS_PER_SECOND));
@@ -130,11 +131,11 @@ async fn run(
 ) {
     loop {
         pace.turn().await;
-        let begun = Instant::now();
+        let begun = time::now();
         let result = check(&endpoint, &policy).await;
-        let elapsed = begun.elapsed();
+        let elapsed = time::since(begun);
         if result.is_ok() && policy.port.is_none() {
-            health.note_opened(Instant::now());
+            health.note_opened(time::now());
         }
         let is_lag = result.is_err() && elapsed > policy.timeout + LAG;
         if !is_lag {

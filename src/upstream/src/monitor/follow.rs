@@ -15,6 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use super::host_name::{HostName, HostNames, Resolution};
 use crate::backoff::Backoff;
 use crate::dns::{self, Answer, LookupError, Resolver};
+use crate::time;
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(60);
@@ -81,7 +82,7 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
         let turn = turns.acquire().await;
         let resolver = Rc::clone(&resolvers.current.borrow());
         let found = match resolver.look_up(&host).await {
-            Err(error) if progress.begins_system_lookup(Instant::now()) => {
+            Err(error) if progress.begins_system_lookup(time::now()) => {
                 match dns::look_up_by_system(&host).await {
                     Ok(addresses) if !addresses.is_empty() => Ok(Answer {
                         addresses,
@@ -99,7 +100,7 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
         });
         let Some(name) = name.upgrade() else { return };
         let has_addresses = name.addresses().is_some();
-        let (resolution, wait) = progress.note(found, has_addresses, Instant::now());
+        let (resolution, wait) = progress.note(found, has_addresses, time::now());
         if let Some(resolution) = resolution
             && names.set(&name, resolution.clone())
         {
@@ -207,7 +208,7 @@ mod tests {
                 addresses: vec![Ipv4Addr::LOCALHOST.into()],
                 ttl: seconds(ttl),
             };
-            let (resolution, wait) = Progress::default().note(Ok(answer), false, Instant::now());
+            let (resolution, wait) = Progress::default().note(Ok(answer), false, time::now());
             assert!(
                 matches!(resolution, Some(Resolution::Addresses(addresses)) if addresses.len() == 1)
             );
@@ -217,7 +218,7 @@ mod tests {
 
     #[test]
     fn errors_change_nothing_and_missing_names_are_held_for_a_minute() {
-        let start = Instant::now();
+        let start = time::now();
         let mut progress = Progress::default();
         let failed = || Err(LookupError::Failed("no answer".into()));
         for (after, wait) in [
@@ -248,7 +249,7 @@ mod tests {
 
     #[test]
     fn the_system_resolver_is_queried_every_30_seconds() {
-        let start = Instant::now();
+        let start = time::now();
         let mut progress = Progress::default();
         let lookups = (0..90)
             .filter(|&after| progress.begins_system_lookup(start + seconds(after)))

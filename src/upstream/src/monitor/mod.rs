@@ -24,7 +24,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, PoisonError, Weak};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
@@ -42,6 +42,7 @@ use crate::dns::Resolver;
 use crate::model::spec::ServiceOptions;
 use crate::observe::CounterVec;
 use crate::table::{Certificate, Live, MonitoredServices, Service, Snapshot};
+use crate::time;
 
 /// The maximum number of concurrent operating system lookups, each of which blocks a thread.
 const SYSTEM_LOOKUPS_MAX: usize = 128;
@@ -83,17 +84,15 @@ impl EndpointMonitor {
             new_names.ok_or_else(|| io::Error::other("the registry already has a monitor"))?;
         let resolver = Resolver::from_system();
         if has_checks(live.load().monitored_services()) {
-            registry.set_first_round(Some(Instant::now() + FIRST_ROUND_MAX));
+            registry.set_first_round(Some(time::now() + FIRST_ROUND_MAX));
         }
         let (stop, stopped) = oneshot::channel();
         let (started, starting) = std::sync::mpsc::channel();
+        let clock = time::Source::current();
         let run = move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
-            let builder = builder
-                .enable_io()
-                .enable_time()
-                .max_blocking_threads(SYSTEM_LOOKUPS_MAX);
-            let runtime = match builder.build_local(tokio::runtime::LocalOptions::default()) {
+            builder.max_blocking_threads(SYSTEM_LOOKUPS_MAX);
+            let runtime = match clock.runtime(&mut builder) {
                 Ok(runtime) => runtime,
                 Err(error) => return drop(started.send(Err(error))),
             };

@@ -12,12 +12,13 @@ use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
 use crate::model::Name;
 use crate::overload::ServiceLoad;
 use crate::table::{Service, ServiceId, Snapshot};
+use crate::time;
 
 /// The health records of one service's endpoints.
 type Endpoints = HashMap<EndpointId, Weak<EndpointHealth>>;
 
 fn system_time(at: Instant) -> SystemTime {
-    SystemTime::now() + at.saturating_duration_since(Instant::now())
+    time::wall() + at.saturating_duration_since(time::now())
 }
 
 /// The status of an endpoint on this node.
@@ -78,7 +79,7 @@ impl EndpointRegistry {
         self.first_round
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .is_some_and(|deadline| Instant::now() < deadline)
+            .is_some_and(|deadline| time::now() < deadline)
     }
 
     pub(super) fn set_first_round(&self, deadline: Option<Instant>) {
@@ -191,14 +192,12 @@ impl EndpointRegistry {
         id: &EndpointId,
     ) -> super::health::RecentRequests {
         let health = self.known_health(&service.id, id);
-        health
-            .map(|it| it.recent(Instant::now()))
-            .unwrap_or_default()
+        health.map(|it| it.recent(time::now())).unwrap_or_default()
     }
 
     /// Returns the status of a service's endpoints on this node, in the order of its spec.
     pub fn endpoints(&self, service: &Service) -> Vec<EndpointStatus> {
-        let now = Instant::now();
+        let now = time::now();
         let weights: HashMap<&str, u32> = service
             .endpoints()
             .iter()
@@ -233,7 +232,7 @@ impl EndpointRegistry {
     /// Returns the excluded endpoints that have a nonzero weight in `table`, sorted by service and
     /// address.
     pub fn excluded(&self, table: &Snapshot) -> Vec<(Name, EndpointId, ExclusionReport)> {
-        let now = Instant::now();
+        let now = time::now();
         let mut weighted_by_service: HashMap<ServiceId, HashSet<&str>> = HashMap::new();
         let mut has_weight = |service: &ServiceId, endpoint: &EndpointId| {
             let weighted = weighted_by_service

@@ -28,6 +28,7 @@ pub(super) use self::slots::Slot;
 use self::slots::Slots;
 use crate::model::Name;
 use crate::model::spec::{OverloadPolicy, ServiceSpec};
+use crate::time;
 
 /// The load of one service.
 #[derive(Debug, Default)]
@@ -101,13 +102,13 @@ impl ServiceLoad {
         let max = limits.max_requests.into_iter().chain(connections).min();
         let max = max.map_or(u32::MAX, |max| (max / 2).max(1));
         let waiting_max = limits.max_pending.map(|max| max / 2);
-        let started = Instant::now();
+        let started = time::now();
         let slot = own
             .requests
             .take(max, waiting_max, service.connect_timeout)
             .await;
         let slot = slot.ok_or(Refused::Requests)?;
-        let wait_max = service.connect_timeout.saturating_sub(started.elapsed());
+        let wait_max = service.connect_timeout.saturating_sub(time::since(started));
         let mut admission = self
             .enter(policy, waiting_max, wait_max, &own.retries)
             .await?;
@@ -142,7 +143,7 @@ impl ServiceLoad {
         };
         if let Some(policy) = &policy.breaker {
             let mut breaker = self.breaker.lock().unwrap_or_else(PoisonError::into_inner);
-            let now = Instant::now();
+            let now = time::now();
             if !breaker.admits(policy, now) {
                 return Err(Refused::Breaker(
                     breaker
@@ -155,7 +156,7 @@ impl ServiceLoad {
             retries
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .note_request(Instant::now());
+                .note_request(time::now());
         }
         Ok(Admission {
             load: Arc::clone(self),
@@ -210,7 +211,7 @@ impl Admission {
             .breaker
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
+        let now = time::now();
         let was_open = breaker.open_until().is_some();
         breaker.note_outcome(policy, is_failure, now);
         breaker
@@ -250,7 +251,7 @@ impl Admission {
                 .retries
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .take_retry(percent, Instant::now()),
+                .take_retry(percent, time::now()),
         }
     }
 }

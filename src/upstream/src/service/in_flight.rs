@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use crate::endpoint::Endpoint;
+use crate::time;
 
 /// The time for which a failed request counts. Otherwise an endpoint that fails quickly would look
 /// like the least loaded one.
@@ -29,7 +30,7 @@ impl InFlight {
 
     /// Records that the response headers have arrived.
     pub fn note_response(&self) {
-        let now = Instant::now();
+        let now = time::now();
         self.endpoint.note_latency(now - self.started, now);
     }
 }

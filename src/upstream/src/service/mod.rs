@@ -28,6 +28,7 @@ use crate::model::spec::BalancingPolicy;
 use crate::model::trial::TrialId;
 use crate::observe::CounterVec;
 use crate::table::{Certificate, Service, ServiceId, Snapshot};
+use crate::time;
 
 /// The name of a service, and the trial if it is a trial's version. A service that is recreated has
 /// the same key, and so replaces its predecessor.
@@ -111,7 +112,7 @@ impl Upstreams {
                 .and_then(|settings| match key {
                     Some(key) => runtime.choose_by_key(key, tried),
                     None => {
-                        let now = Instant::now();
+                        let now = time::now();
                         runtime
                             .choose_by_zone(settings, tried, now)
                             .or_else(|| runtime.choose(settings, tried, now))
@@ -179,13 +180,13 @@ impl Upstreams {
             policy,
             BalancingPolicy::LeastRequest | BalancingPolicy::PeakEwma
         )
-        .then(|| InFlight::new(endpoint, Instant::now()))
+        .then(|| InFlight::new(endpoint, time::now()))
     }
 
     /// Keeps counting a failed request as if it had taken a second.
     #[doc(hidden)]
     pub fn note_failed_request(&self, request: InFlight) {
-        self.failures.add(request, Instant::now());
+        self.failures.add(request, time::now());
     }
 
     /// Records a failure that counts against `endpoint`. After too many failures, the endpoint is
@@ -193,7 +194,7 @@ impl Upstreams {
     #[cold]
     pub fn note_error(&self, service: &Service, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
         let policy = &service.spec.health_check().passive;
-        let now = Instant::now();
+        let now = time::now();
         if !endpoint.health().note_error(policy, now) {
             return;
         }
@@ -279,7 +280,7 @@ impl Upstreams {
     /// needed by other requests. Called about every 100 ms.
     pub fn tick(&self) {
         self.follow_names();
-        self.failures.expire(Instant::now());
+        self.failures.expire(time::now());
         for key in self
             .limited
             .borrow()

@@ -8,6 +8,7 @@ use std::time::Instant;
 use super::Upstreams;
 use crate::model::slow_start;
 use crate::table::{Service, Snapshot};
+use crate::time;
 
 /// The starting endpoints of one service.
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ impl Upstreams {
             let starts = slow_start::of_service(table.status(), &service.id.name).into_iter();
             let added = starts.filter_map(|(address, at)| {
                 let age = slow_start::age(at, now)?;
-                Some((address, Instant::now().checked_sub(age)?))
+                Some((address, time::now().checked_sub(age)?))
             });
             let added = added.collect();
             runtime.starts = Starts { version, added };

@@ -10,6 +10,7 @@ use crate::model::Revision;
 use crate::model::spec::parse_service;
 use crate::observe::Metrics;
 use crate::table::ServiceId;
+use crate::time;
 
 const PICKS: usize = 20_000;
 
@@ -56,7 +57,7 @@ fn assert_share(all: &Upstreams, service: &Arc<Service>, seconds: u64, expected:
     fastrand::seed(1);
     let settings = service.spec.load_balancing.as_deref().unwrap();
     let last = endpoint(all, service, service.endpoints().len() - 1);
-    let now = Instant::now() + Duration::from_secs(seconds);
+    let now = time::now() + Duration::from_secs(seconds);
     let pick = |runtime: &mut Runtime| runtime.choose(settings, &[], now).unwrap();
     let picks = (0..PICKS).map(|_| all.with_runtime(service, None, pick));
     let share = picks.filter(|it| Rc::ptr_eq(it, &last)).count() * 100 / PICKS;
@@ -98,9 +99,9 @@ fn a_recovered_endpoint_starts_slowly() {
     let last = endpoint(&all, &service, 1);
     assert!(
         last.health()
-            .note_failed(Instant::now(), Instant::now(), &"refused")
+            .note_failed(time::now(), time::now(), &"refused")
     );
-    assert!(last.health().note_opened(Instant::now()));
+    assert!(last.health().note_opened(time::now()));
     assert_share(&all, &service, 0, 9);
 }
 
@@ -148,7 +149,7 @@ fn peak_ewma_avoids_a_slow_endpoint() {
     let all = upstreams();
     let service = service(&json!({"policy": "PeakEwma"}), &[json!({}), json!({})]);
     for (index, millis) in [10, 30].into_iter().enumerate() {
-        endpoint(&all, &service, index).note_latency(Duration::from_millis(millis), Instant::now());
+        endpoint(&all, &service, index).note_latency(Duration::from_millis(millis), time::now());
     }
     assert_share(&all, &service, 0, 0);
     let busy = [(); 3].map(|()| Upstreams::begin_request(&service, &endpoint(&all, &service, 0)));
@@ -177,7 +178,7 @@ fn shares_under_load(all: &Upstreams, service: &Arc<Service>, concurrency: usize
         counts[port - 1] += 1;
         chosen.note_latency(
             Duration::from_micros(fastrand::u64(9_000..11_000)),
-            Instant::now(),
+            time::now(),
         );
         open.push_back(Upstreams::begin_request(service, &chosen));
     }

@@ -18,6 +18,7 @@ use crate::model::Stored as _;
 use crate::model::spec::{BalancingPolicy, LoadBalancing};
 use crate::model::zones::ServingNodes;
 use crate::table::{Service, Snapshot};
+use crate::time;
 
 /// The time after which the shares follow the health of the endpoints.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
@@ -51,7 +52,7 @@ impl Upstreams {
             return;
         };
         self.with_runtime(service, certificate, |runtime| {
-            let now = Instant::now();
+            let now = time::now();
             let known = runtime
                 .zones
                 .take()

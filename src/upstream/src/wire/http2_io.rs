@@ -28,6 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 
 use super::frame_rewriter::FrameRewriter;
+use crate::time;
 
 /// The maximum number of buffered bytes.
 const BYTES_MAX: usize = 64 * 1024;
@@ -96,7 +97,7 @@ impl<I: AsyncWrite + Unpin> Http2Io<I> {
     /// out of time, the task is woken again.
     pub fn begin_turn(&self) {
         let mut inner = self.0.borrow_mut();
-        inner.turn = Some(Instant::now());
+        inner.turn = Some(time::now());
         inner.has_read = false;
     }
 
@@ -189,7 +190,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Http2Io<I> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut inner = self.0.borrow_mut();
-        if inner.has_read && inner.turn.is_some_and(|begun| begun.elapsed() >= TURN) {
+        if inner.has_read && inner.turn.is_some_and(|begun| time::since(begun) >= TURN) {
             // Yield instead of waking immediately. Otherwise the runtime would poll 61 ready tasks
             // before it checks the other sockets.
             return pin!(yield_now()).poll(cx).map(|()| Ok(()));

@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use crate::time;
+
 /// A counter of events in one-second windows.
 #[derive(Debug)]
 pub struct RateThreshold {
@@ -22,7 +24,7 @@ impl RateThreshold {
 
     /// Counts one event, and returns true if the current second has exceeded the threshold.
     pub fn is_over(&self) -> bool {
-        let now = Instant::now();
+        let now = time::now();
         let is_present = |(since, _): &(Instant, u32)| {
             now.saturating_duration_since(*since) < Duration::from_secs(1)
         };

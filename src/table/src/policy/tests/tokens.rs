@@ -246,7 +246,7 @@ async fn tokens_in_other_places_and_for_a_second_audience() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_key_id_triggers_a_fetch() {
     let old = Signer::new("old");
     let new = Signer::new("new");
@@ -424,4 +424,17 @@ async fn a_secret_that_cannot_be_decrypted_fails_closed() {
     let request = (vec![("authorization", value.as_str())], None, None);
     let refusal = ask(&table, Method::GET, request).await.0.unwrap_err();
     assert!(matches!(refusal.reason, Reason::NoKeys), "{refusal:?}");
+}
+
+#[test]
+fn keys_outlast_a_clock_that_is_set_back() {
+    let keys = crate::policy::IssuerKeys::default();
+    let source = crate::model::spec::KeySource::Url("https://a.example/keys".into());
+    let jwks = json!({"keys": [Signer::new("a").jwk()]}).to_string();
+    let later = std::time::SystemTime::now() + Duration::from_secs(600);
+    keys.set(
+        source.clone(),
+        KeySet::parse(jwks.as_bytes(), later).unwrap(),
+    );
+    assert!(keys.get(&source).is_some());
 }

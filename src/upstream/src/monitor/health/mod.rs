@@ -30,6 +30,7 @@ use crate::addresses::EndpointId;
 use crate::backoff::Backoff;
 use crate::model::spec::{ActiveCheck, PassiveCheck};
 use crate::table::ServiceId;
+use crate::time;
 
 /// The delay between the first failure and the first probe. It doubles after each failed probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,6 +44,10 @@ const EJECTIONS_REMEMBERED: Duration = Duration::from_secs(300);
 
 /// The reference point for timestamps. A timestamp is stored as the number of milliseconds since
 /// this point plus one, so that zero can mean "never".
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it precedes the clocks of all tests"
+)]
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 fn stamp(time: Instant) -> u64 {
@@ -217,7 +222,7 @@ impl EndpointHealth {
             };
             EndpointHealth {
                 owner: Some(owner),
-                created: stamp(Instant::now()),
+                created: stamp(time::now()),
                 ..EndpointHealth::default()
             }
         })
@@ -229,7 +234,7 @@ impl EndpointHealth {
         details
             .check
             .verdict
-            .get_or_insert_with(|| Verdict::Unchecked(SystemTime::now()));
+            .get_or_insert_with(|| Verdict::Unchecked(time::wall()));
         self.publish(&details);
     }
 
@@ -320,7 +325,7 @@ impl EndpointHealth {
         if details.unreachable.is_some() {
             return false;
         }
-        let since = SystemTime::now();
+        let since = time::wall();
         let reason = reason.to_string();
         details.unreachable = Some(Unreachable {
             since,
@@ -407,7 +412,7 @@ impl EndpointHealth {
     /// Records that the endpoint gets requests again.
     pub(crate) fn note_recovered(&self) {
         self.in_use_since
-            .store(stamp(Instant::now()), Ordering::Relaxed);
+            .store(stamp(time::now()), Ordering::Relaxed);
     }
 
     /// Returns the time since the endpoint was added or recovered, if either has happened.
@@ -478,7 +483,7 @@ impl EndpointHealth {
             .mul_f64(1.0 + 0.1 * random);
         details.ejections = (count, None);
         details.ejected = Some(Ejected {
-            since: SystemTime::now(),
+            since: time::wall(),
             reason: reason.to_string(),
             until: now + time,
         });
@@ -524,7 +529,7 @@ impl EndpointHealth {
         state.contrary = 0;
         state.verdict = Some(match result {
             Ok(()) => Verdict::Healthy,
-            Err(reason) => Verdict::Unhealthy(SystemTime::now(), reason),
+            Err(reason) => Verdict::Unhealthy(time::wall(), reason),
         });
         self.publish(&details);
         is_change.then_some(is_healthy)
@@ -576,7 +581,7 @@ impl EndpointHealth {
                 Exclusion::Ejected,
                 since,
                 reason,
-                Some(SystemTime::now() + (*until - now)),
+                Some(time::wall() + (*until - now)),
             ),
             (Some(Verdict::Unchecked(since)), _, _) => report(
                 Exclusion::Unchecked,

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::model::spec::CheckRequest;
+use crate::time;
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -10,7 +11,7 @@ fn seconds(count: u64) -> Duration {
 #[test]
 fn probes_follow_at_growing_intervals_and_one_caller_makes_each() {
     let health = EndpointHealth::default();
-    let start = Instant::now();
+    let start = time::now();
     assert!(!health.is_excluded() && !health.begins_probe(start + seconds(99)));
     assert!(health.note_failed(start, start, &"refused"));
     assert!(
@@ -45,7 +46,7 @@ fn probes_follow_at_growing_intervals_and_one_caller_makes_each() {
 fn errors_in_a_row_eject_for_longer_each_time() {
     let health = EndpointHealth::default();
     let policy = PassiveCheck::DEFAULT;
-    let mut now = Instant::now();
+    let mut now = time::now();
     for _ in 0..3 {
         assert!((0..4).all(|_| !health.note_error(&policy, now)));
         health.note_answer();
@@ -125,7 +126,7 @@ fn the_verdict_changes_after_the_configured_number_of_checks() {
             (check(false), health.exclusion()),
             (Some(false), Some(Exclusion::Unhealthy))
         );
-        assert_eq!(health.report(Instant::now()).unwrap().reason, "status 500");
+        assert_eq!(health.report(time::now()).unwrap().reason, "status 500");
         assert_eq!([check(true), check(false), check(true)], [None; 3]);
         assert_eq!((check(true), health.is_excluded()), (Some(true), false));
         assert_eq!([check(false), check(false)], [None; 2]);
@@ -138,7 +139,7 @@ fn the_verdict_changes_after_the_configured_number_of_checks() {
 #[test]
 fn the_strongest_reason_counts_and_the_others_stay() {
     let health = EndpointHealth::default();
-    let now = Instant::now();
+    let now = time::now();
     health.await_check();
     health.eject(&PassiveCheck::DEFAULT, &"reset", now, 0.0);
     assert_eq!(health.exclusion(), Some(Exclusion::Ejected));

@@ -24,6 +24,7 @@ use super::{endpoint, endpoint_of};
 use crate::body::body_copy::{Tap, tap};
 use crate::endpoint::idle::IdleBudget;
 use crate::endpoint::{Endpoint, Reuse};
+use crate::time;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
@@ -287,7 +288,7 @@ fn an_idle_connection_that_received_input_is_not_reused() {
             // The periodic sweep also detects this.
             while endpoint.idle_count() > 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                endpoint.sweep(std::time::Instant::now());
+                endpoint.sweep(time::now());
             }
             assert_eq!(exchange(&endpoint, &Method::GET, None).await, "200 ok");
         });
