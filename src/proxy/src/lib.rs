@@ -41,7 +41,7 @@ mod tests;
 // Other crates appear as modules, so that all paths start with `crate::`.
 #[cfg(test)]
 use raftgate_base::secrets;
-use raftgate_base::{backoff, config, descriptors, limits, membership, observe};
+use raftgate_base::{backoff, config, descriptors, limits, membership, observe, time};
 use raftgate_model as model;
 use raftgate_script as script;
 use raftgate_table::{self as table, policy};

@@ -14,6 +14,7 @@ use crate::model::Name;
 use crate::model::spec::KeySettings;
 use crate::observe::Counter;
 use crate::table::Snapshot;
+use crate::time;
 
 pub(crate) const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
 
@@ -138,7 +139,7 @@ impl Entry {
     }
 
     pub(crate) fn age(&self) -> Duration {
-        self.terms.initial_age + self.requested_at.elapsed()
+        self.terms.initial_age + time::since(self.requested_at)
     }
 
     /// Returns true if the entry has been stale for less than `tolerance`.

@@ -5,7 +5,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
@@ -13,6 +13,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::mpsc;
 
 use super::store::Reservation;
+use crate::time;
 use crate::upstream::{ExchangeError, UpstreamBody};
 
 /// The time after which a body counts as endless.
@@ -43,7 +44,7 @@ pub(crate) fn fill(
 ) -> FillingBody {
     let left = body.size_hint().exact();
     let (sender, parts) = mpsc::unbounded_channel();
-    let deadline = Instant::now() + FILL_TIMEOUT;
+    let deadline = time::now() + FILL_TIMEOUT;
     tokio::task::spawn_local(async move {
         let mut whole = Vec::with_capacity(left.map_or(0, |it| it as usize));
         let mut overhead = 0;

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use super::entry::{Entry, Key};
 use super::store::Store;
+use crate::time;
 
 /// The age after which no request waits for a fetch.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -71,7 +72,7 @@ impl Turn {
             group,
             result,
         };
-        let now = Instant::now();
+        let now = time::now();
         let mut state = store.flights.state();
         let is_paused = state
             .pauses
@@ -129,7 +130,7 @@ impl Flight {
 
     /// Releases the waiters, and lets the next requests fetch for themselves.
     pub(crate) fn give_up(self) {
-        let pause = (self.group, Instant::now() + PAUSE);
+        let pause = (self.group, time::now() + PAUSE);
         self.store
             .flights
             .state()

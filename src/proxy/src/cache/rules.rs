@@ -416,7 +416,7 @@ mod tests {
                 &headers,
                 audience,
                 &settings,
-                SystemTime::now(),
+                crate::time::wall(),
             );
             let found = terms.map_or_else(str::to_owned, |it| {
                 format!("{:?} {:?}", it.sharing, it.lifetime)

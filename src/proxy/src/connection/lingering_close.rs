@@ -6,7 +6,7 @@
 //! sending side first, and discards further input for a while.
 
 use std::io;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use http::header::{CONTENT_LENGTH, DATE};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -20,6 +20,7 @@ use crate::exchange::exchange_record::counters::Labels;
 use crate::message::error::ProxyError;
 use crate::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
 use crate::observe::{AccessEntry, Completed};
+use crate::time;
 
 /// The timeout for writing the last bytes, and for each read after that.
 const LINGER: Duration = Duration::from_secs(2);
@@ -163,7 +164,7 @@ impl ClientConnection {
         let log = self.worker().sinks.access_log.as_ref();
         if log.is_some() || !tails.is_empty() {
             let entry = AccessEntry {
-                time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+                time: humantime::format_rfc3339_millis(time::wall()).to_string(),
                 node: metrics.node_id.get().cast_unsigned(),
                 request_id: String::from_utf8_lossy(request_id.as_bytes()).into_owned(),
                 client: self.peer().to_string(),
@@ -187,7 +188,7 @@ impl ClientConnection {
 /// Serialises a response (RFC 9112 §4).
 fn serialize_response(status: StatusCode, mut headers: HeaderMap, body: &[u8]) -> Vec<u8> {
     headers.insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
-    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
+    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(time::wall())) {
         headers.insert(DATE, date);
     }
     let mut message = format!(

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use http::header::{DATE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::{ClientConnection, Peer, Phase, Registration};
 use crate::exchange;
 use crate::exchange::respond::body::ResponseBody;
+use crate::time;
 use crate::upstream::{ClientBody, Remainder};
 use crate::wire::{RateThreshold, keep_out_of_tables, remove_of_connections};
 use crate::worker::TICK;
@@ -131,7 +132,7 @@ fn date() -> HeaderValue {
     thread_local! {
         static WRITTEN: RefCell<(Duration, HeaderValue)> = const { RefCell::new((Duration::ZERO, HeaderValue::from_static(""))) };
     }
-    let now = SystemTime::now();
+    let now = time::wall();
     let second = Duration::from_secs(now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
     WRITTEN.with_borrow_mut(|(written, value)| {
         if *written != second {

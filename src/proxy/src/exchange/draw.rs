@@ -4,7 +4,6 @@
 //! its random number and the share at that time, so it changes its table only with another page.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use http::header::{ACCEPT, CACHE_CONTROL, COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
@@ -14,6 +13,7 @@ use super::prepare::session::Session;
 use crate::connection::ClientConnection;
 use crate::model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
 use crate::table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
+use crate::time;
 
 use super::policies::login::renewal::OF_CDNS;
 use crate::table::impact::Cohort;
@@ -98,7 +98,7 @@ pub(super) fn find_among_trials(
     record: &mut ExchangeRecord,
 ) -> Found {
     let worker = connection.worker();
-    let now = Instant::now();
+    let now = time::now();
     let current = Arc::clone(table).answer_among(routes, request);
     let has_sessions = rule_of(&current).is_some_and(|it| it.rule.session_persistence().is_some());
     let has_session = |found: &Found| {

@@ -16,6 +16,7 @@ use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
 use crate::table::decision::Decision;
 use crate::table::{AttachedPolicy, Attachment};
+use crate::time;
 use crate::upstream::{ClientBody, Keep, RequestBody, StreamBody};
 use crate::wire::Trailers;
 
@@ -96,7 +97,7 @@ impl Exchange<'_> {
         let is_late = timeouts
             .into_iter()
             .flatten()
-            .any(|timeout| self.record.started().elapsed() >= timeout);
+            .any(|timeout| time::since(self.record.started()) >= timeout);
         let obstacles = [
             (
                 result.is_err()

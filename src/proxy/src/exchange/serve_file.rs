@@ -168,7 +168,9 @@ fn reply(request: &Request<()>, file: Opened, tag: &str) -> Result<Reply, ProxyE
     let seconds = u64::try_from(file.stat.st_mtime).ok().filter(|it| *it > 1);
     let modified =
         seconds.and_then(|it| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(it)));
-    let modified = modified.filter(|it| *it <= SystemTime::now());
+    #[expect(clippy::disallowed_methods, reason = "the times of files are real")]
+    let now = SystemTime::now();
+    let modified = modified.filter(|time| *time <= now);
     let is_get = request.method() == Method::GET;
     let (status, part) = match (Version {
         tag,

@@ -7,7 +7,6 @@ use std::cell::RefCell;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use rustix::fs::Stat;
 use sha2::{Digest as _, Sha256};
@@ -48,7 +47,9 @@ pub(crate) async fn of(file: &Opened, root: &Path) -> io::Result<String> {
         Some(hash) => hash,
         None => {
             // Another write in the same second would have the same version.
-            let is_settled = changed.abs_diff(Timestamp::of(SystemTime::now()).seconds()) > 1;
+            #[expect(clippy::disallowed_methods, reason = "the times of files are real")]
+            let now = std::time::SystemTime::now();
+            let is_settled = changed.abs_diff(Timestamp::of(now).seconds()) > 1;
             let handle = Arc::clone(&file.handle);
             let hash = blocking(root, move || hash(&handle, size.unsigned_abs())).await??;
             if is_settled {

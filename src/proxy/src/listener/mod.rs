@@ -33,6 +33,7 @@ use crate::descriptors;
 use crate::model::hostname;
 use crate::model::spec::ListenerRole;
 use crate::table::{Live, OpenListener};
+use crate::time;
 use crate::tls::Tls;
 
 /// The pause after a failed accept. Such a failure usually means that file descriptors have run
@@ -111,9 +112,9 @@ impl Listener {
         self.is_replaced.set(true);
         let mut removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
         removed.retain(|_, since| {
-            since.elapsed() < self.options.drain_timeout + Duration::from_secs(10)
+            time::since(*since) < self.options.drain_timeout + Duration::from_secs(10)
         });
-        removed.extend(self.all().map(|it| (it.name.clone(), Instant::now())));
+        removed.extend(self.all().map(|it| (it.name.clone(), time::now())));
         for kept in std::iter::once(&options).chain(&sharing) {
             removed.remove(&kept.name);
         }
@@ -301,7 +302,7 @@ pub(super) async fn accept_all(
         }
     }
     let listener = slot.listener();
-    listener.drained.get_or_init(Instant::now);
+    listener.drained.get_or_init(time::now);
     // Use the system call directly, because tokio may report that no connection is waiting if it
     // has not polled the socket yet.
     let socket = socket.into_std();

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use http::header::HOST;
 use http::{HeaderValue, Request};
 
+use crate::time;
+
 /// The number of browsers' connections without a QUIC handshake from which UDP counts as blocked.
 const BROWSERS_MIN: u32 = 20;
 /// The time for which one handshake shows that UDP is not blocked.
@@ -63,7 +65,7 @@ impl Offer {
         *self
             .handshake_at
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            .unwrap_or_else(PoisonError::into_inner) = Some(time::now());
     }
 
     /// Returns true if many browsers were offered HTTP/3, but no client has used it lately.
@@ -73,7 +75,7 @@ impl Offer {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         self.browsers.load(Relaxed) >= BROWSERS_MIN
-            && handshake_at.is_none_or(|it| it.elapsed() > PROOF_LIFETIME)
+            && handshake_at.is_none_or(|it| time::since(it) > PROOF_LIFETIME)
     }
 }
 

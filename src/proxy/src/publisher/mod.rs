@@ -20,7 +20,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
@@ -28,6 +28,7 @@ use self::trials::TrialTables;
 use crate::model::{Endpoints, ResourceKey, State};
 use crate::observe::{KnownBug, Metrics, crash_point};
 use crate::table::{Live, Snapshot};
+use crate::time;
 
 /// The minimum interval between tables during a burst of changes. When changes are batched into one
 /// table, the table's nodes are copied only once.
@@ -325,11 +326,11 @@ impl PublisherTask {
 
     /// Checks the next batch. Returns the key to continue after, or `None` at the end of the table.
     fn check_batch(&self, live: &Snapshot) -> Result<Option<ResourceKey>, String> {
-        let begun = Instant::now();
+        let begun = time::now();
         let mut after = self.check.after.clone();
         for _ in 0..CHECK_RESOURCES / CHECK_STEP {
             after = live.check(&self.published, after.as_ref(), CHECK_STEP)?;
-            if after.is_none() || begun.elapsed() >= CHECK_TIME {
+            if after.is_none() || time::since(begun) >= CHECK_TIME {
                 break;
             }
         }
@@ -338,7 +339,7 @@ impl PublisherTask {
 
     /// Publishes the current state, and returns the number of revisions that became live.
     fn publish(&mut self) -> u64 {
-        let started = Instant::now();
+        let started = time::now();
         let Some(state) = self.served_state() else {
             return 0;
         };
@@ -376,7 +377,7 @@ impl PublisherTask {
         crash_point("table-published");
         self.metrics
             .table_publish_duration
-            .observe(started.elapsed().as_secs_f64());
+            .observe(time::since(started).as_secs_f64());
         revision_count
     }
 

@@ -13,6 +13,7 @@ use crate::model::trial::{Running, TRIALS_MAX};
 use crate::model::{State, Stored as _};
 use crate::table::trial::{Trial, TrialCompiler, TrialTable};
 use crate::table::{Live, Snapshot};
+use crate::time;
 
 /// The interval at which trials that the leader no longer requests are freed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ impl TrialTables {
                 Ok(()) = self.requested.changed() => return,
                 Some(compiled) = self.finished.recv() => return self.compiled.push(compiled),
                 () = tokio::time::sleep(SWEEP_INTERVAL), if has_trials => {
-                    live.trials().sweep(std::time::Instant::now());
+                    live.trials().sweep(time::now());
                 }
             }
         }

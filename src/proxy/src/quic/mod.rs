@@ -21,8 +21,10 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+#[cfg(not(test))]
+use quinn::TokioRuntime as Runtime;
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{Connecting, ConnectionError, Endpoint, Incoming, ServerConfig, TokioRuntime};
+use quinn::{Connecting, ConnectionError, Endpoint, Incoming, ServerConfig};
 use rustls::AlertDescription as Alert;
 use rustls::pki_types::CertificateDer;
 use tokio::task::JoinSet;
@@ -36,6 +38,8 @@ use crate::listener::Listener;
 use crate::listener::connection_count::CountedConnection;
 use crate::listener::per_address_limit::Permit;
 use crate::listener::slot::ListenerSlot;
+#[cfg(test)]
+use crate::tests::RealTime as Runtime;
 use crate::tls::{Secured, SecuredClient};
 use crate::worker::{TICK, Worker};
 
@@ -96,7 +100,7 @@ impl Acceptor {
             settings::endpoint(&part),
             Some(server.clone()),
             Arc::new(RoutingSocket::new(part)?),
-            Arc::new(TokioRuntime),
+            Arc::new(Runtime),
         )?;
         Ok(Acceptor {
             worker,

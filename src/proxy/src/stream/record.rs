@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use http::{Method, StatusCode};
 
@@ -16,6 +16,7 @@ use crate::observe::{AccessEntry, Completed, Counter, Pair};
 use crate::policy::{Closed, Section};
 use crate::table::impact::{Cohort, Observation, Shape};
 use crate::table::{CompiledRule, Matched};
+use crate::time;
 use crate::worker::Worker;
 use crate::worker::sampler::PendingShape;
 
@@ -77,7 +78,7 @@ impl StreamRecord {
         worker.metrics.streams_active.inc();
         StreamRecord {
             worker: Rc::clone(worker),
-            started: Instant::now(),
+            started: time::now(),
             mode: client.mode,
             client: client.address(),
             host: client.host.clone(),
@@ -200,7 +201,7 @@ impl StreamRecord {
         };
         let rule = self.rule.as_ref().and_then(|(it, _)| it.rule.name.as_ref());
         AccessEntry {
-            time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            time: humantime::format_rfc3339_millis(time::wall()).to_string(),
             node: self.worker.metrics.node_id.get().cast_unsigned(),
             client: self.client.to_string(),
             peer: self.client.to_string(),
@@ -232,7 +233,7 @@ impl Drop for StreamRecord {
             service: self.service.as_ref().map_or("", Name::as_str),
             host: &self.host,
             status: 0,
-            seconds: self.started.elapsed().as_secs_f64(),
+            seconds: time::since(self.started).as_secs_f64(),
         };
         metrics.streams_active.dec();
         let labels = [

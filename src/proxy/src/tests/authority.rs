@@ -78,7 +78,7 @@ impl Authority {
         let mut params = named(name);
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
         let end = ASN1Time::now().timestamp() + seconds;
-        params.not_before = ASN1Time::from_timestamp(end - 86_400)
+        params.not_before = ASN1Time::from_timestamp(end - 2 * 86_400)
             .unwrap()
             .to_datetime();
         params.not_after = ASN1Time::from_timestamp(end).unwrap().to_datetime();

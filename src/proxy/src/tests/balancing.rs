@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, block_until, field, refusing, service, status};
+use super::clock::{pass_until, passing};
+use super::gateway::{Backend, Gateway, OK, field, refusing, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 
@@ -125,9 +126,9 @@ fn a_request_counts_until_its_body_or_tunnel_ends_however_it_ends() {
     let rule = json!({"retry": {"codes": [503]}, "timeouts": {"backendRequest": "100ms"}});
     let retrying = gateway(&settings, service(&[backend.address]), rule);
     for path in ["/reset", "/timeout", "/retry"] {
-        assert!(status(&retrying.get(path)) > 500, "{path}");
+        assert!(status(&passing(|| retrying.get(path))) > 500, "{path}");
     }
-    block_until("the end of all requests", || {
+    pass_until("the end of all requests", || {
         retrying.endpoints.requests_in_flight() == 0
     });
     let gateway = gateway(&settings, service(&[backend.address]), json!({}));
@@ -143,7 +144,7 @@ fn a_request_counts_until_its_body_or_tunnel_ends_however_it_ends() {
     });
     assert_eq!(gateway.endpoints.requests_in_flight(), 2);
     drop(open);
-    block_until("the end of all requests", || {
+    pass_until("the end of all requests", || {
         gateway.endpoints.requests_in_flight() == 0
     });
 }

@@ -3,10 +3,10 @@
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::clock::{pass, passing, run_clock};
 use super::frames::{DATA, RST_STREAM, frame, head};
 use super::gateway::{Backend, Gateway, OK, block_until, field, read_until, service, status};
 use super::http2::h2c;
@@ -66,7 +66,7 @@ fn reacting(delay: u64, reaction: Option<&'static str>) -> Value {
         while read_until(&mut stream, &mut Vec::new(), "\r\n\r\n").starts_with("GET") {
             stream.write_all(OK.as_bytes()).unwrap();
         }
-        std::thread::sleep(Duration::from_millis(delay));
+        pass(delay);
         match reaction {
             Some(reaction) => drop(stream.write_all(reaction.as_bytes())),
             None => drop(stream.read_to_end(&mut Vec::new())),
@@ -83,27 +83,29 @@ fn expect(request: &str, expected: u16) -> impl Fn(&Gateway) {
 pub(super) fn a_timeout_counts_only_if_the_service_had_the_request_and_the_time() {
     let complete = format!("{STALLED}x");
     assert_eq!(
-        counts(reacting(0, None), "400ms", expect(&complete, 504)),
+        counts(reacting(400, None), "400ms", expect(&complete, 504)),
         [true; 2]
     );
     assert_eq!(
-        counts(reacting(0, None), "400ms", expect(STALLED, 504)),
+        counts(reacting(400, None), "400ms", expect(STALLED, 504)),
         [false; 2]
     );
     let held = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
     assert_eq!(
-        counts(reacting(0, None), "400ms", expect(held, 504)),
+        counts(reacting(400, None), "400ms", expect(held, 504)),
         [false; 2]
     );
     let finish_late = |gateway: &Gateway| {
         let mut client = gateway.connect();
         client.send(STALLED);
-        std::thread::sleep(Duration::from_millis(700));
+        block_until("the request", || gateway.metrics.requests_active.get() == 1);
+        pass(700);
         client.send("x");
-        assert_eq!(status(&client.response()), 504);
+        assert_eq!(status(&passing(|| client.response())), 504);
     };
     assert_eq!(counts(reacting(0, None), "800ms", finish_late), [false; 2]);
 
+    let _running = run_clock();
     for (timeout, expected) in [("0n", false), ("30m", false), ("1H", true)] {
         let request = call(&format!("grpc-timeout: {timeout}\r\n"));
         let provoke = |gateway: &Gateway| {
@@ -175,7 +177,7 @@ pub(super) fn connections_that_slow_clients_hold_do_not_open_the_breaker() {
     let mut slow = gateway.connect();
     slow.send(STALLED);
     block_until("the connection", || backend.connections() == 1);
-    assert!(gateway.request(GET).contains("maxConnections"));
+    assert!(passing(|| gateway.request(GET)).contains("maxConnections"));
     slow.send("x");
     assert_eq!(
         [slow.response(), gateway.request(GET)].map(|response| status(&response)),

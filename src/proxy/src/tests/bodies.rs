@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 use socket2::SockRef;
 
+use super::clock::{pass, pass_until, passing, run_clock};
 use super::frames::{Wire, get as get_head};
 use super::gateway::{Backend, Gateway, OK, block_until, field, read_until, status};
 use super::http2::next_head;
@@ -84,7 +85,7 @@ pub(super) fn a_broken_request_body_aborts_the_upstream_request() {
         client.send(CHUNKED);
         // Wait for the connection first, because a malformed request that arrives in one piece is
         // never forwarded.
-        block_until("the request upstream", || backend.connections() == 1);
+        pass_until("the request upstream", || backend.connections() == 1);
         client.send(rest);
         client.stream.shutdown(std::net::Shutdown::Write).unwrap();
         let bytes = ended
@@ -114,6 +115,7 @@ pub(super) fn a_client_that_leaves_closes_the_upstream_connection() {
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     block_until("the request upstream", || backend.connections() == 1);
+    let _running = run_clock();
     drop(client);
     ended
         .recv_timeout(std::time::Duration::from_secs(10))
@@ -440,7 +442,7 @@ pub(super) fn a_client_gets_100_continue_even_if_the_backend_ignores_expect() {
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
-    assert!(client.until("\r\n\r\n").starts_with("HTTP/1.1 100"));
+    assert!(passing(|| client.until("\r\n\r\n")).starts_with("HTTP/1.1 100"));
     client.send("abc");
     assert_eq!(status(&client.response()), 200);
     assert_eq!(
@@ -538,7 +540,7 @@ fn interim_responses_reset_the_idle_timeout() {
     let backend = Backend::raw(|mut stream| {
         read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         for _ in 0..6 {
-            std::thread::sleep(Duration::from_millis(250));
+            pass(250);
             stream
                 .write_all(b"HTTP/1.1 102 Processing\r\n\r\n")
                 .unwrap();

@@ -5,6 +5,7 @@ use std::sync::mpsc::channel;
 use std::sync::{Barrier, Mutex};
 use std::time::Duration;
 
+use super::clock::{pass, pass_until, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, field, status};
 use crate::ListenerOptions;
 
@@ -101,7 +102,7 @@ pub(super) fn slow_request_headers_time_out() {
     );
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\n");
-    assert_eq!(status(&client.response()), 408);
+    assert_eq!(status(&passing(|| client.response())), 408);
     assert!(client.is_closed());
     assert_eq!(
         gateway
@@ -145,7 +146,7 @@ fn slow_headers_of_a_pipelined_request_time_out() {
             "POST / HTTP/1.1\r\nHost: a\r\n{rest}GET / HTTP/1.1\r\nHos"
         ));
         assert_eq!(status(&client.response()), 200);
-        assert_eq!(status(&client.response()), 408);
+        assert_eq!(status(&passing(|| client.response())), 408);
         assert!(client.is_closed());
         assert_eq!(cut(), number as u64 + 1, "{body:?}");
     }
@@ -171,7 +172,7 @@ pub(super) fn a_resting_connection_serves_further_requests() {
         ));
         assert_eq!(status(&client.response()), 200);
     }
-    block_until("a rest", || gateway.metrics.connections_rested.get() == 1);
+    pass_until("a rest", || gateway.metrics.connections_rested.get() == 1);
     for _ in 0..2 {
         resting.send(GET);
         assert_eq!(status(&resting.response()), 200);
@@ -180,7 +181,7 @@ pub(super) fn a_resting_connection_serves_further_requests() {
     assert_eq!(status(&waking.response()), 200);
     assert_eq!(gateway.metrics.downstream_connections.get(), 2);
     // Both connections are resting now, and close cleanly.
-    block_until("their rest", || {
+    pass_until("their rest", || {
         gateway.metrics.connections_rested.get() >= 3
     });
     resting.stream.shutdown(std::net::Shutdown::Write).unwrap();
@@ -205,7 +206,7 @@ pub(super) fn a_client_that_reads_late_still_gets_its_whole_response() {
     slow.send(GET);
     other.send("GET /other HTTP/1.1\r\nHost: a\r\n\r\n");
     assert!(other.response().ends_with("xxxx"));
-    block_until("a rest of the other", || {
+    pass_until("a rest of the other", || {
         gateway.metrics.connections_rested.get() == 1
     });
     assert!(slow.response().ends_with("xxxx"));
@@ -227,7 +228,7 @@ pub(super) fn an_idle_connection_is_closed() {
     let mut client = gateway.connect();
     client.send(GET);
     assert_eq!(status(&client.response()), 200);
-    assert!(client.is_closed());
+    assert!(passing(|| client.is_closed()));
     block_until("the gauge to fall", || {
         gateway.metrics.downstream_connections.get() == 0
     });
@@ -273,6 +274,9 @@ fn connections_over_the_limit_wait_their_turn() {
         .set_read_timeout(Some(Duration::from_millis(300)))
         .unwrap();
     assert_eq!(second.response(), "", "served beside the first");
+    block_until("the count", || {
+        gateway.metrics.connections_held_back.get() > 0
+    });
     assert_eq!(gateway.metrics.connections_held_back.get(), 1);
     second
         .stream
@@ -286,27 +290,15 @@ fn connections_over_the_limit_wait_their_turn() {
 fn a_drain_serves_all_connected_clients() {
     for _ in 0..10 {
         let mut gateway = Gateway::to(&Backend::responding(OK));
-        let handle = gateway.handle.take().unwrap();
+
         let mut clients: Vec<_> = (0..50).map(|_| gateway.connect()).collect();
-        let draining = std::thread::spawn(move || {
-            tokio::runtime::Builder::new_current_thread()
-                .enable_time()
-                .build()
-                .unwrap()
-                .block_on(handle.drain());
-        });
-        // The first exchange lets the drain begin. The others must not wait for each other, because
-        // a drain closes idle connections after a second.
-        let (first, others) = clients.split_at_mut(1);
-        for group in [first, others] {
-            for client in &mut *group {
-                client.send(GET);
-            }
-            for client in group {
-                assert_eq!(status(&client.response()), 200);
-            }
+        let draining = gateway.drain();
+        for client in &mut clients {
+            client.send(GET);
+            assert_eq!(status(&client.response()), 200);
         }
-        draining.join().unwrap();
+        drop(clients);
+        passing(|| draining.join()).unwrap();
     }
 }
 
@@ -327,14 +319,8 @@ fn a_drain_finishes_requests_in_flight() {
     assert_eq!(status(&idle.response()), 200);
     busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
     block_until("the slow request upstream", || backend.seen().len() == 2);
-    let handle = gateway.handle.take().unwrap();
-    let draining = std::thread::spawn(move || {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-            .unwrap()
-            .block_on(handle.drain());
-    });
+
+    let draining = gateway.drain();
     block_until("the listener to close", || {
         std::net::TcpStream::connect(gateway.address).is_err()
     });
@@ -353,32 +339,28 @@ fn a_drain_finishes_requests_in_flight() {
         (status(&response), field(&response, "connection")),
         (200, Some("close"))
     );
-    draining.join().unwrap();
+    passing(|| draining.join()).unwrap();
 }
 
 #[test]
 pub(super) fn a_drain_ends_at_its_timeout() {
-    let backend = Backend::with(|_, _, _| {
-        std::thread::park_timeout(Duration::from_secs(60));
-        false
-    });
+    let backend = Backend::stalling(0);
     let options = ListenerOptions {
-        drain_timeout: Duration::from_millis(300),
+        drain_timeout: Duration::from_secs(20),
         ..ListenerOptions::default()
     };
     let mut gateway = Gateway::with(options, &backend);
     let mut client = gateway.connect();
     client.send(GET);
     block_until("the request upstream", || backend.seen().len() == 1);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()
-        .unwrap();
-    let drain = gateway.handle.take().unwrap().drain();
-    runtime
-        .block_on(async { tokio::time::timeout(raftgate_testing::wait::TIMEOUT, drain).await })
-        .unwrap();
+    let draining = gateway.drain();
+    pass(19_000);
+    assert_eq!(gateway.metrics.requests_active.get(), 1);
+    pass_until("the end of the request", || {
+        gateway.metrics.requests_active.get() == 0
+    });
     assert!(client.is_closed());
+    passing(|| draining.join()).unwrap();
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::clock::{pass, passing};
 use super::frames::{DATA, Outcome, Wire, frame, get, head};
 use super::gateway::{
     Backend, Gateway, OK, block_until, field, refusing, route_to, service, status,
@@ -28,10 +29,7 @@ pub(super) fn every_error_response_names_its_cause() {
     let unasked = Backend::responding(
         "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n",
     );
-    let slow = Backend::with(|_, _, _| {
-        std::thread::park_timeout(Duration::from_secs(2));
-        false
-    });
+    let slow = Backend::stalling(200);
     let rule = |path: &str, backends: serde_json::Value| {
         let may_hang = matches!(path, "/slow" | "/unresolved");
         let timeout = if may_hang { "200ms" } else { "20s" };
@@ -161,7 +159,7 @@ pub(super) fn every_error_response_names_its_cause() {
         1,
         "a request was sent again though an answer had begun"
     );
-    let unresolved = status(&gateway.get("/unresolved"));
+    let unresolved = status(&passing(|| gateway.get("/unresolved")));
     assert!(
         [502, 504].contains(&unresolved),
         "{unresolved}: a resolver may also not answer in time"
@@ -180,13 +178,8 @@ pub(super) fn every_error_response_names_its_cause() {
 
 #[test]
 pub(super) fn a_rule_timeout_aborts_a_slow_response() {
-    let backend = Backend::with(|_, _, stream| {
-        let sent = stream
-            .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
-            .is_ok();
-        std::thread::park_timeout(Duration::from_secs(3));
-        sent
-    });
+    let backend =
+        Backend::responding("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n");
     let rules =
         json!({"rules": [{"backendRefs": [{"name": "s"}], "timeouts": {"request": "300ms"}}]});
     let documents = [
@@ -194,7 +187,13 @@ pub(super) fn a_rule_timeout_aborts_a_slow_response() {
         (Route, "r", rules),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    let response = gateway.get("/");
+    let mut client = gateway.connect();
+    client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    let response = client.until("\r\na\r\n");
+    pass(299);
+    assert_eq!(gateway.metrics.requests_active.get(), 1);
+    pass(1);
+    assert!(client.is_closed());
     assert!(
         response.starts_with("HTTP/1.1 200 OK") && !response.contains("\r\n0\r\n"),
         "{response}"
@@ -203,10 +202,7 @@ pub(super) fn a_rule_timeout_aborts_a_slow_response() {
 
 #[test]
 pub(super) fn a_stalled_exchange_gets_504() {
-    let backend = Backend::with(|_, _, _| {
-        std::thread::park_timeout(Duration::from_secs(5));
-        false
-    });
+    let backend = Backend::stalling(500);
     let stream_idle_timeout = Duration::from_millis(300);
     let gateway = Gateway::with(
         ListenerOptions {
@@ -259,7 +255,7 @@ fn responses_before_routing_carry_the_live_revision() {
         ),
     ];
     for (request, code) in table {
-        let response = gateway.request(request);
+        let response = passing(|| gateway.request(request));
         assert_eq!(
             (status(&response), field(&response, "raftgate-revision")),
             (code, Some("1")),
@@ -283,7 +279,7 @@ pub(super) fn a_request_waits_for_its_minimum_revision() {
         )
     };
     assert_eq!(status(&gateway.request(&ask("1", "1s"))), 200);
-    assert_eq!(status(&gateway.request(&ask("2", "50ms"))), 503);
+    assert_eq!(status(&passing(|| gateway.request(&ask("2", "50ms")))), 503);
     assert_eq!(status(&gateway.request(&ask("x", "1s"))), 400);
     let mut parked = gateway.connect();
     parked.send(&ask("2", "30s"));
@@ -303,21 +299,31 @@ pub(super) fn a_request_waits_for_its_minimum_revision() {
 
 #[test]
 fn the_number_of_requests_waiting_for_a_revision_is_limited() {
-    let backend = Backend::responding(OK);
     let options = ListenerOptions {
         min_revision: true,
         ..ListenerOptions::default()
     };
-    let mut gateway = Gateway::with(options, &backend);
+    let mut gateway = Gateway::start(options, &[(Route, "r", route_to("s"))]);
     let ask = |timeout: &str| {
         format!(
             "GET / HTTP/1.1\r\nHost: a\r\nRaftgate-Min-Revision: 2\r\nRaftgate-Timeout: {timeout}\r\n\r\n"
         )
     };
-    let mut parked: Vec<_> = (0..PARKED_MAX).map(|_| gateway.connect()).collect();
-    parked
-        .iter_mut()
-        .for_each(|client| client.send(&ask("30s")));
+    // Streams need fewer descriptors than connections.
+    let fields = [
+        (":method", "GET"),
+        (":scheme", "http"),
+        (":path", "/"),
+        (":authority", "a"),
+        ("raftgate-min-revision", "2"),
+    ];
+    let mut wires =
+        Vec::from_iter((0..PARKED_MAX.div_ceil(100)).map(|_| Wire::open(gateway.address)));
+    for number in 1..PARKED_MAX {
+        wires[number / 100].send(&head(2 * number as u32 + 1, true, &fields));
+    }
+    let mut parked = gateway.connect();
+    parked.send(&ask("30s"));
     block_until("all places to be taken", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64
     });
@@ -325,7 +331,7 @@ fn the_number_of_requests_waiting_for_a_revision_is_limited() {
     let refused = gateway.request(&ask("30s"));
     assert_eq!(status(&refused), 503, "{refused}");
     // A client that disconnects frees its slot.
-    drop(parked.pop());
+    drop(parked);
     block_until("a place", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64 - 1
     });
@@ -334,9 +340,12 @@ fn the_number_of_requests_waiting_for_a_revision_is_limited() {
     block_until("the place to be taken", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64
     });
-    gateway.put(&[(Route, "other", route_to("s"))]);
-    for client in parked.iter_mut().chain([&mut late]) {
-        assert_eq!(status(&client.response()), 200);
+    let backend =
+        super::http2_backends::backend(|stream| head(stream, true, &[(":status", "200")]));
+    gateway.put(&[(Service, "s", super::http2::h2c(&[backend]))]);
+    assert_eq!(status(&late.response()), 200);
+    for number in 1..PARKED_MAX {
+        assert_eq!(super::http2::next_head(&mut wires[number / 100]).0, 200);
     }
 }
 
@@ -350,7 +359,9 @@ pub(super) fn a_client_that_stalls_is_not_the_services_fault() {
         (Route, "r", rules),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    let response = gateway.request("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
+    let response = passing(|| {
+        gateway.request("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart")
+    });
     assert_eq!(status(&response), 504);
     assert!(
         response.contains("\"detail\":\"the request did not complete within timeouts.request\""),
@@ -368,7 +379,7 @@ pub(super) fn a_client_that_stalls_is_not_the_services_fault() {
     );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
-    let response = client.response();
+    let response = passing(|| client.response());
     assert_eq!(
         (status(&response), field(&response, "connection")),
         (408, Some("close")),
@@ -386,7 +397,7 @@ pub(super) fn a_client_that_stalls_is_not_the_services_fault() {
         (":authority", "a.example"),
     ];
     wire.send(&[head(1, false, &fields), frame(DATA, 0, 1, b"part")].concat());
-    assert_eq!(wire.outcome(1), Outcome::Status(408));
+    assert_eq!(passing(|| wire.outcome(1)), Outcome::Status(408));
     // The other streams on the connection are unaffected.
     wire.send(&get(3, "/"));
     assert_eq!(wire.outcome(3), Outcome::Status(200));

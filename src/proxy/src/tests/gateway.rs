@@ -1,5 +1,6 @@
 //! A test gateway with raw clients and backends.
 
+use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,9 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::testing::TestClock;
 pub(super) use raftgate_testing::wait::block_until;
 use serde_json::{Value, json};
 
+use super::clock::pass;
 use super::secure::{self, Relay};
 use super::{authority, http3, tls_front};
 use crate::config::LocalSettings;
@@ -127,6 +130,7 @@ impl Gateway {
         documents: &[(Kind, &str, Value)],
         sinks: RequestSinks,
     ) -> Gateway {
+        TestClock::stopped();
         let workers = bound.sockets.len();
         let mut documents = documents.to_vec();
         let relay = (secure::is_over_tls() || http3::is_relayed()).then(|| {
@@ -211,6 +215,12 @@ impl Gateway {
         let snapshot = self.live.load().rebuilt(&self.state);
         assert_eq!(snapshot.not_compiled().collect::<Vec<_>>(), []);
         self.live.store(Arc::new(snapshot));
+    }
+
+    /// Begins a drain, which ends only while time passes.
+    pub(super) fn drain(&mut self) -> std::thread::JoinHandle<()> {
+        let handle = self.handle.take().unwrap();
+        std::thread::spawn(move || super::tunnels::block_on(handle.drain()))
     }
 
     pub(super) fn connect(&self) -> Client {
@@ -359,6 +369,14 @@ impl Backend {
         Backend::with(move |_, _, stream| stream.write_all(response.as_bytes()).is_ok())
     }
 
+    /// Starts a backend that never responds. These milliseconds pass once it has a request.
+    pub(super) fn stalling(millis: u64) -> Backend {
+        Backend::with(move |_, _, _| {
+            pass(millis);
+            true
+        })
+    }
+
     /// Starts a backend with a fixed response on an existing listener.
     pub(super) fn at(listener: TcpListener, response: &str) -> Backend {
         let response = response.to_owned();
@@ -464,6 +482,20 @@ fn accept(
     spawn_acceptor(listener, Arc::new(serve))
 }
 
+/// Ends the accept loop of a listener when it is dropped.
+struct Closing(Arc<TcpListener>);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        let _ = socket2::SockRef::from(&self.0).shutdown(std::net::Shutdown::Both);
+    }
+}
+
+thread_local! {
+    /// The listeners of this thread's test. Those of all tests would exceed the usual limit of descriptors.
+    static LISTENERS: RefCell<Vec<Closing>> = RefCell::default();
+}
+
 /// Spawns the accept loop. It is not generic, so that the thread code is not compiled once per
 /// test.
 fn spawn_acceptor(
@@ -471,15 +503,22 @@ fn spawn_acceptor(
     serve: Arc<dyn Fn(usize, TcpStream) + Send + Sync>,
 ) -> (SocketAddr, Arc<AtomicUsize>) {
     let address = listener.local_addr().unwrap();
+    let listener = Arc::new(listener);
+    LISTENERS.with_borrow_mut(|all| all.push(Closing(Arc::clone(&listener))));
     let connections = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&connections);
+    let clock = TestClock::stopped();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(stream) = stream else { return };
             stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             let serve = Arc::clone(&serve);
             let index = count.fetch_add(1, Ordering::SeqCst);
-            std::thread::spawn(move || serve(index, stream));
+            let clock = clock.clone();
+            std::thread::spawn(move || {
+                clock.enter();
+                serve(index, stream);
+            });
         }
     });
     (address, connections)

@@ -1,7 +1,5 @@
 //! Tests the errors that gRPC clients receive.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use super::gateway::{
@@ -193,10 +191,7 @@ pub(super) fn routes_with_the_same_name_are_distinguished_by_kind() {
 
 #[test]
 fn errors_of_an_http_route_use_grpc_codes_for_grpc_calls() {
-    let slow = Backend::with(|_, _, _| {
-        std::thread::park_timeout(Duration::from_secs(2));
-        false
-    });
+    let slow = Backend::stalling(200);
     let unused_address = refusing();
     let timed = json!({"hostnames": ["slow.example"],
         "rules": [{"backendRefs": [{"name": "slow"}], "timeouts": {"backendRequest": "200ms"}}]});

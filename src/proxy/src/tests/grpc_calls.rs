@@ -22,6 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
+use super::clock::{pass, run_clock};
 use super::gateway::{Gateway, refusing};
 use crate::ListenerOptions;
 use crate::model::Kind::{GrpcRoute, Service};
@@ -438,7 +439,13 @@ pub(super) fn a_deadline_ends_the_call_at_the_gateway() {
             .header("grpc-timeout", "200m")
             .body(http_body_util::Full::new(bytes::Bytes::from(message)))
             .unwrap();
-        let response = sender.send_request(request).await.unwrap();
+        let response = tokio::spawn(sender.send_request(request));
+        until("the backend's call", || {
+            counts.waiting.load(Ordering::SeqCst) == 1
+        })
+        .await;
+        pass(200);
+        let response = response.await.unwrap().unwrap();
         let header = |name: &str| {
             response
                 .headers()
@@ -474,6 +481,7 @@ pub(super) fn the_backend_sees_that_the_client_cancels() {
             response = calling => panic!("{response:?}"),
             () = until("the backend's call", has_arrived) => {}
         }
+        let _running = run_clock();
         until("the end of the backend's call", || {
             counts.cancelled.load(Ordering::SeqCst) == 1
         })

@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 use serde_json::{Value, json};
 
+use super::clock::{pass, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
@@ -12,9 +13,17 @@ use crate::model::{Command, CommandBody, Digest, Name, Timestamp};
 
 /// Starts a backend that fails requests for `/*/fail`, and never responds to `/*/slow`.
 fn backend() -> Backend {
-    Backend::with(|_, request, stream| {
+    backend_with_delay(0)
+}
+
+/// Starts a backend at which these milliseconds pass during a slow request.
+fn backend_with_delay(millis: u64) -> Backend {
+    Backend::with(move |_, request, stream| {
         let response = match request.bytes.split(' ').nth(1).unwrap() {
-            path if path.ends_with("/slow") => "",
+            path if path.ends_with("/slow") => {
+                pass(millis);
+                ""
+            }
             path if path.ends_with("/fail") => "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n",
             _ => OK,
         };
@@ -63,7 +72,7 @@ fn only_the_owners_timeouts_count_as_failures() {
         let passive = json!({"passive": {"consecutiveErrors": 1}});
         let settings = json!({"breaker": {"minRequests": 1, "errorPercent": 1, "openFor": "1m"}, "healthCheck": passive});
         let gateway = gateway(
-            &[&backend(), &backend()],
+            &[&backend_with_delay(200), &backend_with_delay(200)],
             settings,
             json!({"timeouts": {timeout: "200ms"}}),
         );
@@ -93,7 +102,7 @@ fn slow_requests_of_a_guest_use_half_of_the_limits() {
         });
         block_until("the requests arrive", || backend.seen().len() == 2);
         assert_eq!(
-            ["/shop", "/owner"].map(|path| status(&gateway.get(path))),
+            ["/shop", "/owner"].map(|path| status(&passing(|| gateway.get(path)))),
             [503, 200]
         );
     }
@@ -102,7 +111,7 @@ fn slow_requests_of_a_guest_use_half_of_the_limits() {
 #[test]
 fn a_guest_has_its_own_budget_for_retries_which_includes_its_timeouts() {
     for (path, timeout) in [("/shop/fail", "0s"), ("/shop/slow", "50ms")] {
-        let backend = backend();
+        let backend = backend_with_delay(50);
         let retry = json!({"codes": [503], "attempts": 30, "backoff": "0s"});
         let rule = json!({"retry": retry, "timeouts": {"backendRequest": timeout}});
         let gateway = gateway(

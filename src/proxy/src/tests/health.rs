@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use serde_json::{Value, json};
 use tonic_health::ServingStatus;
 
-use super::gateway::{Backend, Gateway, OK, Seen, block_until, route_to, service, status};
+use super::clock::pass_until;
+use super::gateway::{Backend, Gateway, OK, Seen, route_to, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 
@@ -76,7 +77,7 @@ fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_recovers
         5
     );
     is_broken.store(false, Ordering::SeqCst);
-    block_until("the endpoint gets requests again", || {
+    pass_until("the endpoint gets requests again", || {
         brief.request(POST);
         requests(&flaky).len() > 11
     });
@@ -119,17 +120,17 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
         let after = backends.each_ref().map(|backend| requests(backend).len());
         (statuses, [after[0] - before[0], after[1] - before[1]])
     };
-    block_until("only the healthy one gets requests", || {
+    pass_until("only the healthy one gets requests", || {
         served_by(&gateway) == (vec![200; 8], [8, 0])
     });
     health[1].store(200, Ordering::SeqCst);
-    block_until("both get requests", || {
+    pass_until("both get requests", || {
         served_by(&gateway) == (vec![200; 8], [4, 4])
     });
     health
         .iter()
         .for_each(|health| health.store(503, Ordering::SeqCst));
-    block_until("none gets requests", || {
+    pass_until("none gets requests", || {
         served_by(&gateway) == (vec![503; 8], [0, 0])
     });
     assert!(
@@ -151,7 +152,7 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
     // Without health checks, every endpoint is considered healthy.
     spec["healthCheck"] = json!({});
     gateway.put(&[(Service, "s", spec)]);
-    block_until("both get requests", || {
+    pass_until("both get requests", || {
         served_by(&gateway) == (vec![200; 8], [4, 4])
     });
 }
@@ -187,11 +188,11 @@ fn a_grpc_check_follows_the_serving_status() {
         ListenerOptions::default(),
         &[(Service, "s", spec), (Route, "r", route_to("s"))],
     );
-    block_until("the server does not serve", || {
+    pass_until("the server does not serve", || {
         gateway.get("/").contains("no healthy endpoint")
     });
     set(ServingStatus::Serving);
-    block_until("the server serves", || {
+    pass_until("the server serves", || {
         !gateway.get("/").contains("no healthy endpoint")
     });
 }
@@ -230,7 +231,7 @@ fn an_http_check_sends_its_headers() {
     ];
     let list = headers.map(|(name, value)| json!({"name": name, "value": value}));
     let _gateway = gateway(&[&backend], json!({"active": {"headers": list}}));
-    block_until("a check", || !backend.seen().is_empty());
+    pass_until("a check", || !backend.seen().is_empty());
     let check = &backend.seen()[0].bytes;
     for (name, value) in headers {
         assert!(

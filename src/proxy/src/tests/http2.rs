@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 
+use super::clock::passing;
 use super::echo::Echo;
 use super::frames::{DATA, END, END_HEADERS, HEADERS, Outcome, Wire, block, frame, head};
 use super::gateway::{
@@ -323,7 +324,7 @@ pub(super) fn a_client_gets_100_continue_if_the_backend_is_silent_but_not_if_it_
         let mut wire = Wire::open(gateway.address);
         wire.send(&head(1, false, &EXPECTANT));
         if is_asked {
-            assert_eq!(next_head(&mut wire), (100, false));
+            assert_eq!(passing(|| next_head(&mut wire)), (100, false));
             wire.send(&frame(DATA, END, 1, b"abc"));
             assert_eq!(next_head(&mut wire), (200, false));
         } else {

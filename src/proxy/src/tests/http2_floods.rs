@@ -1,14 +1,18 @@
 //! Tests HTTP/2 floods and stalls, each of which is bounded in size and duration. The connection
 //! must close or stop consuming resources, and other clients must still be served.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use super::clock::{pass, pass_until};
 use super::frames::{
     ACK, CONTINUATION, DATA, END, END_HEADERS, GOAWAY, HEADERS, Outcome, PING, PREFACE, PRIORITY,
     RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get, head,
 };
 use super::gateway::{Backend, Gateway, OK, block_until, status};
+use super::http2::h2c;
+use super::http2_backends::{backend, gateway_to};
 use crate::ListenerOptions;
+use crate::time;
 
 const POST: [(&str, &str); 4] = [
     (":method", "POST"),
@@ -40,8 +44,8 @@ fn flood(
     }
     // A TCP reset may discard the GOAWAY, so it is optional.
     let mut code = None;
-    let deadline = Instant::now() + Duration::from_secs(4);
-    while let Some(frame) = wire.frame().filter(|_| Instant::now() < deadline) {
+
+    while let Some(frame) = wire.frame() {
         if frame.kind == GOAWAY && frame.number(4) != 0 {
             code = Some(frame.number(4));
         }
@@ -50,10 +54,10 @@ fn flood(
 }
 
 fn ends(gateway: &Gateway) {
-    block_until("the end of the connections", || {
+    pass_until("the end of the connections", || {
         gateway.metrics.downstream_connections.get() == 0
     });
-    block_until("the end of the exchanges", || {
+    pass_until("the end of the exchanges", || {
         gateway.metrics.requests_active.get() == 0
     });
 }
@@ -206,57 +210,32 @@ fn resets_for_the_clients_own_errors_end_the_connection() {
 /// open at a time.
 #[test]
 fn cancelling_many_requests_in_flight_ends_the_connection() {
-    let backend = Backend::raw(|mut stream| drop(std::io::copy(&mut stream, &mut std::io::sink())));
-    // On a busy machine, the gateway reads some requests together with their resets. Those requests
-    // count towards a different limit, which may be reached first, so retry with longer pauses.
-    let is_confirmed = [2, 4, 8, 16, 32].into_iter().any(|pause| {
-        let gateway = Gateway::to(&backend);
-        let mut wire = Wire::open(gateway.address);
-        let sent = give_up(&mut wire, Duration::from_millis(pause));
-        assert!(sent < 1000, "{sent} requests");
-        block_until("its count", || {
-            gateway
-                .metrics
-                .connections_ended
-                .with_label_values(&["enhance_your_calm"])
-                .get()
-                == 1
+    let gateway = gateway_to(h2c(&[backend(|_| Vec::new())]));
+    let mut wire = Wire::open(gateway.address);
+    let metrics = &gateway.metrics;
+    let ended = metrics
+        .connections_ended
+        .with_label_values(&["enhance_your_calm"]);
+    for first in (0..1000).step_by(10).take_while(|_| ended.get() == 0) {
+        let streams = (first..first + 10).map(stream);
+        wire.send(&Vec::from_iter(
+            streams.clone().flat_map(|id| get(id, "/silent")),
+        ));
+        // A request that is read together with its reset counts towards another limit.
+        block_until("the requests", || {
+            metrics.requests_active.get() == i64::from(first) + 10 || ended.get() > 0
         });
-        let hit_expected_limit = sent >= 100 && gateway.metrics.requests_given_up.get() >= 100;
-        drop(wire);
-        ends(&gateway);
-        hit_expected_limit
-    });
-    assert!(
-        is_confirmed,
-        "the connection ended for requests that were never in flight"
-    );
-}
-
-/// Sends requests and resets each one after `pause`, until the connection ends. Returns the number
-/// of requests sent.
-fn give_up(wire: &mut Wire, pause: Duration) -> u32 {
-    let mut sent = 0;
-    while sent < 4000 {
-        let streams = (sent..sent + 4).map(stream);
-        let (begin, end): (Vec<_>, Vec<_>) = streams
-            .map(|stream| {
-                (
-                    get(stream, "/silent"),
-                    frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]),
-                )
-            })
-            .unzip();
-        if !wire.send(&begin.concat()) {
-            break;
-        }
-        std::thread::sleep(pause);
-        if !wire.send(&end.concat()) {
-            break;
-        }
-        sent += 4;
+        wire.send(&Vec::from_iter(
+            streams.flat_map(|id| frame(RST_STREAM, 0, id, &[0, 0, 0, 8])),
+        ));
+        block_until("the resets", || {
+            metrics.requests_given_up.get() >= u64::from(first) + 10 || ended.get() > 0
+        });
     }
-    sent
+    assert_eq!(ended.get(), 1);
+    assert!(metrics.requests_given_up.get() >= 100);
+    drop(wire);
+    ends(&gateway);
 }
 
 /// A stream that is opened and made to fail in the same write is already closed when it is
@@ -396,7 +375,7 @@ fn a_connection_of_pings_alone_does_not_live_past_its_idle_time() {
         },
         &backend,
     );
-    let started = Instant::now();
+    let started = time::now();
     let mut wire = Wire::open(gateway.address);
     let mut got_goaway = false;
     let mut pings = 0..300;
@@ -404,9 +383,9 @@ fn a_connection_of_pings_alone_does_not_live_past_its_idle_time() {
         let Some(frame) = wire.frame() else { break };
         got_goaway |= frame.kind == GOAWAY;
         assert!(pings.next().is_some(), "it lives");
-        std::thread::sleep(Duration::from_millis(10));
+        pass(10);
     }
-    assert!(got_goaway && started.elapsed() >= idle_timeout);
+    assert!(got_goaway && time::since(started) >= idle_timeout);
     ends(&gateway);
 }
 
@@ -426,7 +405,7 @@ fn empty_data_costs_no_more_than_its_stream() {
     block_until("the request upstream", || backend.connections() > 0);
     for _ in (0..400).take_while(|_| gateway.metrics.requests_active.get() > 0) {
         wire.send(&many);
-        std::thread::sleep(Duration::from_millis(10));
+        pass(10);
     }
     assert_eq!(
         gateway.metrics.requests_active.get(),
@@ -456,7 +435,7 @@ pub(super) fn streams_without_a_window_time_out_and_release_their_backends() {
         wire.send(&get(stream(number), "/stalled"));
     }
     block_until("the requests", || backend.seen().len() == 128);
-    block_until("the end of the exchanges", || {
+    pass_until("the end of the exchanges", || {
         gateway.metrics.requests_active.get() == 0
     });
     // The connection itself still works.
@@ -513,7 +492,7 @@ pub(super) fn bodies_that_end_after_their_responses_do_not_end_the_connection() 
         }
         if wave < 2 {
             // Simulate a slow network path.
-            std::thread::sleep(Duration::from_millis(1200));
+            pass(1200);
         }
         wire.send(
             &streams

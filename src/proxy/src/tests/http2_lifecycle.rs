@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use raftgate_testing::wait::block_until;
 use raftgate_testing::wait::until;
 use serde_json::json;
 
+use super::clock::{pass, passing, run_clock};
 use super::echo::Echo;
 use super::frames::{
     ACK, DATA, END, GOAWAY, PING, RST_STREAM, WINDOW_UPDATE, Wire, frame, get as get_head, head,
@@ -33,6 +35,7 @@ pub(super) fn a_stream_that_is_reset_resets_the_request_to_the_backend() {
             response = sender.send_request(get("/")) => panic!("{response:?}"),
             () = until("the request", || events.try_recv() == Ok("request")) => {}
         }
+        let _running = run_clock();
         until("the end at the backend", || events.try_recv() == Ok("end")).await;
         until("the end of the exchange", || {
             gateway.metrics.requests_active.get() == 0
@@ -71,7 +74,7 @@ pub(super) fn a_stalled_stream_gets_504_and_other_streams_continue() {
                 others.send_request(get("/")).await.unwrap().status(),
                 StatusCode::OK
             );
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            pass(100);
         }
         assert_eq!(waiting.await.unwrap(), StatusCode::GATEWAY_TIMEOUT);
     });
@@ -93,6 +96,7 @@ pub(super) fn an_idle_connection_gets_goaway() {
             sender.send_request(get("/")).await.unwrap().status(),
             StatusCode::OK
         );
+        let _running = run_clock();
         while !sender.is_closed() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -125,11 +129,14 @@ pub(super) fn a_drain_finishes_streams_in_flight_and_accepts_no_more() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let draining = tokio::spawn(gateway.handle.take().unwrap().drain());
-        while sender.send_request(get("/")).await.is_ok() {}
+        while sender.send_request(get("/")).await.is_ok() {
+            pass(20);
+        }
         tokio::task::spawn_blocking(move || release.wait())
             .await
             .unwrap();
         assert_eq!(pending.await.unwrap(), StatusCode::OK);
+        let _running = run_clock();
         draining.await.unwrap();
     });
 }
@@ -142,8 +149,11 @@ fn a_drain_accepts_requests_that_were_already_on_their_way() {
     let mut wire = Wire::open(gateway.address);
     wire.send(&get_head(1, "/"));
     assert_eq!(next_head(&mut wire).0, 200);
-    let handle = gateway.handle.take().unwrap();
-    let draining = std::thread::spawn(move || block_on(handle.drain()));
+    let draining = gateway.drain();
+    block_until("the listener to close", || {
+        std::net::TcpStream::connect(gateway.address).is_err()
+    });
+    pass(900);
     let goaway = std::iter::from_fn(|| wire.frame())
         .find(|frame| frame.kind == GOAWAY)
         .unwrap();
@@ -160,6 +170,7 @@ fn a_drain_accepts_requests_that_were_already_on_their_way() {
     wire.send(&get_head(3, "/"));
     assert_eq!(next_head(&mut wire).0, 200);
     // A second GOAWAY then names the last stream.
+    pass(300);
     let mut last = 0;
     while let Some(came) = wire.frame() {
         match came.kind {
@@ -169,7 +180,7 @@ fn a_drain_accepts_requests_that_were_already_on_their_way() {
         }
     }
     assert_eq!(last, 3);
-    draining.join().unwrap();
+    passing(|| draining.join()).unwrap();
 }
 
 /// Clients that send the whole request before they start reading would lose the response if it were
@@ -203,6 +214,9 @@ fn an_early_response_waits_for_the_rest_of_its_request() {
         window -= 16_384;
     }
     wire.send(&frame(DATA, END, 3, b""));
+    wire.send(&frame(PING, 0, 0, &[0; 8]));
+    while wire.frame().unwrap().kind != PING {}
+    pass(2_000);
     let reset = std::iter::from_fn(|| wire.frame())
         .find(|frame| frame.kind == RST_STREAM)
         .unwrap();

@@ -4,8 +4,9 @@ use std::collections::HashSet;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use super::clock::pass;
 use super::frames::{
     ACK, DATA, END, HEADERS, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, frame, get, head,
 };
@@ -72,12 +73,6 @@ fn asking(reporter: Sender<&'static str>) -> Gateway {
     })
 }
 
-/// The gateway's own timeout for `100 Continue`. If the client receives `100 Continue` sooner than
-/// this, it must have come from the backend.
-const OWN_WAIT: Duration = Duration::from_secs(1);
-/// The number of attempts. Several are made so that at least one is unaffected by delays on a busy
-/// machine.
-const TRIES: usize = 5;
 const IN_ORDER: [&str; 4] = [
     "backend has the head",
     "backend asks",
@@ -87,42 +82,32 @@ const IN_ORDER: [&str; 4] = [
 
 #[test]
 pub(super) fn an_http2_backends_100_continue_reaches_an_http1_client() {
-    let is_asked_in_time = |_| {
-        let (reporter, events) = channel();
-        let gateway = asking(reporter.clone());
-        let mut client = gateway.connect();
-        let begun = Instant::now();
-        client.send(
-            "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n",
-        );
-        assert!(client.until("\r\n\r\n").starts_with("HTTP/1.1 100"));
-        let is_in_time = begun.elapsed() < OWN_WAIT;
-        reporter.send("client is asked").unwrap();
-        client.send("abc");
-        assert_eq!(status(&client.response()), 200);
-        assert_eq!(events.try_iter().collect::<Vec<_>>(), IN_ORDER);
-        is_in_time
-    };
-    assert!((0..TRIES).any(is_asked_in_time));
+    let (reporter, events) = channel();
+    let gateway = asking(reporter.clone());
+    let mut client = gateway.connect();
+
+    client.send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
+    assert!(client.until("\r\n\r\n").starts_with("HTTP/1.1 100"));
+
+    reporter.send("client is asked").unwrap();
+    client.send("abc");
+    assert_eq!(status(&client.response()), 200);
+    assert_eq!(events.try_iter().collect::<Vec<_>>(), IN_ORDER);
 }
 
 #[test]
 pub(super) fn an_http2_backends_100_continue_reaches_an_http2_client() {
-    let is_asked_in_time = |_| {
-        let (reporter, events) = channel();
-        let gateway = asking(reporter.clone());
-        let mut wire = Wire::open(gateway.address);
-        let begun = Instant::now();
-        wire.send(&head(1, false, &EXPECTANT));
-        assert_eq!(next_head(&mut wire), (100, false));
-        let is_in_time = begun.elapsed() < OWN_WAIT;
-        reporter.send("client is asked").unwrap();
-        wire.send(&frame(DATA, END, 1, b"abc"));
-        assert_eq!(next_head(&mut wire), (200, true));
-        assert_eq!(events.try_iter().collect::<Vec<_>>(), IN_ORDER);
-        is_in_time
-    };
-    assert!((0..TRIES).any(is_asked_in_time));
+    let (reporter, events) = channel();
+    let gateway = asking(reporter.clone());
+    let mut wire = Wire::open(gateway.address);
+
+    wire.send(&head(1, false, &EXPECTANT));
+    assert_eq!(next_head(&mut wire), (100, false));
+
+    reporter.send("client is asked").unwrap();
+    wire.send(&frame(DATA, END, 1, b"abc"));
+    assert_eq!(next_head(&mut wire), (200, true));
+    assert_eq!(events.try_iter().collect::<Vec<_>>(), IN_ORDER);
 }
 
 #[test]
@@ -207,6 +192,7 @@ fn an_early_response_with_a_body_waits_for_the_rest_of_its_request() {
     wire.send(&[head(1, false, &POST), frame(DATA, 0, 1, b"part")].concat());
     assert_eq!(next_head(&mut wire), (404, false));
     assert_eq!(next(&mut wire, &[DATA]).unwrap().flags & END, END);
+    pass(1_000);
     wire.stream
         .set_read_timeout(Some(Duration::from_millis(200)))
         .unwrap();
@@ -214,6 +200,7 @@ fn an_early_response_with_a_body_waits_for_the_rest_of_its_request() {
         next(&mut wire, &[RST_STREAM]).is_none(),
         "the client may not have read its answer yet"
     );
+    wire.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     wire.send(&frame(DATA, END, 1, b"rest"));
     wire.send(&get(3, "/"));
     assert_eq!(next_head(&mut wire), (404, false));

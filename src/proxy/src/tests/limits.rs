@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::clock::{pass, pass_until, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, route_to, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
@@ -105,27 +106,27 @@ fn idle_connections_make_room_for_others_and_busy_ones_do_not() {
     );
     // The endpoints alternate, so each request must close the other endpoint's idle connection.
     for _ in 0..4 {
-        assert_eq!(status(&gateway.request(GET)), 200);
+        assert_eq!(status(&passing(|| gateway.request(GET))), 200);
     }
     assert_eq!((backend.seen().len(), other.seen().len()), (2, 2));
     let mut busy = gateway.connect();
-    block_until("the slow one has a request", || {
-        busy = gateway.connect();
+    while backend.seen().len() == 2 {
+        let count = || backend.seen().len() + other.seen().len();
+        let before = count();
         busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
-        std::thread::sleep(Duration::from_millis(300));
-        backend
-            .seen()
-            .iter()
-            .any(|seen| seen.bytes.starts_with("GET /slow"))
-    });
-    let response = gateway.request(GET);
+        pass_until("the request", || count() > before);
+        if backend.seen().len() == 2 {
+            assert_eq!(status(&busy.response()), 200);
+        }
+    }
+    let response = passing(|| gateway.request(GET));
     assert!(
         status(&response) == 503 && response.contains("maxConnections"),
         "{response}"
     );
     go.send(()).unwrap();
     assert_eq!(status(&busy.response()), 200);
-    assert_eq!(status(&gateway.request(GET)), 200);
+    assert_eq!(status(&passing(|| gateway.request(GET))), 200);
 }
 
 #[test]
@@ -158,9 +159,9 @@ fn a_breaker_opens_for_a_failing_service_and_closes_when_it_recovers() {
     let gateway = open_for("300ms");
     block_until("the breaker opens", || status(&gateway.request(GET)) == 503);
     code.store(200, Ordering::SeqCst);
-    block_until("the service gets requests again", || {
-        status(&gateway.request(GET)) == 200
-    });
+    pass(299);
+    assert_eq!(status(&gateway.request(GET)), 503);
+    pass(1);
     assert!((0..20).all(|_| status(&gateway.request(GET)) == 200));
 }
 

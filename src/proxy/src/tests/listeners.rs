@@ -8,6 +8,7 @@ use std::sync::mpsc::channel;
 
 use raftgate_testing::ports::reserve_port;
 
+use super::clock::pass;
 use super::frames::{GOAWAY, Outcome, Wire, get};
 use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use crate::model::Kind::{Route, Service};
@@ -142,6 +143,7 @@ fn new_options_apply_to_new_connections_and_open_ones_close_gracefully() {
         (200, Some("close"), true)
     );
     assert!(client.is_closed());
+    pass(100);
     // The connection gets a graceful GOAWAY, and the stream in flight still gets its response.
     let goaway = std::iter::from_fn(|| wire.frame())
         .find(|frame| frame.kind == GOAWAY)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::clock::{pass, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, field, service, status};
 use crate::ListenerOptions;
 use crate::exchange::prepare::mirror::MIRRORS_OF_SERVICE_MAX;
@@ -159,12 +160,11 @@ pub(super) fn a_mirror_that_hangs_delays_no_request() {
         &copies,
         json!({"filters": [mirror_to("copies")], "timeouts": {"backendRequest": "300ms"}}),
     );
-    let mut early_count = 0;
-    for sent in 1..=10 {
+    for _ in 0..10 {
         assert_eq!(status(&gateway.request(POST)), 200);
-        early_count += usize::from(count(&gateway, "copies", "late") < sent);
     }
-    assert!(early_count > 5, "the responses wait for their copies");
+    assert_eq!(count(&gateway, "copies", "late"), 0);
+    pass(300);
     block_until("the copies to be given up", || {
         count(&gateway, "copies", "late") == 10
     });
@@ -277,7 +277,7 @@ pub(super) fn a_retried_request_is_copied_only_once() {
     let fields =
         json!({"filters": [mirror_to("copies")], "retry": {"codes": [503], "backoff": "1ms"}});
     let gateway = gateway(&backend, &copies, fields);
-    assert_eq!(status(&gateway.request(POST)), 200);
+    assert_eq!(status(&passing(|| gateway.request(POST))), 200);
     block_until("the copy", || count(&gateway, "copies", "sent") == 1);
     assert_eq!((backend.seen().len(), copies.seen().len()), (2, 1));
     assert!(copies.seen()[0].bytes.ends_with("\r\n\r\nhello"));

@@ -1,6 +1,7 @@
 //! Tests of the proxy over loopback, with raw clients and raw backends that record every byte.
 //! `over_tls` repeats many of them with TLS between client and gateway, and `to_tls` with TLS
-//! between gateway and backends. `http3::repeated` repeats them over HTTP/3.
+//! between gateway and backends. `http3::repeated` repeats them over HTTP/3. Only `.ci/run` runs
+//! these repetitions.
 
 mod access_log;
 mod authority;
@@ -9,6 +10,7 @@ mod blame;
 mod bodies;
 mod cache;
 mod cache_fetches;
+mod clock;
 mod compression;
 mod connections;
 mod dialogue;
@@ -67,3 +69,5 @@ mod traces;
 mod trials;
 mod tunnels;
 mod unreachable;
+
+pub(crate) use self::clock::RealTime;

@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -20,6 +20,8 @@ use crate::observe::RequestSinks;
 use crate::secrets::SecretLocation;
 use crate::table::OpenListener;
 use crate::table::acme::secret_location;
+use crate::tests::clock::pass;
+use crate::time;
 use crate::{ListenerOptions, Tls, bind};
 
 /// Parses a document in YAML.
@@ -115,8 +117,9 @@ impl Gateway {
 
     /// Confirms that this ephemeral node is the member `id` for the next `seconds` seconds.
     pub(super) fn renew_lease(&self, id: u64, seconds: u64) {
+        pass(1);
         let timeout = Duration::from_secs(seconds);
-        self.membership.renew(id, Instant::now(), timeout);
+        self.membership.renew(id, time::now(), timeout);
     }
 
     /// Returns true if the metrics have exactly this line.

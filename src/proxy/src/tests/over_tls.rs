@@ -7,6 +7,7 @@ macro_rules! over_tls {
     ($( $module:ident { $($test:ident)+ } )+) => {
         $( mod $module { $(
             #[test]
+            #[ignore = "long: .ci/run runs it"]
             fn $test() {
                 super::over_tls(super::super::$module::$test);
             }

@@ -400,10 +400,7 @@ pub(super) fn the_refusal_of_an_authorization_service_is_returned_to_the_client(
 #[test]
 pub(super) fn a_failing_authorization_service_fails_closed() {
     let backend = Backend::responding(OK);
-    let silent = Backend::with(|_, _, _| {
-        std::thread::sleep(std::time::Duration::from_secs(2));
-        false
-    });
+    let silent = Backend::stalling(100);
     let closing = Backend::with(|_, _, _| false);
     let failing =
         Backend::responding("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");

@@ -3,13 +3,16 @@
 use std::io::{ErrorKind, Read, Write};
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use super::clock::{pass, pass_until, passing};
 use super::frames::{
     DATA, END_HEADERS, HEADERS, Outcome, PREFACE, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get,
 };
 use super::gateway::{Backend, Gateway, OK, block_until, field, status};
+use super::http2::next_head;
 use crate::ListenerOptions;
+use crate::time;
 
 /// Returns options that require 100 KiB/s and allow a client to fall 300 ms behind.
 fn rate_options() -> ListenerOptions {
@@ -42,10 +45,11 @@ fn a_slow_upload_is_aborted_and_its_backend_released() {
         .stream
         .set_read_timeout(Some(Duration::from_millis(10)))
         .unwrap();
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = time::now() + Duration::from_secs(10);
     let mut response = Vec::new();
     loop {
-        assert!(Instant::now() < deadline, "the client may go on for ever");
+        assert!(time::now() < deadline, "the client may go on for ever");
+        pass(50);
         let _ = client.stream.write_all(b"x");
         match client.stream.read_to_end(&mut response) {
             Ok(_) => break,
@@ -82,13 +86,13 @@ pub(super) fn a_slow_stream_is_aborted_and_other_streams_continue() {
         (":authority", "a.example"),
     ];
     wire.send(&frame(HEADERS, END_HEADERS, 1, &block(&post)));
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = time::now() + Duration::from_secs(10);
     while gateway.metrics.slow_clients.get() == 0 {
-        assert!(Instant::now() < deadline, "the client may go on for ever");
+        assert!(time::now() < deadline, "the client may go on for ever");
         wire.send(&frame(DATA, 0, 1, b"x"));
         std::thread::yield_now();
         wire.stream.flush().unwrap();
-        std::thread::park_timeout(Duration::from_millis(10));
+        pass(10);
     }
     assert_eq!(wire.outcome(1), Outcome::Status(408));
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
@@ -117,11 +121,11 @@ fn a_slow_reader_is_aborted_and_its_backend_released() {
     let gateway = Gateway::with(rate_options(), &backend);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = time::now() + Duration::from_secs(20);
     while gateway.metrics.slow_clients.get() == 0 {
-        assert!(Instant::now() < deadline, "the client may go on for ever");
+        assert!(time::now() < deadline, "the client may go on for ever");
         client.stream.read_exact(&mut [0; 10]).unwrap();
-        std::thread::park_timeout(Duration::from_millis(10));
+        pass(10);
     }
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
     block_until("the end of the exchange", || {
@@ -141,12 +145,11 @@ fn a_steady_reader_above_the_minimum_rate_is_not_aborted() {
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     // Read at three times the minimum rate, for as long as the kernel's buffers could hide this
     // progress from the gateway.
-    let begun = Instant::now();
+
     let mut piece = vec![0; 32 * 1024];
-    for count in 1..=400 {
+    for _ in 0..400 {
         client.stream.read_exact(&mut piece).unwrap();
-        let due = Duration::from_secs(count) / 96;
-        std::thread::park_timeout(due.saturating_sub(begun.elapsed()));
+        pass(10);
     }
     assert_eq!(gateway.metrics.slow_clients.get(), 0);
 }
@@ -159,13 +162,15 @@ fn a_stream_whose_window_opens_byte_by_byte_is_aborted() {
     // Start with a zero window, then open it one byte at a time.
     wire.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])].concat());
     wire.send(&get(1, "/"));
-    let deadline = Instant::now() + Duration::from_secs(20);
+    assert_eq!(next_head(&mut wire).0, 200);
+    let deadline = time::now() + Duration::from_secs(20);
     while gateway.metrics.slow_clients.get() == 0 {
-        assert!(Instant::now() < deadline, "the client may go on for ever");
+        assert!(time::now() < deadline, "the client may go on for ever");
         wire.send(&frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 1]));
-        std::thread::park_timeout(Duration::from_millis(10));
+        pass(10);
     }
-    assert_eq!(wire.outcome(1), Outcome::Status(200));
+
+    assert!(matches!(wire.outcome(1), Outcome::Reset(_)));
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
 }
 
@@ -190,7 +195,7 @@ pub(super) fn waiting_for_the_backend_does_not_count_against_the_client() {
     assert!(events.until("first").ends_with("first"));
     // By the time a second, slow client has timed out, the first client has waited long enough.
     slow.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
-    assert_eq!(status(&slow.response()), 408);
+    assert_eq!(status(&passing(|| slow.response())), 408);
     assert_eq!(gateway.metrics.slow_clients.get(), 1);
     go.send(()).unwrap();
     assert!(
@@ -212,19 +217,21 @@ fn a_timeout_that_starts_between_two_ticks_does_not_expire_early() {
         ..ListenerOptions::default()
     };
     let gateway = Gateway::start(options, &[]);
-    for _ in 0..5 {
-        // The previous connection has ended at a tick.
-        std::thread::park_timeout(limit / 2);
-        let begun = Instant::now();
-        assert!(gateway.connect().is_closed());
-        assert!(begun.elapsed() >= limit, "{:?}", begun.elapsed());
-    }
+    let open = &gateway.metrics.downstream_connections;
+    pass(50);
+    let mut client = gateway.connect();
+    block_until("the connection", || open.get() == 1);
+    pass(89);
+    assert_eq!(open.get(), 1);
+    assert_eq!(gateway.metrics.render().matches("_timeout\"} 1").count(), 0);
+    pass(100);
+    assert!(client.is_closed());
 }
 
 #[test]
 fn a_client_that_reads_nothing_is_closed_after_the_idle_timeout() {
     let (backend, ended) = endless();
-    let limit = Duration::from_secs(4);
+    let limit = Duration::from_secs(10);
     let gateway = Gateway::with(
         ListenerOptions {
             stream_idle_timeout: limit,
@@ -232,16 +239,17 @@ fn a_client_that_reads_nothing_is_closed_after_the_idle_timeout() {
         },
         &backend,
     );
-    // The gateway's clock starts when it accepts the connection.
-    let begun = Instant::now();
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    client.stream.peek(&mut [0]).unwrap();
+    let begun = time::now();
+    pass_until("the end", || gateway.metrics.requests_active.get() == 0);
     ended.recv_timeout(Duration::from_secs(20)).unwrap();
     // The connection closes after one timeout period, not two.
     assert!(
-        (limit..2 * limit).contains(&begun.elapsed()),
+        (limit..2 * limit).contains(&time::since(begun)),
         "{:?}",
-        begun.elapsed()
+        time::since(begun)
     );
     assert_eq!(
         gateway

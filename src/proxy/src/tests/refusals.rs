@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::clock::pass_until;
 use super::gateway::{
     Backend, Gateway, OK, block_until, field, read_until, route_to, service, status,
 };
@@ -126,7 +127,7 @@ pub(super) fn lingering_after_a_refusal_is_bounded() {
         .take_while(|_| endless.stream.write_all(&[b'x'; 4096]).is_ok())
         .count();
     assert!(sent < 100_000, "everything was read");
-    block_until("both to be closed", || {
+    pass_until("both to be closed", || {
         gateway.metrics.downstream_connections.get() == 0
     });
 }

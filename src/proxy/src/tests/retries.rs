@@ -3,16 +3,18 @@
 use std::io::{Read, Write};
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::clock::{pass, passing, run_clock};
 use super::gateway::{
     Backend, Gateway, OK, Seen, block_until, read_until, refusing, service, status,
 };
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 use crate::observe::{AccessLog, Metrics};
+use crate::time;
 
 pub(super) const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const BUSY: &str = "HTTP/1.1 503 Busy\r\nContent-Length: 4\r\n\r\nbusy";
@@ -48,6 +50,7 @@ pub(super) fn body_of(seen: &Seen) -> &str {
 
 #[test]
 pub(super) fn a_code_is_retried_whatever_the_method_and_others_are_not() {
+    let _running = run_clock();
     let post = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";
     let chunked = "PATCH / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\nX-Sum: 7\r\n\r\n";
     for (request, expected) in [(GET, ""), (post, "hello"), (chunked, "abcdex-sum: 7")] {
@@ -109,6 +112,7 @@ pub(super) fn zero_attempts_switch_off_every_retry() {
 
 #[test]
 pub(super) fn a_connection_that_breaks_is_retried_for_idempotent_methods_alone() {
+    let _running = run_clock();
     let cases = [
         (GET, 200, 2),
         (
@@ -161,6 +165,7 @@ pub(super) fn a_connection_that_breaks_is_retried_for_idempotent_methods_alone()
 
 #[test]
 pub(super) fn an_unreachable_service_gets_503_if_the_rule_has_retries() {
+    let _running = run_clock();
     let closing = in_turn(&[""]);
     let retry = json!({"codes": [503], "attempts": 1, "backoff": "1ms"});
     for (address, retry, expected) in [
@@ -249,7 +254,7 @@ pub(super) fn a_try_that_takes_too_long_is_retried_for_idempotent_methods_alone(
         let backend = Backend::with(move |_, _, stream| {
             let is_first = std::mem::replace(&mut *count.lock().unwrap(), 1) == 0;
             if is_first {
-                std::thread::park_timeout(Duration::from_secs(3));
+                pass(210);
             }
             !is_first && stream.write_all(OK.as_bytes()).is_ok()
         });
@@ -266,15 +271,15 @@ pub(super) fn a_try_that_takes_too_long_is_retried_for_idempotent_methods_alone(
 pub(super) fn retry_delays_respect_the_backoff_and_the_requests_deadline() {
     let backend = in_turn(&[BUSY, BUSY, OK]);
     let retry = json!({"codes": [503], "attempts": 2, "backoff": "100ms"});
-    let started = Instant::now();
+    let started = time::now();
     assert_eq!(
-        status(&gateway(&backend, json!({}), retry).request(GET)),
+        status(&passing(|| gateway(&backend, json!({}), retry).request(GET))),
         200
     );
     assert!(
-        started.elapsed() >= Duration::from_millis(200),
+        time::since(started) >= Duration::from_millis(200),
         "{:?}",
-        started.elapsed()
+        time::since(started)
     );
     // If the backoff would outlast the deadline, the request times out immediately (Gateway API,
     // `timeouts.request`).
@@ -292,22 +297,16 @@ pub(super) fn retry_delays_respect_the_backoff_and_the_requests_deadline() {
 
 #[test]
 pub(super) fn tries_end_with_the_requests_deadline() {
-    let backend = Backend::with(|_, _, _| {
-        std::thread::park_timeout(Duration::from_secs(3));
-        false
-    });
+    let backend = Backend::stalling(200);
     let timeouts = json!({"request": "500ms", "backendRequest": "200ms"});
     let gateway = gateway(
         &backend,
         timeouts,
-        json!({"attempts": 100, "backoff": "1ms"}),
+        json!({"attempts": 100, "backoff": "0s"}),
     );
     assert_eq!(status(&gateway.request(GET)), 504);
-    assert!(
-        (2..=3).contains(&backend.seen().len()),
-        "{:?}",
-        backend.seen()
-    );
+    block_until("the last try", || backend.seen().len() >= 3);
+    assert_eq!(backend.seen().len(), 3);
 }
 
 #[test]
@@ -415,6 +414,7 @@ pub(super) fn a_partly_sent_body_continues_on_the_next_try() {
 
 #[test]
 pub(super) fn the_access_log_counts_the_tries() {
+    let _running = run_clock();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
@@ -452,20 +452,19 @@ pub(super) fn each_try_has_its_own_timeout_for_100_continue() {
             *tries
         };
         if number == 1 {
-            std::thread::sleep(Duration::from_millis(800));
+            pass(800);
             stream.write_all(BUSY.as_bytes()).unwrap();
             return;
         }
-        stream
-            .set_read_timeout(Some(Duration::from_millis(500)))
-            .unwrap();
+        pass(900);
+        stream.set_nonblocking(true).unwrap();
         reporter.send(stream.read(&mut [0; 1]).is_ok()).unwrap();
         stream.write_all(OK.as_bytes()).unwrap();
     });
     let gateway = gateway(
         &backend,
         json!({}),
-        json!({"codes": [503], "attempts": 1, "backoff": "1ms"}),
+        json!({"codes": [503], "attempts": 1, "backoff": "0s"}),
     );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");

@@ -1,18 +1,20 @@
 //! Tests that the end of a credential ends its streams, and no others.
 
 use std::io::{Read as _, Write as _};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Empty, StreamBody};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::clock::{pass, passing};
 use super::gateway::{Backend, Client, Gateway, block_until, service};
 use super::notation::check;
 use super::tunnels::{ACCEPT, HANDSHAKE, block_on};
 use crate::model::Kind::{Consumer, Policy, Service};
 use crate::model::{CommandBody, Digest, Name, Operation, ResourceKey, Transaction};
+use crate::time;
 
 const CLOSE: &[u8] = b"\x88\x23\x03\xf0the credential is no longer valid";
 /// A binary frame.
@@ -59,7 +61,7 @@ fn rest(mut client: Client) -> Vec<u8> {
 
 #[track_caller]
 pub(super) fn assert_revoked(client: Client) {
-    assert_eq!(rest(client), CLOSE);
+    assert_eq!(passing(|| rest(client)), CLOSE);
 }
 
 fn key(name: &str, secret: &str) -> Value {
@@ -98,7 +100,7 @@ fn each_kind_of_revocation_closes_exactly_its_websockets() {
     let by_password = websocket(&gateway, "Authorization: Basic Ym9iOnNlY3JldA==");
 
     let mut expiring = key("a", "expiring");
-    expiring["expiresAt"] = humantime::format_rfc3339(SystemTime::now() + Duration::from_secs(2))
+    expiring["expiresAt"] = humantime::format_rfc3339(time::wall() + Duration::from_secs(2))
         .to_string()
         .into();
     gateway.put(&[
@@ -148,9 +150,11 @@ fn a_revocation_ends_an_exchange_in_any_state() {
     unfinished.until("half");
     block_until("all requests", || backend.seen().len() == 3);
     gateway.put_yaml(Consumer, "ada", "{}");
+    pass(2_000);
     check(&waiting.response(), r#"401 | "*no longer valid*""#);
     // The backend would echo these bytes if it got them.
     unfinished.send("more");
+    pass(1_000);
     assert_eq!([rest(events), rest(unfinished)], [b"", b""]);
 }
 
@@ -195,6 +199,7 @@ fn a_grpc_stream_ends_with_a_status() {
             .await
             .unwrap();
         gateway.put_yaml(Consumer, "ada", "{}");
+        pass(2_000);
         assert_eq!(
             response.collect().await.unwrap().trailers().unwrap()["grpc-status"],
             "16"

@@ -11,6 +11,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, HandshakeKind, NamedGroup};
 
 use super::authority::{Authority, document};
+use super::clock::pass;
 use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::secure::{self, Client, HTTP1, client_with, issue};
 use super::tls_clients::{asking, gateway};
@@ -194,11 +195,11 @@ fn a_ticket_expires_with_its_client_certificate() {
             .with_label_values(&["client_certificate"])
             .get()
     };
-    // Both certificates expire at the same time, so the test waits only once.
+
     let clients = [true, false].map(|has_tls13| {
         let config = Arc::new(client_with(
             &[HTTP1],
-            Some(&authority.client("web", "spiffe://x/web", 5)),
+            Some(&authority.client("web", "spiffe://x/web", 600)),
             has_tls13,
         ));
         assert_eq!(status(&ask(&gateway, &config, "a.example").1), 200);
@@ -211,13 +212,10 @@ fn a_ticket_expires_with_its_client_certificate() {
             usize::from(kind == Some(HandshakeKind::Resumed) && status(&response) == 200);
         assert!(resumed[index] > 0, "TLS 1.3: {has_tls13}");
     }
+    pass(602_000);
     for (_, config) in clients {
         let before = refused();
-        block_until("the end of the certificate", || {
-            // Pause, because seconds of back-to-back handshakes would use a whole core.
-            std::thread::sleep(std::time::Duration::from_millis(50));
-            ask(&gateway, &config, "a.example").1.is_empty()
-        });
+        assert_eq!(ask(&gateway, &config, "a.example").1, "");
         block_until("the refusal", || refused() > before);
     }
 }

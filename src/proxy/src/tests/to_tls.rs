@@ -6,6 +6,7 @@ macro_rules! to_tls {
     ($( $module:ident { $($test:ident)+ } )+) => {
         $( mod $module { $(
             #[test]
+            #[ignore = "long: .ci/run runs it"]
             fn $test() {
                 super::with_tls_to_backends(super::super::$module::$test);
             }

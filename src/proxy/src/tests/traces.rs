@@ -22,10 +22,12 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
+use super::clock::pass;
 use super::gateway::{Backend, Gateway, OK, block_until, field, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 use crate::observe::{Metrics, RequestSinks, TraceOptions, Traces};
+use crate::time;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";
@@ -149,9 +151,12 @@ fn a_span_describes_a_request_with_its_template_captures() {
     let runtime = runtime();
     let (collector, address) = Collector::start(&runtime);
     let metrics = Metrics::new();
-    let backend = Backend::responding(OK);
+    let backend = Backend::with(|_, _, stream| {
+        pass(250);
+        std::io::Write::write_all(stream, OK.as_bytes()).is_ok()
+    });
     let gateway = gateway(&backend, traces(&runtime, address, 0, &metrics).0);
-    let before = SystemTime::now();
+    let before = time::wall();
     let response = gateway.request(&format!(
         "GET /users/42?secret=1 HTTP/1.1\r\nHost: A.example\r\nX-Request-Id: id1\r\nTraceparent: 00-{TRACE}-{PARENT}-01\r\nTracestate: a=b\r\n\r\n"
     ));
@@ -186,12 +191,12 @@ fn a_span_describes_a_request_with_its_template_captures() {
             && span.start_time_unix_nano < span.end_time_unix_nano,
         "{span:?}"
     );
-    assert!(span.end_time_unix_nano <= nanos(SystemTime::now()));
+    assert!(span.end_time_unix_nano <= nanos(time::wall()));
     let mut found = attributes(&span.attributes);
     assert!(
         found
             .remove("raftgate.upstream_duration")
-            .is_some_and(|seconds| seconds.parse::<f64>().unwrap() > 0.0)
+            .is_some_and(|seconds| seconds == "0.25")
     );
     let endpoint = backend.address.to_string();
     let expected = [

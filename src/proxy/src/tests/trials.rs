@@ -2,11 +2,12 @@
 
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
+use super::clock::pass_until;
 use super::gateway::{Backend, Gateway, block_until, field, route_to, service, status};
 use crate::model::Kind::{Policy, Route, Service};
 use crate::model::access::Credential;
@@ -18,6 +19,7 @@ use crate::model::{
     Stored as _, Timestamp,
 };
 use crate::table::trial::Trial;
+use crate::time;
 use crate::{ListenerOptions, Publisher};
 
 const ID: TrialId = TrialId(7);
@@ -105,11 +107,8 @@ impl Tried {
             gateway.metrics.clone(),
         );
         begin.send(()).unwrap();
-        let trial = gateway
-            .live
-            .trials()
-            .request(ID, slow_after, Instant::now());
-        block_until("the trial's table", || trial.report() != Ok(None));
+        let trial = gateway.live.trials().request(ID, slow_after, time::now());
+        pass_until("the trial's table", || trial.report() != Ok(None));
         Tried {
             gateway,
             states,
@@ -130,7 +129,7 @@ impl Tried {
     /// Sends `count` requests with the `headers` while each group gets half of them.
     fn send(&self, count: usize, target: &str, headers: &str) -> Vec<String> {
         let send = |_| {
-            let now = Instant::now();
+            let now = time::now();
             self.gateway
                 .live
                 .trials()
@@ -149,7 +148,7 @@ impl Tried {
         let mut rounds = 0;
         let mut seen = 0;
         // A body ends after its headers were counted.
-        block_until("the workers' reports", || {
+        pass_until("the workers' reports", || {
             let time = self.trial.report().unwrap().unwrap().0;
             rounds += usize::from(std::mem::replace(&mut seen, time) != time);
             rounds > 2 && groups().iter().map(Counts::requests).sum::<u64>() >= requests
@@ -317,7 +316,7 @@ fn a_websocket_counts_by_its_handshake_and_outlives_the_trial() {
         ],
         &[(Service, "s", service(&[new.address]))],
     );
-    tried.trial.grant(50, u64::MAX, Instant::now());
+    tried.trial.grant(50, u64::MAX, time::now());
     let mut clients = Vec::from_iter((0..30).map(|_| tried.gateway.connect()));
     for client in &mut clients {
         client.send("GET / HTTP/1.1\r\nHost: a.example\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n");
@@ -456,13 +455,17 @@ pub(super) fn late_broken_and_grpc_responses_count_by_their_real_result() {
             ],
             &[(Service, "s", service(&[new.address]))],
         );
-        tried.trial.grant(50, u64::MAX, Instant::now());
+        tried.trial.grant(50, u64::MAX, time::now());
+        let before = old.seen().len();
         // The clients stay connected, so a missing response is counted while it is awaited.
         let mut clients = Vec::from_iter((0..30).map(|_| tried.gateway.connect()));
         for client in &mut clients {
             client.send("GET / HTTP/1.1\r\nHost: a.example\r\nTE: trailers\r\n\r\n");
         }
-        block_until(&format!("only {expected:?}"), || {
+        block_until("the requests", || {
+            old.seen().len() - before + new.connections() >= 30
+        });
+        pass_until(&format!("only {expected:?}"), || {
             let [trial, control] = tried.trial.report().unwrap().unwrap().1.groups;
             trial.requests() + control.requests() == 30 && are_all(&trial, expected)
         });
@@ -529,7 +532,7 @@ fn a_websocket_that_its_backend_drops_is_broken() {
         ],
         &[(Service, "s", service(&[new.address]))],
     );
-    tried.trial.grant(50, u64::MAX, Instant::now());
+    tried.trial.grant(50, u64::MAX, time::now());
     let mut client = tried.gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a.example\r\nCookie: raftgate-trial-00000007=0.50\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n");
     assert!(status(&client.response()) == 101 && client.is_closed());

@@ -15,6 +15,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::{WebSocketStream, accept_async_with_config, client_async_with_config};
 
+use super::clock::passing;
 use super::frames::{Outcome, Wire, head};
 use super::gateway::{
     Backend, Client, Gateway, OK, block_until, field, read_until, route_to, service, status,
@@ -388,7 +389,7 @@ pub(super) fn a_silent_tunnel_ends() {
     let mut client = gateway.connect();
     client.send(HANDSHAKE);
     assert_eq!(status(&client.until("\r\n\r\n")), 101);
-    assert!(client.is_closed());
+    assert!(passing(|| client.is_closed()));
 }
 
 /// The ways to send the body `{}`, each given as headers and the encoded body.
@@ -446,7 +447,7 @@ pub(super) fn an_upgrade_with_a_body_passes() {
         let mut client = gateway.connect();
         client.send(&exec(fields));
         client.send(content);
-        let headers = switched(&mut client);
+        let headers = passing(|| switched(&mut client));
         assert_eq!(
             (status(&headers), field(&headers, "upgrade")),
             (101, Some("tcp")),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
+use super::clock::{pass_until, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, refusing, route_to, service, status};
 use super::retries::{GET, body_of};
 use crate::model::Kind::{Route, Service};
@@ -128,10 +129,10 @@ fn a_silent_endpoint_is_skipped_by_all_workers_until_it_recovers() {
     };
     // Each worker starts at a random endpoint. Repeat until a request hits the silent endpoint and
     // is retried.
-    while attempts(1) == [1] {}
+    passing(|| while attempts(1) == [1] {});
     assert_eq!(attempts(30), [1; 30], "both workers know");
     let back = silent.responding();
-    block_until("a probe finds that it is back", || {
+    pass_until("a probe finds that it is back", || {
         assert_eq!(attempts(1), [1]);
         !back.seen().is_empty()
     });

@@ -8,7 +8,6 @@
 use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
-use std::time::Instant;
 
 use http::StatusCode;
 use raftgate_base::tls::acme::{ALPN_ACME, challenge_config};
@@ -30,6 +29,7 @@ use crate::model::spec::StreamMode;
 use crate::observe::LogThrottle;
 use crate::stream::{self, Client, ClientEnd};
 use crate::table::Snapshot;
+use crate::time;
 
 /// The server names for which a handshake has failed because there is no certificate.
 static UNKNOWN_NAMES: LazyLock<LogThrottle<String>> = LazyLock::new(LogThrottle::default);
@@ -277,7 +277,7 @@ async fn terminate(
     };
     if !has_certificate(&worker.live.load(), name.as_deref()) {
         if let Some(host) = name
-            && let Some(count) = UNKNOWN_NAMES.note(host.clone(), Instant::now())
+            && let Some(count) = UNKNOWN_NAMES.note(host.clone(), time::now())
         {
             let listener = &options.name;
             tracing::warn!(

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 use std::{fmt, fs, io};
 
 use rustls::crypto::{self, CryptoProvider};
@@ -21,6 +22,7 @@ use crate::config::{ClientAuth, ListenerTlsConfig, TlsVersion};
 use crate::model::pem::{self, PemError};
 use crate::model::spec::ListenerRole;
 use crate::table::Live;
+use crate::time;
 use raftgate_base::tls::acme::placeholder;
 
 /// The ALPN identifier (RFC 7301) of HTTP/2.
@@ -257,7 +259,13 @@ impl Tls {
         match (&self.clients, chain) {
             (Some(clients), Some([first, rest @ ..])) => clients
                 .verifier
-                .verify_client_cert(first, rest, UnixTime::now())
+                .verify_client_cert(
+                    first,
+                    rest,
+                    UnixTime::since_unix_epoch(
+                        time::wall().duration_since(UNIX_EPOCH).unwrap_or_default(),
+                    ),
+                )
                 .map(|_| ()),
             (Some(clients), _) if clients.is_required => {
                 Err(rustls::Error::NoCertificatesPresented)

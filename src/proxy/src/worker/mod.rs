@@ -38,6 +38,7 @@ use crate::quic::{self, ports::Part};
 use crate::script::{Runner, STACK_BYTES};
 use crate::table::{Live, OpenListener};
 use crate::table::{Service, Snapshot};
+use crate::time;
 use crate::upstream::balance::Points;
 use crate::upstream::{EndpointRegistry, TlsClients, Upstreams};
 
@@ -112,21 +113,14 @@ pub(super) fn start_worker(setup: Setup) -> io::Result<oneshot::Receiver<()>> {
     let index = setup.index;
     let (end, ended) = oneshot::channel();
     let (started, starting) = std::sync::mpsc::channel();
+    let clock = time::Source::current();
     let run = move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        let built = builder
-            .enable_io()
-            .enable_time()
-            .build_local(tokio::runtime::LocalOptions::default());
-        let runtime = match built {
+        let runtime = match clock.runtime(&mut builder) {
             Ok(runtime) => runtime,
             Err(error) => return drop(started.send(Err(error))),
         };
-        // On Linux this affects only the calling thread. If it fails, the worker keeps its
-        // priority.
-        if let Err(error) = rustix::process::nice(NICENESS) {
-            tracing::debug!(%error, "could not lower the priority of a proxy worker");
-        }
+        raftgate_base::priority::lower(NICENESS);
         drop(started.send(Ok(())));
         runtime.block_on(run_worker(setup));
         drop(end);
@@ -210,7 +204,7 @@ impl Worker {
             logouts: setup.logouts.clone(),
             points: RefCell::new(Points::new(fastrand::u64(..))),
             random: RefCell::new(fastrand::Rng::new()),
-            now: Cell::new(Instant::now()),
+            now: Cell::new(time::now()),
             draining_since: Cell::new(None),
             resting: Cell::new(None),
             connections: RefCell::default(),
@@ -233,7 +227,7 @@ impl Worker {
     /// closes.
     pub(super) fn begin_drain(&self) {
         if !self.is_draining() {
-            self.draining_since.set(Some(Instant::now()));
+            self.draining_since.set(Some(time::now()));
         }
     }
 
@@ -343,7 +337,7 @@ impl Worker {
     }
 
     fn tick(&self) {
-        let now = Instant::now();
+        let now = time::now();
         self.now.set(now);
         self.release_memory(now);
         let draining_since = self.draining_since.get();
@@ -393,6 +387,7 @@ async fn run_worker(setup: Setup) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut ticks = 0_u64;
+    let mut handle = slots.draining.clone();
     loop {
         tokio::select! {
             biased;
@@ -400,13 +395,11 @@ async fn run_worker(setup: Setup) {
                 slots.follow(command);
                 continue;
             }
+            // A drain keeps the sender until the workers stop, so the handle has been dropped.
+            _ = handle.wait_for(|_| false) => return,
             _ = interval.tick() => ticks += 1,
         }
-        // During a drain, the sender is kept until the workers stop. If the sender is gone, the
-        // handle must have been dropped, so stop immediately.
-        if slots.draining.has_changed().is_err() {
-            return;
-        }
+
         if *slots.draining.borrow() {
             worker.begin_drain();
         }
@@ -422,7 +415,7 @@ async fn run_worker(setup: Setup) {
             worker.sweep_middleware();
             worker.check_grants();
             worker.sampler.begin_second();
-            let now = crate::model::Timestamp::of(std::time::SystemTime::now());
+            let now = crate::model::Timestamp::of(time::wall());
             worker
                 .consumer_uses
                 .borrow_mut()

@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use std::hash::BuildHasher as _;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
 
 use foldhash::fast::FixedState;
 use http::Method;
@@ -18,6 +17,7 @@ use crate::model::trial::{Response, Sender};
 use crate::model::{Name, Timestamp};
 use crate::table::impact::{Cohort, Draw, Observation, Shape, Shapes, Source};
 use crate::table::{CompiledRule, Live, Matched, RequestView};
+use crate::time;
 
 /// The number of requests per second that the sample aims at.
 const SAMPLE_RATE: u32 = 20;
@@ -38,6 +38,8 @@ pub(crate) struct Sampler {
     minute: Cell<u8>,
     /// The inverse of the probability that a request is in the sample.
     stride: Cell<u32>,
+    /// The largest stride. It is 1 under test, so that every request is sampled.
+    stride_max: u32,
     /// The requests of this second, and those of them in the sample.
     requests: Cell<u32>,
     sampled: Cell<u32>,
@@ -90,6 +92,11 @@ impl Sampler {
             shapes,
             minute: Cell::new(0),
             stride: Cell::new(1),
+            stride_max: if raftgate_base::testing::is_active() {
+                1
+            } else {
+                u32::MAX
+            },
             requests: Cell::new(0),
             sampled: Cell::new(0),
             rare_left: Cell::new(0),
@@ -105,8 +112,12 @@ impl Sampler {
 
     /// Adapts the sample to the rate of the last second.
     pub(crate) fn begin_second(&self) {
-        self.stride
-            .set(self.requests.take().div_ceil(SAMPLE_RATE).max(1));
+        self.stride.set(
+            self.requests
+                .take()
+                .div_ceil(SAMPLE_RATE)
+                .clamp(1, self.stride_max),
+        );
         self.sampled.set(0);
         self.rare_left.set(RARE_RATE);
         for (sets, rate) in self
@@ -116,7 +127,7 @@ impl Sampler {
         {
             sets.iter().for_each(|left| left.set(rate));
         }
-        let minutes = Timestamp::of(SystemTime::now()).0 / 60_000;
+        let minutes = Timestamp::of(time::wall()).0 / 60_000;
         let minute = if self.shapes.is_enabled() {
             (minutes % 255) as u8 + 1
         } else {
@@ -125,7 +136,7 @@ impl Sampler {
         if self.minute.replace(minute) != minute {
             self.seed.set(self.random.borrow_mut().u64(..));
             self.seen.iter().for_each(|word| word.set(0));
-            self.shapes.expire(Instant::now());
+            self.shapes.expire(time::now());
         }
     }
 
@@ -152,7 +163,8 @@ impl Sampler {
             self.sampled.set(self.sampled.get() + 1);
             // A burst must not be recorded in full until its second ends.
             if self.sampled.get().is_multiple_of(2 * SAMPLE_RATE) {
-                self.stride.set(stride.saturating_mul(2));
+                self.stride
+                    .set(stride.saturating_mul(2).min(self.stride_max));
             }
         }
         let weight = if is_sampled { stride } else { 0 };
@@ -214,7 +226,7 @@ impl Sampler {
                     Cohort::of_connection(listener, host),
                     None,
                     1,
-                    Instant::now(),
+                    time::now(),
                 );
                 observation.outcome.sender = Sender::Gateway;
                 observation.outcome.response = if is_used {
@@ -255,7 +267,7 @@ impl Sampler {
         if shape.source == Source::Backend && !is_of_backend {
             shape.source = Source::Gateway;
         }
-        self.shapes.record(shape, draw, team, Instant::now());
+        self.shapes.record(shape, draw, team, time::now());
     }
 }
 
@@ -265,8 +277,11 @@ mod tests {
 
     fn sampler(is_enabled: bool) -> Sampler {
         let shapes = Arc::new(Shapes::default());
-        shapes.set_enabled(is_enabled, Instant::now());
-        let sampler = Sampler::new(shapes);
+        shapes.set_enabled(is_enabled, time::now());
+        let sampler = Sampler {
+            stride_max: u32::MAX,
+            ..Sampler::new(shapes)
+        };
         sampler.random.borrow_mut().seed(1);
         sampler
     }

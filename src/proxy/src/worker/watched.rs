@@ -16,6 +16,7 @@ use crate::message::grpc;
 use crate::model::trial::{Media, Outcome, Response, Sender};
 use crate::table::RequestView;
 use crate::table::impact::{Observation, Shapes};
+use crate::time;
 
 /// The time after which a request without response headers is counted, unless a trial has its own.
 const MISSING_AFTER: Duration = Duration::from_secs(1);
@@ -38,7 +39,7 @@ impl Watched {
         participant: Option<Participant>,
     ) -> Watched {
         Watched {
-            started: Instant::now(),
+            started: time::now(),
             wants_page: text(request.headers, ACCEPT)
                 .is_some_and(|types| types.contains("text/html")),
             cross_origin: CrossOrigin::of(request),
@@ -57,7 +58,7 @@ impl Watched {
     }
 
     fn is_late(&self) -> bool {
-        self.started.elapsed()
+        time::since(self.started)
             >= self
                 .participant
                 .as_ref()
@@ -88,7 +89,7 @@ impl Watched {
 
     /// Replaces the request's result.
     pub(crate) fn note(&self, response: Response) {
-        let delay = Outcome::delay_of(self.started.elapsed());
+        let delay = Outcome::delay_of(time::since(self.started));
         self.count(Outcome {
             response,
             ..self.outcome.get().unwrap_or(Outcome {
@@ -124,7 +125,7 @@ impl Watched {
             response: Response::of(status, self.is_late()),
             sender,
             media,
-            delay: Outcome::delay_of(self.started.elapsed()),
+            delay: Outcome::delay_of(time::since(self.started)),
             is_unshared: status < 300
                 && self
                     .cross_origin

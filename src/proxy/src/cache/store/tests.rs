@@ -1,6 +1,6 @@
 //! Tests which entries a full store keeps.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use http::{HeaderMap, Response, StatusCode};
 
@@ -10,6 +10,7 @@ use crate::cache::rules::Terms;
 use crate::model::Name;
 use crate::model::spec::CacheSettings;
 use crate::policy::Audience;
+use crate::time;
 
 const MIB: usize = 1024 * 1024;
 
@@ -43,13 +44,13 @@ fn request(store: &Store, owner: &str, number: usize, size: usize) -> bool {
         &headers,
         Audience::Anonymous,
         &settings,
-        SystemTime::now(),
+        time::wall(),
     );
     let origin = Origin {
         owner: &team(owner),
         context: b"",
         headers: &headers,
-        requested_at: Instant::now(),
+        requested_at: time::now(),
         status_version: 0,
     };
     let mut entry = Entry::new(&Response::new(()), terms.unwrap(), &origin);

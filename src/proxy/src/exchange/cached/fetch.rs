@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{
@@ -30,6 +30,7 @@ use crate::model::spec::KeySettings;
 use crate::observe::KnownBug;
 use crate::policy::Audience;
 use crate::table::Matched;
+use crate::time;
 use crate::upstream::RequestBody;
 
 /// The time limit for the headers of a response that no client waits for.
@@ -91,7 +92,7 @@ impl Fetch<'_> {
             owner: &owner,
             context: &self.lookup.context,
             headers: &headers,
-            requested_at: Instant::now(),
+            requested_at: time::now(),
             status_version: self.matched.snapshot.status().version(),
         };
         let is_conditional = may_store && self.add_conditions(&mut request);
@@ -243,7 +244,7 @@ impl Fetch<'_> {
             head.headers(),
             lookup.audience,
             &lookup.settings,
-            SystemTime::now(),
+            time::wall(),
         )?;
         if lookup.varies_by_caller(&terms.vary) {
             terms.sharing = Sharing::Caller;
@@ -330,8 +331,7 @@ pub(super) fn whole_range(size: u64) -> Option<HeaderValue> {
 }
 
 fn now() -> HeaderValue {
-    HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now()))
-        .expect("a date is a valid value")
+    HeaderValue::try_from(httpdate::fmt_http_date(time::wall())).expect("a date is a valid value")
 }
 
 /// Returns the headers of an entry after a 304.

@@ -1,13 +1,13 @@
 //! Builds the entry of an exchange for the access log, tails and traces.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use super::{ExchangeRecord, LogFields};
 use crate::message::protocol::Protocol;
 use crate::model::client_info;
 use crate::observe::{AccessEntry, AccessOptions, Span};
 use crate::table::Service;
+use crate::time;
 
 impl ExchangeRecord {
     /// Writes the request to the access log, to the tails that want it and, if it is sampled, to its
@@ -36,7 +36,7 @@ impl ExchangeRecord {
             (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
         {
             let scheme = client_info::scheme(self.connection.secured().is_some());
-            let ended = SystemTime::now();
+            let ended = time::wall();
             let version = entry.protocol.trim_start_matches("HTTP/");
             traces.record(Span {
                 trace,
@@ -57,7 +57,7 @@ impl ExchangeRecord {
     fn entry(&mut self, log: LogFields, duration: f64) -> AccessEntry {
         let name_of = |service: &Arc<Service>| service.id.name.as_str().to_owned();
         AccessEntry {
-            time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            time: humantime::format_rfc3339_millis(time::wall()).to_string(),
             node: (self.connection.worker().metrics.node_id.get()).cast_unsigned(),
             request_id: String::from_utf8_lossy(self.request_id().as_bytes()).into_owned(),
             trace_id: log.trace_id,

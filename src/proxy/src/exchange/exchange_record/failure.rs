@@ -1,11 +1,11 @@
 //! Keeps the few facts that describe a request if it fails.
 
 use std::rc::Rc;
-use std::time::{Instant, SystemTime};
 
 use super::ExchangeRecord;
 use crate::model::Timestamp;
 use crate::observe::{ErrorExample, ErrorKind};
+use crate::time;
 use crate::upstream::Endpoint;
 
 const TARGET_BYTES_MAX: usize = 128;
@@ -65,7 +65,7 @@ impl ExchangeRecord {
                 ""
             };
             ErrorExample {
-                at: Timestamp::of(SystemTime::now()),
+                at: Timestamp::of(time::wall()),
                 request: format!("{} {target}{rest}", self.method),
                 endpoint: facts
                     .endpoint
@@ -77,6 +77,6 @@ impl ExchangeRecord {
             }
         };
         let metrics = &self.connection.worker().metrics;
-        metrics.note_error_response(kind, revision, Instant::now(), example);
+        metrics.note_error_response(kind, revision, time::now(), example);
     }
 }

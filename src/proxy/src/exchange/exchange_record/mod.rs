@@ -30,6 +30,7 @@ use crate::model::{Name, Revision};
 use crate::observe::{AccessOptions, Completed, LogThrottle, Trace};
 use crate::policy::{Caller, Refusal, Section, client_address};
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
+use crate::time;
 use crate::upstream::{Admission, ClientBody, Endpoint, InFlight};
 use crate::worker::sampler::PendingShape;
 use crate::worker::trials::Part;
@@ -148,7 +149,7 @@ impl ExchangeRecord {
             })
         });
         Box::new(ExchangeRecord {
-            started: Instant::now(),
+            started: time::now(),
             method: method_label(request.method()),
             status: StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
             rule: None,
@@ -388,7 +389,7 @@ impl ExchangeRecord {
 
     /// Records the time from `sent_at` until the backend's response headers arrived.
     pub(crate) fn note_upstream(&mut self, sent_at: Instant) {
-        let seconds = sent_at.elapsed().as_secs_f64();
+        let seconds = time::since(sent_at).as_secs_f64();
         self.connection
             .worker()
             .metrics
@@ -458,7 +459,7 @@ impl ExchangeRecord {
         let Some(service) = self.service.as_ref().map(|service| &service.id.name) else {
             return;
         };
-        if let Some(times) = LOGGED.note(service.clone(), Instant::now()) {
+        if let Some(times) = LOGGED.note(service.clone(), time::now()) {
             tracing::warn!(%service, cause, times, "a backend's response was refused");
         }
     }
@@ -575,7 +576,7 @@ impl Drop for ExchangeRecord {
         }
         let connection = Rc::clone(&self.connection);
         let worker = connection.worker();
-        let duration = self.started.elapsed().as_secs_f64();
+        let duration = time::since(self.started).as_secs_f64();
         worker.metrics.requests_active.dec();
         if self.is_background {
             return;

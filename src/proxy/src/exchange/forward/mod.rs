@@ -9,7 +9,7 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response, StatusCode};
@@ -25,6 +25,7 @@ use crate::message::headers;
 use crate::message::upgrade::Upgrade;
 use crate::model::Name;
 use crate::model::spec::Rule;
+use crate::time;
 use crate::upstream::{
     Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendFailure,
     UpstreamBody, Upstreams,
@@ -227,7 +228,7 @@ impl Attempts<'_> {
         record: &mut ExchangeRecord,
     ) -> Result<Step, ProxyError> {
         let progress = request.body().progress();
-        let attempt_started = Instant::now();
+        let attempt_started = time::now();
         let deadline = earlier(
             self.total,
             self.rule
@@ -344,7 +345,7 @@ impl Attempts<'_> {
 
     /// Returns true if an attempt has passed a deadline that the service's owner did not choose.
     fn is_guests_timeout(&self, deadline: Option<Instant>) -> bool {
-        let is_late = deadline.is_some_and(|it| it <= Instant::now());
+        let is_late = deadline.is_some_and(|it| it <= time::now());
         let is_idle = self.connection.is_stalled() && self.backend.has_idle_timeout();
         (is_late || is_idle) && self.backend.guest().is_some()
     }
@@ -432,12 +433,11 @@ impl Attempts<'_> {
         {
             return Err(ProxyError::not_upgraded(name, response.status()));
         }
-        self.retries
-            .note_pause(&response, Instant::now, SystemTime::now);
+        self.retries.note_pause(&response, time::now, time::wall);
         let random = || self.connection.worker().random();
         match self
             .retries
-            .after_response(response.status(), failed_request, Instant::now, random)
+            .after_response(response.status(), failed_request, time::now, random)
         {
             Decision::NoRetry => Ok(Step::Responded((response, deadline))),
             Decision::OutOfTime if self.backend.fails_over_on(response.status()) => {
@@ -456,7 +456,7 @@ impl Attempts<'_> {
     /// policy.
     fn may_try_another_endpoint(&self) -> bool {
         self.connect_timeouts < CONNECT_TIMEOUTS_MAX
-            && self.total.is_none_or(|total| Instant::now() < total)
+            && self.total.is_none_or(|total| time::now() < total)
     }
 
     /// Records why an attempt failed. Returns an error if the client caused the failure.
@@ -487,7 +487,7 @@ impl Attempts<'_> {
         let random = || self.connection.worker().random();
         let decision =
             self.retries
-                .after_failure(failure.delivery(), failed_request, Instant::now(), random);
+                .after_failure(failure.delivery(), failed_request, time::now(), random);
         self.decided(decision, failure).map(Step::Again)
     }
 
@@ -500,7 +500,7 @@ impl Attempts<'_> {
         let random = || self.connection.worker().random();
         let decision =
             self.retries
-                .after_no_connection(failure.delivery(), request, Instant::now(), random);
+                .after_no_connection(failure.delivery(), request, time::now(), random);
         // A connect failure does not mean that pooled connections are stale.
         self.decided(decision, failure).map(|next| Next {
             may_reuse: true,
@@ -536,7 +536,7 @@ impl Attempts<'_> {
         let random = || self.connection.worker().random();
         match self
             .retries
-            .after_failure(Delivery::Unknown, failed_request, Instant::now(), random)
+            .after_failure(Delivery::Unknown, failed_request, time::now(), random)
         {
             Decision::Again(next) => Ok(Step::Again(Next {
                 may_reuse: next.may_reuse || is_unsent,
@@ -571,7 +571,7 @@ fn timeout_error(
         return error;
     }
     let is_awaited = progress.is_some_and(|progress| progress.state() == BodyState::Awaited);
-    match total.is_some_and(|total| Instant::now() >= total) {
+    match total.is_some_and(|total| time::now() >= total) {
         _ if !is_awaited => ProxyError::response_timeout(name),
         true => ProxyError::request_incomplete(),
         false => ProxyError::request_timeout(),

@@ -13,6 +13,7 @@ use http_body::Body as _;
 
 use crate::message::grpc::GRPC_STATUS;
 use crate::table::{Service, Snapshot};
+use crate::time;
 use crate::upstream::{BodyProgress, BodyState, Endpoint, SendFailure, UpstreamBody, Upstreams};
 use crate::wire::Trailers;
 use crate::worker::Worker;
@@ -52,14 +53,14 @@ impl ClientInfluence<'_> {
 
     fn is_past_deadline(&self) -> bool {
         self.deadline
-            .is_some_and(|deadline| Instant::now() + TIMER_SLACK >= deadline)
+            .is_some_and(|deadline| time::now() + TIMER_SLACK >= deadline)
     }
 
     /// Returns true if an error response may be the backend's reaction to the client.
     fn explains_response(&self) -> bool {
         let is_of_upload = match self.upload() {
             BodyState::Broken | BodyState::TooLarge => true,
-            BodyState::Started | BodyState::Awaited => self.started.elapsed() >= UPLOAD_GRACE,
+            BodyState::Started | BodyState::Awaited => time::since(self.started) >= UPLOAD_GRACE,
             BodyState::Unstarted | BodyState::Complete | BodyState::Lagged => false,
         };
         is_of_upload || self.is_past_deadline()
@@ -90,7 +91,7 @@ impl ClientInfluence<'_> {
 /// Returns true if the service had at least half of the time since `started` to respond. Otherwise
 /// a timeout is more likely due to the upload, queueing or earlier attempts.
 pub(crate) fn had_enough_time(since: Instant, started: Instant) -> bool {
-    2 * since.elapsed() >= started.elapsed()
+    2 * time::since(since) >= time::since(started)
 }
 
 /// Returns true for server errors that any client can provoke through its choice of method or HTTP

@@ -468,7 +468,7 @@ mod tests {
 
     #[test]
     fn without_a_policy_only_safe_failures_are_retried() {
-        let now = Instant::now();
+        let now = crate::time::now();
         for (method, delivery, expected) in [
             (Method::GET, Delivery::Closed, true),
             (Method::PUT, Delivery::Closed, true),
@@ -546,7 +546,7 @@ mod tests {
     #[test]
     fn codes_count_for_every_method_and_failures_for_idempotent_ones() {
         let policy = policy(&[503], 2);
-        let now = Instant::now();
+        let now = crate::time::now();
         for (method, status, expected) in [
             (Method::GET, 503, true),
             (Method::POST, 503, true),
@@ -597,7 +597,7 @@ mod tests {
     #[test]
     fn attempts_and_the_deadline_limit_retries() {
         let policy = policy(&[503], 2);
-        let now = Instant::now();
+        let now = crate::time::now();
         let mut retries = Retries::new(Some(&policy), None, false);
         for expected in [true, true, false] {
             let failed_request = exposed(&retries, Method::GET);

@@ -12,7 +12,6 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::hash::Hasher as _;
 use std::rc::Rc;
-use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -29,6 +28,7 @@ use crate::model::{Name, Timestamp};
 use crate::policy::{cookie_value, cookie_values};
 use crate::table::Matched;
 use crate::table::decision::Target;
+use crate::time;
 use crate::upstream::Endpoint;
 
 /// The number of cookies with the session's name that are tried. Several paths can each have one.
@@ -367,7 +367,7 @@ impl Signer<'_> {
 }
 
 fn unix_seconds() -> u64 {
-    Timestamp::of(SystemTime::now()).0 / 1000
+    Timestamp::of(time::wall()).0 / 1000
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Computes the variables of header templates and of consistent hashing.
 
 use std::borrow::Cow;
-use std::time::SystemTime;
 
 use http::header::COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue, request};
@@ -17,6 +16,7 @@ use crate::model::Timestamp;
 use crate::model::spec::{self, Filter, HeaderModifier, HeaderTemplate, TemplatePart, Variable};
 use crate::policy::{client_address, cookie_values, parameter_value};
 use crate::table::Matched;
+use crate::time;
 
 /// The maximum size of a computed header. A template could otherwise multiply a client's input.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
@@ -54,7 +54,7 @@ impl<'a> Variables<'a> {
             Variable::Host => borrowed(self.admitted.authority.host()),
             Variable::Path => borrowed(self.admitted.path.of(&head.uri)),
             Variable::RequestId => Cow::Owned(self.record.request_id().as_bytes().to_vec()),
-            Variable::UnixMillis => owned(Timestamp::of(SystemTime::now()).0.to_string()),
+            Variable::UnixMillis => owned(Timestamp::of(time::wall()).0.to_string()),
             Variable::Consumer => {
                 borrowed(callers.find_map(|it| it.consumer.as_ref())?.name.as_str())
             }

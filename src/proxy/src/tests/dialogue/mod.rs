@@ -6,6 +6,7 @@
 //! ```text
 //! REQUEST => EXPECTED       Sends a request. See `notation` for both parts.
 //! eventually REQUEST => ..  Repeats the request until the expectations are met.
+//! waiting REQUEST => ..     Lets time pass during the request, for a timeout or a retry.
 //! s< RESPONSE               Sets the response of service `s`, or with `t<` of service `t`. The
 //!                           default body is the request's number. It can be `closes` or `stalls`.
 //! put KIND NAME YAML        Writes a resource.
@@ -45,13 +46,14 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::gateway::{Backend, Gateway, block_until, field, service};
+use super::gateway::{Backend, Gateway, field, service};
 use super::http3::is_relayed;
 use super::node::{sealed, yaml};
 use super::notation::{Parts, items, meets};
 use super::sessions::enable_sessions;
 use crate::ListenerOptions;
 use crate::model::Kind;
+use crate::tests::clock::{pass, pass_until, passing};
 
 #[test]
 pub(super) fn the_cache_stores_and_renews_responses() {
@@ -265,7 +267,8 @@ impl Case<'_> {
                 let seconds = rest.parse().unwrap();
                 self.gateway.renew_lease(first.parse().unwrap(), seconds);
             }
-            "metric" => block_until(arguments, || self.gateway.has_metric(arguments)),
+            "waiting" => return passing(|| self.exchange(arguments)),
+            "metric" => pass_until(arguments, || self.gateway.has_metric(arguments)),
             "file" => fs::write(self.path(first), rest).unwrap(),
             "link" => {
                 let path = self.path(first);
@@ -288,6 +291,7 @@ impl Case<'_> {
                 let deadline = Deadline::default();
                 while let Err(failure) = self.exchange(arguments) {
                     deadline.pause_thread(failure);
+                    pass(100);
                 }
             }
             _ => return self.exchange(&statement),

@@ -1,6 +1,7 @@
 //! Tests the trailers of responses, and gRPC calls that depend on them.
 
 use super::*;
+use crate::tests::clock::pass;
 
 #[test]
 fn grpc_trailers_reach_an_http1_client_that_accepts_them() {
@@ -64,6 +65,7 @@ fn a_call_that_times_out_after_its_response_began_gets_a_grpc_status() {
             .send_request(get("/"))
             .await
             .unwrap();
+        pass(300);
         let collected = response.into_body().collect().await.unwrap();
         let status = collected
             .trailers()
@@ -85,9 +87,13 @@ fn a_call_that_times_out_after_its_response_began_gets_a_grpc_status() {
     // If an HTTP/1.1 client does not accept trailers, the response is aborted instead.
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    client.until("\x01x");
+    pass(300);
     assert!(!client.until("never").ends_with("0\r\n\r\n"));
     client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nConnection: TE\r\n\r\n");
+    client.until("\x01x");
+    pass(300);
     let response = client.until("\r\n0\r\n") + &client.until("\r\n\r\n");
     assert!(
         response.contains("\r\n0\r\ngrpc-status: 4\r\n"),

@@ -22,6 +22,7 @@ use super::gateway::{
 use super::http2::{block_on, connect, get, h2c, next_head};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
+use crate::tests::clock::{pass, pass_until};
 
 /// Starts a backend that replies to each request with the frames built for its stream ID.
 pub(super) fn backend(response: impl Fn(u32) -> Vec<u8> + Send + Sync + 'static) -> SocketAddr {
@@ -531,6 +532,8 @@ fn a_reset_response_is_complete_only_if_it_ended_before_the_reset() {
 #[test]
 fn rapid_resets_of_one_client_do_not_close_a_shared_backend_connection() {
     let (arrival, arrivals) = std::sync::mpsc::channel();
+    let flood = Arc::new(std::sync::Barrier::new(6));
+    let flooded = Arc::clone(&flood);
     let slow = Backend::raw(move |mut stream| {
         let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         if !head.contains("/slow") {
@@ -539,10 +542,10 @@ fn rapid_resets_of_one_client_do_not_close_a_shared_backend_connection() {
             return;
         }
         arrival.send(()).unwrap();
+        flooded.wait();
         let pieces = std::iter::repeat_n(&b"1\r\nx\r\n"[..], 30);
         let begin = &b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"[..];
         for piece in [begin].into_iter().chain(pieces).chain([&b"0\r\n\r\n"[..]]) {
-            std::thread::sleep(Duration::from_millis(30));
             if stream.write_all(piece).is_err() {
                 return;
             }
@@ -574,10 +577,14 @@ fn rapid_resets_of_one_client_do_not_close_a_shared_backend_connection() {
     for pause in 1..=10 {
         let mut wire = Wire::open(gateway.address);
         wire.send(&requests);
-        std::thread::sleep(Duration::from_millis(pause));
+        block_until("the requests", || {
+            gateway.metrics.requests_active.get() >= 100
+        });
+        pass(pause);
         wire.send(&taken_back);
-        std::thread::sleep(Duration::from_millis(30));
+        pass_until("their end", || gateway.metrics.requests_active.get() <= 5);
     }
+    flood.wait();
     for client in &mut others {
         let response = client.response();
         assert_eq!(response.matches("1\r\nx\r\n").count(), 30, "{response}");

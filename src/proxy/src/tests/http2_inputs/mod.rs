@@ -13,8 +13,9 @@ use super::frames::{
     PRIORITY, PUSH_PROMISE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get, head,
     string,
 };
-use super::gateway::{Backend, Gateway, OK, block_until};
+use super::gateway::{Backend, Gateway, OK};
 use crate::ListenerOptions;
+use crate::tests::clock::pass_until;
 use Outcome::{GoAway, Nothing, Reset, Status};
 
 /// The maximum number of times a case is run if its GOAWAY is lost.
@@ -504,7 +505,7 @@ fn a_slow_header_block_times_out() {
                 .with_label_values(&["header_read_timeout"])
                 .get()
         };
-        block_until("the end of the connection", || ended() == 1);
+        pass_until("the end of the connection", || ended() == 1);
         assert_eq!(wire.outcome(STREAM), Nothing);
     }
 }

@@ -12,8 +12,9 @@ use super::{bound, gateway, https, role, serving, with_http3};
 use crate::ListenerOptions;
 use crate::connection::http3::frames::{Code, DATA, GOAWAY};
 use crate::table::UdpState;
+use crate::tests::clock::{pass, pass_until, run_clock};
 use crate::tests::frames::Outcome::{self, Status};
-use crate::tests::gateway::{Backend, Gateway, OK, block_until, field};
+use crate::tests::gateway::{Backend, Gateway, OK, field};
 use crate::tests::http2::block_on;
 use crate::tests::secure;
 
@@ -110,7 +111,7 @@ fn the_offer_names_the_clients_port_and_is_made_only_while_udp_is_bound() {
 
     gateway.set_listener(&https(), false);
     assert_eq!(offer(&gateway, "a.example").unwrap(), "own");
-    block_until("a free port", || UdpSocket::bind(gateway.address).is_ok());
+    pass_until("a free port", || UdpSocket::bind(gateway.address).is_ok());
 }
 
 #[test]
@@ -151,8 +152,12 @@ fn a_drain_delivers_the_responses_in_flight_and_accepts_no_more() {
         let (_, mut first) = client.begin(&request("GET", "/", &[])).await.unwrap();
         until("the request", || backend.seen().len() == 1).await;
         let drained = tokio::spawn(gateway.handle.take().unwrap().drain());
+        tokio::task::yield_now().await;
+        pass(200);
         assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, id)) if id.len() == 8));
         let (_, mut second) = client.begin(&request("GET", "/", &[])).await.unwrap();
+        until("the second request", || backend.seen().len() == 2).await;
+        pass(1_000);
         assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, id)) if *id == [8]));
         assert_eq!(
             client.get("/").await,
@@ -168,6 +173,7 @@ fn a_drain_delivers_the_responses_in_flight_and_accepts_no_more() {
             (first.outcome().await, second.outcome().await),
             (Status(200), Status(200))
         );
+        let _running = run_clock();
         assert_eq!(
             closed(client.quic.closed().await),
             Outcome::GoAway(Code::NoError as u32)
@@ -188,6 +194,8 @@ fn changes_of_the_listener_keep_the_port_and_the_requests_in_flight() {
         for number in 0..100 {
             gateway.set_listener(&https(), number % 2 == 1);
         }
+        gateway.handle.as_ref().unwrap().changes_applied().await;
+        pass(200);
         assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, _))));
         (0..2).for_each(|_| go.send(()).unwrap());
         assert_eq!(
@@ -216,6 +224,8 @@ fn an_idle_connection_gets_goaway_and_a_stalled_upload_408() {
         ]
         .concat();
         let (_sending, mut receiver) = client.begin(&part).await.unwrap();
+        until("the request", || gateway.metrics.requests_active.get() == 1).await;
+        pass(700);
         assert_eq!(receiver.outcome().await, Status(408));
         client
             .control
@@ -223,7 +233,13 @@ fn an_idle_connection_gets_goaway_and_a_stalled_upload_408() {
             .await
             .unwrap();
         let mut control = client.gateways_control().await;
+        until("the timeout", || {
+            pass(100);
+            gateway.has_metric(r#"raftgate_connections_ended_total{reason="idle_timeout"} 1"#)
+        })
+        .await;
         assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, _))));
+        let _running = run_clock();
         assert_eq!(
             closed(client.quic.closed().await),
             Outcome::GoAway(Code::NoError as u32)
@@ -238,6 +254,7 @@ fn a_client_that_accepts_no_goaway_cannot_keep_its_former_listener() {
         let client = Client::without_control_stream(gateway.address).await;
         assert_eq!(client.get("/").await, Status(200));
         gateway.set_listener(&https(), true);
+        let _running = run_clock();
         while client.get("/").await == Status(200) {}
         assert_eq!(
             closed(client.quic.closed().await),
@@ -319,10 +336,12 @@ fn an_empty_request_has_a_length_and_a_refused_upload_is_read_to_its_end() {
         );
         let (mut sending, mut receiver) =
             client.begin(&request("POST", "/%00", &[])).await.unwrap();
+        sending.write_all(&frame(DATA, &[0])).await.unwrap();
         assert_eq!(receiver.outcome().await, Status(400));
-        let mut pace = tokio::time::interval(Duration::from_millis(100));
         for _ in 0..30 {
-            pace.tick().await;
+            // A round trip shows that the gateway has received the earlier bytes.
+            assert_eq!(client.get("/%00").await, Status(400));
+            pass(100);
             sending.write_all(&frame(DATA, &[0; 1000])).await.unwrap();
         }
     });

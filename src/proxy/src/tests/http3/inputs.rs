@@ -7,6 +7,7 @@ use super::client::{Client, closed, endpoint, frame, request, tls};
 use super::{bound, gateway, https, serving};
 use crate::ListenerOptions;
 use crate::connection::http3::frames::{Code, DATA, GOAWAY, HEADERS, RESERVED, SETTINGS, start};
+use crate::tests::clock::run_clock;
 use crate::tests::frames::Outcome::{self, Status};
 use crate::tests::gateway::{Backend, OK, read_until};
 use crate::tests::http2::block_on;
@@ -162,7 +163,9 @@ fn slow_headers_end_only_their_stream() {
     block_on(async {
         let client = Client::connect(gateway.address).await;
         let (_sending, mut receiver) = client.begin(&request("GET", "/", &[])[..5]).await.unwrap();
+        let running = run_clock();
         assert_eq!(receiver.outcome().await, reset(Code::InternalError));
+        drop(running);
         assert_eq!(client.get("/").await, Status(200));
     });
 }

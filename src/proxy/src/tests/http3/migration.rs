@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::client::Client;
 use crate::model::Kind::Policy;
+use crate::tests::clock::run_clock;
 use crate::tests::frames::Outcome::Status;
 use crate::tests::gateway::{Backend, Gateway, OK, field};
 use crate::tests::http2::block_on;
@@ -28,6 +29,7 @@ fn the_new_address_counts() {
     block_on(async {
         let client = Client::connect(gateway.address).await;
         assert_eq!(client.get("/").await, Status(403));
+        let _running = run_clock();
         for (address, status) in [("127.0.0.2:0", 200), ("127.0.0.3:0", 403)] {
             client
                 .endpoint
@@ -78,6 +80,7 @@ fn an_address_at_which_the_client_receives_nothing_does_not_count() {
         });
         let client = Client::connect(address).await;
         assert_eq!(client.get("/").await, Status(403));
+        let _running = run_clock();
         is_forging.store(true, Ordering::SeqCst);
         assert_eq!(client.get("/").await, Status(403));
     });

@@ -6,6 +6,7 @@ macro_rules! over_http3 {
     ($( $module:ident { $($test:ident)+ } )+) => {
         $( mod $module { $(
             #[test]
+            #[ignore = "long: .ci/run runs it"]
             fn $test() {
                 super::super::IS_RELAYED.set(true);
                 crate::tests::$module::$test();

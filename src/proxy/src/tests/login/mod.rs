@@ -5,8 +5,6 @@ mod renewals;
 mod sessions;
 mod site;
 
-use std::time::Duration;
-
 use aws_lc_rs::signature::Ed25519KeyPair;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -16,6 +14,7 @@ use sha2::{Digest as _, Sha256};
 use self::site::{Attempt, BROWSER, Site, cookies, form, jar};
 use super::gateway::{Backend, Gateway, OK, block_until};
 use super::notation::{body, check, values};
+use crate::tests::clock::pass;
 
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Lax";
 const USER_HEADER: &str = "claimHeaders: {X-User: email}";
@@ -445,7 +444,7 @@ pub(super) fn a_login_waits_for_keys_that_arrive_slowly() {
         block_until("the request for keys", || {
             site.gateway.issuer_keys.take_asked().contains(source)
         });
-        std::thread::sleep(Duration::from_millis(1500));
+        pass(1500);
         site.provide_keys();
         check(&response.join().unwrap(), "302");
     });

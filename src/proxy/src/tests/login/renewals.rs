@@ -4,6 +4,7 @@ use super::site::{BROWSER, Site, cookies, form, jar, opaque};
 use crate::model::CommandBody;
 use crate::model::Kind::{Route, Service};
 use crate::model::limits::EXPIRY_LEVEL;
+use crate::tests::clock::{pass, pass_until, passing};
 use crate::tests::gateway::{Backend, OK, block_until, service, status};
 use crate::tests::notation::{body, check};
 
@@ -13,7 +14,7 @@ const FORWARDING: &str = "{renewal: {}, forwardAccessToken: true}";
 /// Repeats a request until it causes a call to the provider, and returns that response.
 fn visit_until_renewal(site: &Site, cookie: &str) -> String {
     let (before, mut response) = (site.calls("/token"), String::new());
-    block_until("a renewal", || {
+    pass_until("a renewal", || {
         response = site.visit(cookie);
         site.calls("/token") > before
     });
@@ -101,7 +102,7 @@ fn a_session_without_its_own_refresh_token_ends_at_its_renewal() {
             .contains("no refresh token")
     );
     for cookie in [mixed, tokenless] {
-        block_until("the end", || status(&site.visit(&cookie)) == 401);
+        pass_until("the end", || status(&site.visit(&cookie)) == 401);
     }
     assert_eq!(site.calls("/token"), 3);
 }
@@ -113,6 +114,7 @@ fn parallel_and_late_requests_share_one_call() {
     site.tokens = "{refresh_token: first-refresh, expires_in: 1}".to_owned();
     let cookie = site.session("{}");
     site.renew_with("{}", "expires_in: 300");
+    pass(1_000);
     std::thread::scope(|scope| {
         for _ in 0..20 {
             scope.spawn(|| {
@@ -286,12 +288,13 @@ fn a_slow_response_does_not_bring_back_a_session_after_its_logout() {
 #[test]
 fn a_token_without_a_stated_lifetime_ends_with_its_own_expiry() {
     let mut site = Site::start(FORWARDING);
-    let end = raftgate_base::clock::now().0 / 1000 + 3;
+    let end = raftgate_base::clock::now().0 / 1000 + 60;
     site.tokens = format!(
         "{{refresh_token: r, access_token: {}}}",
         site.token(None, &format!("exp: {end}"))
     );
     let cookie = site.session("{}");
+    pass(60_000);
     site.set_response("/token", 400, r#"{"error": "temporarily_unavailable"}"#);
     check(&visit_until_renewal(&site, &cookie), "503");
     site.set_response("/token", 403, "<html>");
@@ -335,7 +338,10 @@ fn a_spent_token_is_not_sent_again_if_the_browser_or_the_provider_is_late() {
     let first = site.session("{}");
     site.renew_with("{}", "refresh_token: second");
     let stalled = site.responses.lock().unwrap();
-    check(&visit_until_renewal(&site, &first), "200 | -set-cookie");
+    check(
+        &passing(|| visit_until_renewal(&site, &first)),
+        "200 | -set-cookie",
+    );
     drop(stalled);
     let mut second = String::new();
     block_until("the late result", || {
@@ -343,6 +349,7 @@ fn a_spent_token_is_not_sent_again_if_the_browser_or_the_provider_is_late() {
         !second.is_empty()
     });
     site.renew_with("{}", "refresh_token: third");
+    pass(10_000);
     check(&visit_until_renewal(&site, &second), "200");
     assert_eq!(sent_token(&site), "second");
     check(&visit_until_renewal(&site, &first), "200");

@@ -1,12 +1,12 @@
 //! Tests what a session allows, and how it ends.
 
-use std::time::Instant;
-
 use super::site::{Attempt, BROWSER, Site, cookies, jar};
 use super::{ATTRIBUTES, USER_HEADER};
 use crate::model::Kind::{Policy, Route};
-use crate::tests::gateway::{block_until, status};
+use crate::tests::clock::pass;
+use crate::tests::gateway::block_until;
 use crate::tests::notation::check;
+use crate::time;
 
 /// A policy's section that passes the session's claims to the application.
 const SHOW_CLAIMS: &str = r#"script: {source: 'function envoy_on_request(h)
@@ -65,7 +65,9 @@ fn a_session_ends_with_the_shorter_of_its_own_and_the_current_lifetime() {
     site.configure("staff", "sessionLifetime: 1s", "{}");
     let short = site.session("{}");
     site.configure("staff", "sessionLifetime: 1h", "{}");
-    block_until("the end", || status(&site.visit(&short)) == 401);
+    check(&site.visit(&short), "200");
+    pass(1_000);
+    check(&site.visit(&short), "401");
     check(&site.visit(&long), "200");
     site.configure("staff", "sessionLifetime: 1s", "{}");
     check(&site.visit(&long), "401");
@@ -287,7 +289,7 @@ fn only_admins_see_why_a_user_is_not_allowed() {
         let recent = || {
             site.gateway
                 .metrics
-                .error_groups(&Default::default(), Instant::now())
+                .error_groups(&Default::default(), time::now())
         };
         block_until("the record", || !recent().is_empty());
         let detail = &recent()[0].examples[0].detail;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
@@ -16,9 +15,11 @@ use crate::model::CommandBody;
 use crate::model::Kind::{Policy, Route, Service};
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::policy::{KeySet, Provider};
+use crate::tests::clock::pass;
 use crate::tests::gateway::{Backend, Gateway, OK, field, service};
 use crate::tests::node::{sealed, yaml};
 use crate::tests::notation::{check, values};
+use crate::time;
 
 /// A browser's navigation, without its request line.
 pub(super) const BROWSER: &str = "Host: localhost | Accept: text/html";
@@ -124,7 +125,7 @@ impl Site {
         let point = URL_SAFE_NO_PAD.encode(self.key.public_key());
         let keys = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": point}]}).to_string();
         for (_, login) in self.gateway.live.load().logins() {
-            let set = KeySet::parse(keys.as_bytes(), SystemTime::now()).unwrap();
+            let set = KeySet::parse(keys.as_bytes(), time::wall()).unwrap();
             let set = set.with_provider(Some(self.endpoints.clone()));
             self.gateway.issuer_keys.set(login.tokens.keys.clone(), set);
         }
@@ -201,6 +202,8 @@ impl Site {
     /// Logs in, and returns the session's cookies.
     #[track_caller]
     pub(super) fn session(&self, changes: &str) -> String {
+        // The time of its login identifies a session.
+        pass(1);
         let response = self.log_in(changes);
         check(&response, "302");
         jar(&response)

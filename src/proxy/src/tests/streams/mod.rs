@@ -15,6 +15,7 @@ use crate::ListenerOptions;
 use crate::model::Kind::{self, Policy, Service};
 use crate::model::spec::StreamMode;
 use crate::observe::{AccessLog, Metrics, RequestSinks};
+use crate::tests::clock::{pass, pass_until, passing};
 
 /// Starts a backend that sends its name and a semicolon, and then echoes. When the client has
 /// finished, it sends a period and closes.
@@ -370,8 +371,8 @@ fn an_idle_connection_is_closed() {
     gateway.put_greeting("one");
     gateway.put_tcp_route("r", "[{name: one}]", &[]);
     let mut client = gateway.connect();
-    gateway.await_ended("one", "idle", 1);
     client.until(";");
+    passing(|| gateway.await_ended("one", "idle", 1));
     assert!(client.is_closed());
 }
 
@@ -389,6 +390,7 @@ fn closing_the_listener_ends_its_connections() {
         .build()
         .unwrap();
     runtime.block_on(gateway.handle.as_mut().unwrap().close(gateway.address));
+    pass(100);
     gateway.await_ended("one", "drained", 1);
     assert!(client.is_closed());
 }
@@ -430,6 +432,7 @@ fn an_option_ends_the_connections_of_an_endpoint_that_is_removed_or_unhealthy() 
     let mut closed = gateway.connect();
     assert_eq!(closed.until(";"), "primary;");
     gateway.put_tcp_service("s", &[replica.address], "closeWhenDown: true");
+    pass(500);
     assert_eq!(
         closed.stream.read(&mut [0]).unwrap_err().kind(),
         ErrorKind::ConnectionReset
@@ -448,7 +451,7 @@ fn an_option_ends_the_connections_of_an_endpoint_that_is_removed_or_unhealthy() 
     failing.set_nonblocking(true).unwrap();
     let mut clients = Vec::new();
     let mut accepted = Vec::new();
-    block_until("two clients at the failing endpoint", || {
+    pass_until("two clients at the failing endpoint", || {
         let mut client = gateway.connect();
         client.send("x");
         clients.push(client);
@@ -467,5 +470,5 @@ fn an_option_ends_the_connections_of_an_endpoint_that_is_removed_or_unhealthy() 
         .metrics
         .streams
         .with_label_values(&["TCPRoute", "r", "s", "endpoint_down"]);
-    block_until("the end", || ended.get() > 1);
+    pass_until("the end", || ended.get() > 1);
 }

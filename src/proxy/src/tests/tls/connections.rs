@@ -1,6 +1,7 @@
 //! Tests the start and end of TLS connections: invalid input, timeouts, drains and `close_notify`.
 
 use super::*;
+use crate::tests::clock::{pass, passing};
 
 #[test]
 fn input_that_is_not_tls_gets_an_error_or_is_closed() {
@@ -80,11 +81,12 @@ fn a_slow_handshake_is_closed_and_holds_its_place_until_then() {
     block_until("both handshakes", || {
         bounded.metrics.downstream_connections.get() == 2
     });
-    let mut client = open(&bounded, client(&[]), "a.example").unwrap();
-    assert!(
-        failures(&bounded, "timeout") >= 1,
-        "three connections were open at once"
-    );
+    let waiting = bounded.connect().stream;
+    pass(400);
+    assert_eq!(bounded.metrics.downstream_connections.get(), 2);
+    pass(300);
+    let mut client = Client::open(waiting, &Arc::new(client(&[])), "a.example").unwrap();
+    assert_eq!(failures(&bounded, "timeout"), 2);
     assert_eq!(status(&client.get("a.example")), 200);
     for client in &mut slow {
         assert!(client.is_closed());
@@ -119,14 +121,8 @@ fn a_drain_lets_a_handshake_end() {
     block_until("the handshake", || {
         gateway.metrics.downstream_connections.get() == 1
     });
-    let handle = gateway.handle.take().unwrap();
-    let draining = std::thread::spawn(move || {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-            .unwrap()
-            .block_on(handle.drain());
-    });
+
+    let draining = gateway.drain();
     block_until("the listener to close", || {
         TcpStream::connect(gateway.address).is_err()
     });
@@ -136,7 +132,7 @@ fn a_drain_lets_a_handshake_end() {
         (status(&response), field(&response, "connection")),
         (200, Some("close"))
     );
-    draining.join().unwrap();
+    passing(|| draining.join()).unwrap();
 }
 
 #[test]
@@ -184,7 +180,7 @@ fn a_connection_ends_with_close_notify() {
         for _ in 0..requests {
             assert_eq!(status(&client.get("a.example")), 200);
         }
-        assert_eq!(client.stream.read(&mut [0; 1]).unwrap(), 0);
+        assert_eq!(passing(|| client.stream.read(&mut [0; 1])).unwrap(), 0);
     }
     // A resting connection also sends `close_notify`.
     let resting = super::gateway(
@@ -198,7 +194,7 @@ fn a_connection_ends_with_close_notify() {
     assert_eq!(status(&client.get("a.example")), 200);
     assert_eq!(
         (
-            client.stream.read(&mut [0; 1]).unwrap(),
+            passing(|| client.stream.read(&mut [0; 1])).unwrap(),
             resting.metrics.connections_rested.get()
         ),
         (0, 1)

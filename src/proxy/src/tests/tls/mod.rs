@@ -367,8 +367,8 @@ fn a_connection_serves_the_hosts_of_the_listener_it_was_made_to() {
 }
 
 #[test]
-fn a_certificate_changes_under_a_thousand_connections() {
-    const CONNECTIONS: usize = 1000;
+fn a_certificate_changes_under_many_connections() {
+    let count = raftgate_testing::cases(1000) as usize;
     let backend = Backend::responding(OK);
     let old = issue(&["a.example"]);
     let new = issue(&["a.example"]);
@@ -378,7 +378,7 @@ fn a_certificate_changes_under_a_thousand_connections() {
     let config = Arc::new(client(&[HTTP1]));
     let connect =
         |gateway: &Gateway| Client::open(gateway.connect().stream, &config, "a.example").unwrap();
-    let mut clients: Vec<Client> = (0..CONNECTIONS)
+    let mut clients: Vec<Client> = (0..count)
         .map(|_| {
             let mut client = connect(&gateway);
             assert_eq!(status(&client.get("a.example")), 200);
@@ -392,12 +392,12 @@ fn a_certificate_changes_under_a_thousand_connections() {
     assert_eq!(fresh.server(), &new.certificate);
     assert_eq!(
         gateway.metrics.downstream_connections.get(),
-        CONNECTIONS as i64 + 1
+        count as i64 + 1
     );
     for client in &mut clients {
         assert_eq!(status(&client.get("a.example")), 200);
     }
-    assert_eq!(backend.seen().len(), 2 * CONNECTIONS);
+    assert_eq!(backend.seen().len(), 2 * count);
 }
 
 /// The same 2048-bit RSA key in PKCS#8 and PKCS#1 format.

@@ -2,6 +2,7 @@
 //! handshakes.
 
 use super::*;
+use crate::tests::clock::{pass, passing};
 
 /// A case in which an endpoint is rejected, with the expected error.
 struct Refusal {
@@ -278,9 +279,10 @@ fn endpoints_that_do_not_speak_tls_get_distinct_errors() {
         while stream.read(&mut [0; 1024]).is_ok_and(|count| count > 0) {}
     });
     let closing = Backend::raw(drop);
-    let silent = Backend::raw(
-        |mut stream| while stream.read(&mut [0; 1024]).is_ok_and(|count| count > 0) {},
-    );
+    let silent = Backend::raw(|mut stream| {
+        pass(200);
+        while stream.read(&mut [0; 1024]).is_ok_and(|count| count > 0) {}
+    });
     let table = [
         (
             at(plain.address, "5s"),
@@ -336,7 +338,7 @@ fn the_server_name_defaults_to_the_endpoints_host() {
     assert_eq!(error(&response).0, "tls_certificate_error", "{response}");
     let mut spec = by_name.service_with("https", tls());
     spec["endpoints"][0]["address"] = json!(format!("localhost:{}", by_name.address.port()));
-    assert_eq!(status(&gateway(spec).get("/")), 200);
+    assert_eq!(status(&passing(|| gateway(spec).get("/"))), 200);
     assert_eq!(by_name.noted.last_client().0.as_deref(), Some("localhost"));
 }
 

@@ -1,6 +1,7 @@
 //! Tests that feed header blocks to the inspector in reads of different sizes.
 
 use super::*;
+use crate::time;
 
 const BASE: &[u8] = &[0x82, 0x86, 0x84];
 const FRAGMENT: &[u8] = &[0x04, 4, b'/', b'a', b'#', b'b'];
@@ -14,7 +15,7 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
 /// sync with the input. Asserts that the result does not depend on how the input is split.
 fn inspect(frames: &[Vec<u8>]) -> (Vec<u32>, Vec<&'static str>, bool) {
     let input = [PREFACE, &frames.concat()[..]].concat();
-    let now = Instant::now();
+    let now = time::now();
     let verdicts = [1, 2, 3, 7, 10, 64, input.len()].map(|size| {
         let findings = Rc::new(Findings::default());
         let mut blocks = Blocks::new(1989, 1000, Rc::clone(&findings), now);
@@ -68,7 +69,7 @@ fn malformed_streams_are_found_wherever_the_input_is_split() {
 /// Returns the bytes that h2 receives if `input` is read `size` bytes at a time.
 fn filter(input: &[u8], size: usize) -> (Vec<u8>, Rc<Findings>) {
     let findings = Rc::new(Findings::default());
-    let now = Instant::now();
+    let now = time::now();
     let mut blocks = Blocks::new(2000, 1000, Rc::clone(&findings), now);
     let mut reads = input.chunks(size);
     let mut passed = Vec::new();
@@ -252,9 +253,9 @@ fn a_block_of_a_stream_that_depends_on_itself_is_not_read() {
 
 #[test]
 fn a_block_is_open_until_its_end() {
-    let mut blocks = Blocks::new(2000, 1000, Rc::default(), Instant::now());
+    let mut blocks = Blocks::new(2000, 1000, Rc::default(), time::now());
     let mut after = |bytes: &[u8]| {
-        blocks.follow(bytes, Instant::now(), |_| {});
+        blocks.follow(bytes, time::now(), |_| {});
         (blocks.are_open(), blocks.take_ended())
     };
     assert_eq!(after(PREFACE), (false, false));
@@ -280,8 +281,8 @@ fn nothing_passes_after_data_on_an_idle_stream() {
     let empty = |stream| frame(DATA, 0, stream, &[]);
     for (stream, is_idle) in [(0, false), (1, false), (3, false), (2, true), (5, true)] {
         let valid = [PREFACE, &get, &empty(stream)].concat();
-        let mut blocks = Blocks::new(2000, 1000, Rc::default(), Instant::now());
-        let passed = blocks.follow(&[&valid[..], &get].concat(), Instant::now(), |_| {});
+        let mut blocks = Blocks::new(2000, 1000, Rc::default(), time::now());
+        let passed = blocks.follow(&[&valid[..], &get].concat(), time::now(), |_| {});
         assert_eq!(
             passed,
             valid.len() + if is_idle { 0 } else { get.len() },

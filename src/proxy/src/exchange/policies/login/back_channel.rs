@@ -4,7 +4,7 @@
 
 use std::pin::pin;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::header::ORIGIN;
 use http::{StatusCode, request};
@@ -18,6 +18,7 @@ use crate::message::error::ProxyError;
 use crate::model::login::ProviderLogout;
 use crate::observe::LogThrottle;
 use crate::policy::{Purpose, login_cookies, unverified_claims};
+use crate::time;
 use crate::upstream::{ClientBody, RequestBody};
 use crate::wire::Trailers;
 use crate::worker::Worker;
@@ -45,7 +46,7 @@ pub(super) async fn respond(
         None,
     );
     connection.follow(body.progress(), || false);
-    let deadline = Some(Instant::now() + TIMEOUT);
+    let deadline = Some(time::now() + TIMEOUT);
     let form = Share::of(Default::default())
         .read(connection, pin!(body), BODY_BYTES_MAX, deadline)
         .await;
@@ -59,7 +60,7 @@ pub(super) async fn respond(
     result.map_err(|reason| {
         static LOGGED: LazyLock<LogThrottle<String>> = LazyLock::new(LogThrottle::default);
         connection.worker().metrics.provider_logouts_refused.inc();
-        if let Some(times) = LOGGED.note(reason.clone(), Instant::now()) {
+        if let Some(times) = LOGGED.note(reason.clone(), time::now()) {
             tracing::warn!(reason, times, "a back-channel logout failed");
         }
         ProxyError::of_login(

@@ -5,7 +5,6 @@
 //! the peer port may lack TLS.
 
 use std::rc::Rc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -18,6 +17,7 @@ use super::renewals::{Call, SLOW_FAILURE};
 use crate::model::{Digest, Name, NodeId};
 use crate::policy::Sessions;
 use crate::table::Snapshot;
+use crate::time;
 use crate::worker::Worker;
 
 /// The context of a message's encryption. That of a response is the encrypted message.
@@ -86,7 +86,7 @@ pub(super) async fn renew_elsewhere(
     };
     let message = sealed(sessions.table, CONTEXT, &message)?;
     for voter in preceding(members, id) {
-        let started = Instant::now();
+        let started = time::now();
         let response = members.send(voter, message.clone()).await;
         let outcome =
             response.and_then(|response| opened::<Outcome>(sessions.table, &message, &response));
@@ -94,7 +94,7 @@ pub(super) async fn renew_elsewhere(
         let is_final = |outcome: &Outcome| {
             outcome.verdict != Verdict::Outage
                 || outcome.current.tokens.serial > old.tokens.serial
-                || started.elapsed() >= SLOW_FAILURE
+                || time::since(started) >= SLOW_FAILURE
         };
         if outcome.as_ref().is_some_and(is_final) {
             return outcome;

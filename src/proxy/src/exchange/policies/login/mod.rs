@@ -14,7 +14,7 @@ pub(crate) mod renewals;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode, request};
@@ -36,6 +36,7 @@ use crate::policy::{
     cookie_values, login_cookie, login_cookies, parameter_value, unverified_claims,
 };
 use crate::table::{Live, Snapshot};
+use crate::time;
 use crate::upstream::{ClientBody, CodeFlow, LoginError, OpenIdClient, Tokens};
 use crate::worker::Worker;
 
@@ -333,7 +334,7 @@ async fn user_of(
             return Err(error);
         }
         static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
-        if let Some(times) = LOGGED.note(policy.clone(), Instant::now()) {
+        if let Some(times) = LOGGED.note(policy.clone(), time::now()) {
             tracing::warn!(%policy, %error, cause = error.cause(), times, "UserInfo cannot be used, so sessions get only the claims of the ID token");
         }
     }
@@ -352,7 +353,7 @@ async fn user_of(
 fn log_dropped_groups(policy: &Name, session: &Session) {
     static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
     if session.has_dropped_groups()
-        && let Some(times) = LOGGED.note(policy.clone(), Instant::now())
+        && let Some(times) = LOGGED.note(policy.clone(), time::now())
     {
         tracing::warn!(%policy, user = session.subject(), times, "a user's groups exceed a cookie, so the session keeps only those that policies name");
     }
@@ -427,7 +428,7 @@ fn failed(policy: &Name, error: &LoginError) -> ProxyError {
 /// Logs a failed login, at most once a minute for each policy and reason.
 fn report(policy: &Name, status: StatusCode, reason: String, cause: Option<&str>) -> ProxyError {
     static LOGGED: LazyLock<LogThrottle<(Name, String)>> = LazyLock::new(LogThrottle::default);
-    if let Some(times) = LOGGED.note((policy.clone(), reason.clone()), Instant::now()) {
+    if let Some(times) = LOGGED.note((policy.clone(), reason.clone()), time::now()) {
         tracing::warn!(%policy, reason, cause, times, "a login failed");
     }
     ProxyError::of_login(status, reason)

@@ -1,7 +1,6 @@
 //! Decides what a refusal means for a login: a redirect to the provider, or an explained 403.
 
 use std::sync::LazyLock;
-use std::time::Instant;
 
 use http::header::{ACCEPT, UPGRADE_INSECURE_REQUESTS};
 use http::{Method, StatusCode, request};
@@ -14,6 +13,7 @@ use crate::model::Name;
 use crate::observe::LogThrottle;
 use crate::policy::{NO_CREDENTIAL, Reason, Refusal, Session, Sessions};
 use crate::table::AttachedPolicy;
+use crate::time;
 
 /// A request that a policy has refused.
 #[derive(Clone, Copy)]
@@ -124,7 +124,7 @@ impl Refused<'_> {
             .policy(policy)
             .and_then(|it| it.spec.access.as_deref());
         if let Some(cause) = sessions.mismatch(session, rules.unwrap_or_default()) {
-            if let Some(times) = LOGGED.note(policy.clone(), Instant::now()) {
+            if let Some(times) = LOGGED.note(policy.clone(), time::now()) {
                 tracing::warn!(%policy, user = session.subject(), cause, times, "a user has logged in, but is not allowed");
             }
             record.note_refusal_cause(cause);

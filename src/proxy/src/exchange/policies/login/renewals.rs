@@ -46,8 +46,8 @@ pub(super) struct Call {
 /// The renewals of all workers of a node.
 pub(crate) struct Renewals {
     calls: Cache<Digest, Call>,
-    /// The policies whose provider has just been slow.
-    paused: Cache<Name, ()>,
+    /// The policies whose provider has just been slow, with the time of that.
+    paused: Cache<Name, Instant>,
     /// The sessions whose browser has just logged out.
     pub(super) logged_out: Cache<Digest, ()>,
     pub(crate) members: OnceLock<Box<dyn Members>>,
@@ -137,7 +137,7 @@ impl Call {
                 None => refresh::call(&worker, sessions, old).await,
             };
             if outcome.verdict == Verdict::Outage && started.elapsed() >= SLOW_FAILURE {
-                worker.renewals.paused.insert(policy, ());
+                worker.renewals.paused.insert(policy, Instant::now());
             }
             sender.send_replace(Some((outcome, Instant::now())));
         });
@@ -183,14 +183,17 @@ pub(super) async fn renewal(
             .get(&sessions.id_of(&old.session))
             .is_some_and(|call| !call.is_stale(sessions, &old))
     };
-    if is_usable && paused.contains_key(sessions.policy) && !has_result() {
+    let is_paused = paused
+        .get(sessions.policy)
+        .is_some_and(|since| since.elapsed() < RETRY_INTERVAL);
+    if is_usable && is_paused && !has_result() {
         return Some(old);
     }
     let call = Call::join(worker, table, sessions, &old);
     let outcome = if is_usable {
         let result = timeout_at(call.started + WAIT_MAX, call.outcome()).await;
         result
-            .inspect_err(|_| paused.insert(sessions.policy.clone(), ()))
+            .inspect_err(|_| paused.insert(sessions.policy.clone(), Instant::now()))
             .unwrap_or_default()
     } else {
         call.outcome().await
