@@ -263,7 +263,7 @@ mod tests {
         [create, register]
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(start_paused = true)]
     async fn a_raft_node_expires_leases_without_a_server() {
         let cluster = Cluster::start(1).await;
         let node = cluster.node(1);

@@ -174,7 +174,7 @@ async fn add_endpoint(leader: &Leadership, id: &str) -> Result<(), WriteError> {
     leader.write_endpoints(vec![change], SOON).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_controller_starts_on_election_and_is_cancelled_when_the_term_ends() {
     let probed = Probed::start().await;
     let (id, first) = probed.leader().await;
@@ -184,7 +184,7 @@ async fn a_controller_starts_on_election_and_is_cancelled_when_the_term_ends() {
     probed.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_controller_is_cancelled_without_a_quorum_and_restarts_with_one() {
     let mut probed = Probed::start().await;
     let (id, _) = probed.leader().await;
@@ -205,7 +205,7 @@ async fn a_controller_is_cancelled_without_a_quorum_and_restarts_with_one() {
     probed.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_write_with_an_old_term_is_refused() {
     let probed = Probed::start().await;
     let (id, old) = probed.leader().await;

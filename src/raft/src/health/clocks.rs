@@ -24,12 +24,20 @@ pub(crate) struct WallClock {
 }
 
 impl WallClock {
+    #[cfg(not(test))]
     pub(super) fn read(&self) -> Timestamp {
-        let time = Timestamp::of(SystemTime::now());
-        #[cfg(test)]
+        Timestamp::of(SystemTime::now())
+    }
+
+    /// Follows the simulated time.
+    #[cfg(test)]
+    pub(super) fn read(&self) -> Timestamp {
+        let simulated = Instant::now().into_std();
+        let real = std::time::Instant::now();
         let time =
-            Timestamp((time.0).saturating_add_signed(self.error_millis.load(Ordering::Relaxed)));
-        time
+            SystemTime::now() + simulated.duration_since(real) - real.duration_since(simulated);
+        let error = self.error_millis.load(Ordering::Relaxed);
+        Timestamp(Timestamp::of(time).0.saturating_add_signed(error))
     }
 }
 

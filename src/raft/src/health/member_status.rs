@@ -249,7 +249,10 @@ impl Shared {
     /// Updates the role and the Prometheus metrics from the Raft state.
     fn observe(&self, raft: &Raft, observed: &mut Observed) {
         self.publish_role();
-        if let Some(time) = self.agreed_time() {
+        // The agreement applies to the whole process, in which each test has its own time.
+        if cfg!(not(test))
+            && let Some(time) = self.agreed_time()
+        {
             clock::agree(time);
         }
         self.peers.adapt_pings(self.timing.for_call(Duration::ZERO));

@@ -49,6 +49,8 @@ pub use blocking::Blocking;
 pub use codec::{CodecError, decode_command, encode_command};
 pub use failure::Failure;
 pub(crate) use log::DiskWatch;
+#[cfg(test)]
+pub(crate) use log::sled_file::SledFile;
 pub use log::{Batch, Key, LogCloser, LogFile, LogReader, LogStore, Pairs};
 pub use open::{Opened, Simulated, StoreOptions, open, open_simulated};
 pub use open_error::OpenError;

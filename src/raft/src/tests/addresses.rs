@@ -5,9 +5,9 @@ use super::*;
 impl Cluster {
     /// Starts the data directory of `label` at a new address, and returns that.
     async fn start_elsewhere(&mut self, label: u64, id: NodeId) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        self.start_as(label, Some(id), self.members.clone(), None, listener)
+        let address = self.new_address();
+
+        self.start_as(label, Some(id), self.members.clone(), None, &address)
             .await;
         address
     }
@@ -19,7 +19,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_moved_member_is_reported_on_both_sides_and_can_be_moved() {
     let (mut cluster, [leader, moved, other]) = Cluster::start_calm().await;
     cluster.stop_node(moved).await;
@@ -35,7 +35,7 @@ async fn a_moved_member_is_reported_on_both_sides_and_can_be_moved() {
     assert!(trouble.detail.contains(&address), "{trouble:?}");
 
     for (id, address, expected) in [
-        (moved, reserve_port().to_string(), "does not respond at"),
+        (moved, cluster.new_address(), "does not respond at"),
         (
             moved,
             cluster.members[&other].clone(),
@@ -55,7 +55,7 @@ async fn a_moved_member_is_reported_on_both_sides_and_can_be_moved() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_clone_is_reported_and_replaces_its_original_only_as_a_learner() {
     const CLONE: u64 = 10;
     let (mut cluster, [leader, original, _]) = Cluster::start_calm().await;
@@ -112,7 +112,7 @@ async fn a_clone_is_reported_and_replaces_its_original_only_as_a_learner() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_clone_cannot_win_the_vote_of_a_lagging_member() {
     const CLONE: u64 = 10;
     let (mut cluster, [leader, original, lagging]) = Cluster::start_calm().await;
@@ -143,7 +143,7 @@ async fn a_clone_cannot_win_the_vote_of_a_lagging_member() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_moved_learner_is_reported_by_the_leader() {
     let (mut cluster, [leader, ..]) = Cluster::start_calm().await;
     cluster.add_learner(4).await;
@@ -161,7 +161,7 @@ async fn a_moved_learner_is_reported_by_the_leader() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_applies_nothing_is_named_by_itself_and_by_the_leader() {
     let (cluster, [leader, stuck, _]) = Cluster::start_calm().await;
     cluster.running[&stuck].brake.send_replace(true);
@@ -174,7 +174,7 @@ async fn a_member_that_applies_nothing_is_named_by_itself_and_by_the_leader() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_of_two_voters_is_moved_although_only_it_can_lead() {
     let mut cluster = Cluster::start(2).await;
     let moved = cluster.leader().await;
@@ -194,7 +194,7 @@ async fn one_of_two_voters_is_moved_although_only_it_can_lead() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_knows_no_current_leader_still_forwards_renewals() {
     let mut cluster = Cluster::start(3).await;
     let moved = cluster.leader().await;

@@ -2,13 +2,11 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_cluster_says_that_it_is_starting() {
-    let mut cluster = Cluster::prepare(3).await;
+    let mut cluster = Cluster::prepare(3);
     cluster.start_node(1).await;
-    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
-        .await
-        .unwrap();
+    let mut client = cluster.client();
     let header = Some(pb::Header {
         protocol: 1,
         receiver: 1,
@@ -28,7 +26,7 @@ async fn a_node_without_a_cluster_says_that_it_is_starting() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_wiped_node_cannot_rejoin_under_its_id() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "kept").await;
@@ -65,7 +63,7 @@ async fn a_wiped_node_cannot_rejoin_under_its_id() {
 
 /// A majority is down, one of its nodes is wiped, and the node with the committed data starts last.
 /// The wiped node and the remaining one must not form a majority that lacks that data.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_wiped_node_cannot_rejoin_while_the_others_start() {
     let mut cluster = Cluster::start(3).await;
     for round in 1..=3 {
@@ -102,7 +100,7 @@ async fn a_wiped_node_cannot_rejoin_while_the_others_start() {
 
 /// Even if a wiped node obtains the cluster ID, it cannot count towards a majority, because
 /// messages are addressed to the incarnation of its old data directory.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_different_data_directory_under_a_members_id_does_not_count() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "kept").await;
@@ -159,9 +157,9 @@ async fn a_different_data_directory_under_a_members_id_does_not_count() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_bootstrap_resumes() {
-    let mut cluster = Cluster::prepare(3).await;
+    let mut cluster = Cluster::prepare(3);
     cluster.start_node(1).await;
     cluster.start_node(2).await;
     cluster.start_node(3).await;

@@ -15,7 +15,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_member_names_the_one_with_the_wrong_clock() {
     let mut cluster = Cluster::start(3).await;
     cluster.add_learner(4).await;
@@ -46,7 +46,7 @@ async fn every_member_names_the_one_with_the_wrong_clock() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_key_outlasts_a_wrong_leader_and_expires_without_a_write() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -85,7 +85,7 @@ async fn a_key_outlasts_a_wrong_leader_and_expires_without_a_write() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_clock_is_disputed_unless_a_majority_responds_and_agrees() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop_node(3).await;

@@ -38,6 +38,7 @@ impl WriteStream {
                 let command = put(&[(&format!("r{}", write % 50), spec(&key))], Some(&key));
                 node.propose(command, Instant::now() + SOON).await.unwrap();
                 counted.fetch_add(1, Ordering::Relaxed);
+                sleep(Duration::from_millis(20)).await;
             }
         });
         WriteStream {
@@ -121,7 +122,7 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_diverged_learner_is_found_through_its_voter() {
     let mut cluster = Cluster::start(3).await;
     let victim = cluster.add_learner(4).await;
@@ -159,7 +160,7 @@ async fn diverge(pick: impl Fn(NodeId) -> NodeId) -> (Cluster, NodeId) {
     (cluster, victim)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_diverged_follower_is_detected_and_starts_no_election() {
     let (mut cluster, victim) = diverge(|leader| leader % 3 + 1).await;
     // Without the leader, only the victim and the third node remain. The victim never starts an
@@ -215,7 +216,7 @@ async fn a_diverged_follower_is_detected_and_starts_no_election() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_diverges_hands_leadership_over() {
     let (cluster, victim) = diverge(|leader| leader).await;
     // The victim never regains leadership, because other leaders skip it and it would refuse a
@@ -229,7 +230,7 @@ async fn a_leader_that_diverges_hands_leadership_over() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_majority_all_nodes_raise_the_alarm_and_keep_serving() {
     let cluster = Cluster::start(2).await;
     put_at(&cluster.node(1), "orders", "before").await;
@@ -295,7 +296,7 @@ async fn tamper_on_disk(cluster: &Cluster, id: NodeId) {
     closer.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_divergence_that_is_on_disk_is_found_again_after_every_restart() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "kept").await;
@@ -313,7 +314,7 @@ async fn a_divergence_that_is_on_disk_is_found_again_after_every_restart() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "slow: .ci/long runs it"]
 async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
     const WRITERS: u64 = 48;

@@ -37,7 +37,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn ephemeral_ids_come_from_a_counter_and_leave_no_record() {
     let mut cluster = Cluster::start(1).await;
     let voter = cluster.node(1);
@@ -57,9 +57,7 @@ async fn ephemeral_ids_come_from_a_counter_and_leave_no_record() {
     assert_eq!(cluster.add_ephemeral(20).await, FIRST + 3);
     assert_eq!(cluster.add_learner(2).await, 2);
 
-    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
-        .await
-        .unwrap();
+    let mut client = cluster.client();
     let request = pb::ReadIndexRequest {
         header: Some(cluster.strange_header(FIRST)),
         wait_ms: 1000,
@@ -81,7 +79,7 @@ async fn ephemeral_ids_come_from_a_counter_and_leave_no_record() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_silent_node_blocks_nothing_and_a_new_leader_restarts_its_timer() {
     const TIMEOUT: Duration = Duration::from_secs(4);
     let mut cluster = Cluster::start(3).await;
@@ -112,7 +110,7 @@ async fn a_silent_node_blocks_nothing_and_a_new_leader_restarts_its_timer() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_never_received_a_membership_learns_of_its_removal() {
     let mut cluster = Cluster::start(1).await;
     cluster.add_ephemeral(10).await;
@@ -123,9 +121,7 @@ async fn a_node_that_never_received_a_membership_learns_of_its_removal() {
         .lock_owned()
         .await;
     cluster.ephemeral.insert(11);
-    cluster
-        .start_learner(11, TcpListener::bind("127.0.0.1:0").await.unwrap())
-        .await;
+    cluster.start_learner(11).await;
     let shared = cluster.node(11).shared();
     shared
         .identity
@@ -136,7 +132,7 @@ async fn a_node_that_never_received_a_membership_learns_of_its_removal() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_passes_on_neither_nested_statuses_nor_those_of_strangers() {
     let mut cluster = Cluster::start(1).await;
     cluster.add_ephemeral(10).await;
@@ -151,9 +147,7 @@ async fn a_voter_passes_on_neither_nested_statuses_nor_those_of_strangers() {
         status: Some(status.clone()),
         wants_learners: true,
     };
-    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
-        .await
-        .unwrap();
+    let mut client = cluster.client();
     let refusal = client
         .exchange_status(request(cluster.strange_header(FIRST + 9)))
         .await
@@ -172,7 +166,7 @@ async fn a_voter_passes_on_neither_nested_statuses_nor_those_of_strangers() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_join_in_batches_while_an_operator_changes_members() {
     let mut cluster = Cluster::start(1).await;
     cluster.add_learner(2).await;
@@ -182,9 +176,7 @@ async fn nodes_join_in_batches_while_an_operator_changes_members() {
     let shared = voter.shared();
     let held = shared.membership_queue.lock().await;
     for label in labels.clone() {
-        cluster
-            .start_learner(label, TcpListener::bind("127.0.0.1:0").await.unwrap())
-            .await;
+        cluster.start_learner(label).await;
     }
     let before = voter.status().last_log_index;
     let (promoted, ()) = tokio::join!(
@@ -203,7 +195,7 @@ async fn nodes_join_in_batches_while_an_operator_changes_members() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_node_keeps_its_state_and_does_not_join_another_cluster() {
     let mut cluster = Cluster::start(1).await;
     let revision = put_at(&cluster.node(1), "orders", "kept").await;
@@ -221,18 +213,18 @@ async fn a_removed_node_keeps_its_state_and_does_not_join_another_cluster() {
         feature_level_max: FEATURE_LEVEL_MAX,
         metrics: metrics.clone(),
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = cluster.new_address();
     let options = NodeOptions {
         node_id: None,
         cluster_name: "test".to_owned(),
         initial_members: BTreeMap::new(),
         join: Some(format!("{},{}", other.members[&1], cluster.members[&1])),
-        peer_address: listener.local_addr().unwrap().to_string(),
+        peer_address: address.clone(),
         settings: RaftSettings::default(),
-        opened: store::open(store).unwrap(),
+        opened: cluster.open(store),
         admin_address: String::new(),
         published: watch::channel(Published::default()).1,
-        transport: Transport::Tcp(listener),
+        transport: network::transport(10, &address),
         scheduling_gap: SchedulingGap::default(),
         metrics,
     };
@@ -258,7 +250,7 @@ async fn a_removed_node_keeps_its_state_and_does_not_join_another_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
-    let mut cluster = Cluster::prepare(1).await;
+    let mut cluster = Cluster::prepare_real(1);
     let pki = Pki::new();
     let proxy = Arc::new(PeerTls::load(pki.proxy(), "test").unwrap());
     cluster.identities.insert(1, Arc::new(pki.peer(1)));

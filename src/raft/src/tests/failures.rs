@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_disk_fails_leaves_raft_and_the_others_continue() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "before").await;
@@ -90,7 +90,7 @@ async fn a_node_whose_disk_fails_leaves_raft_and_the_others_continue() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_unexpected_exit_of_the_core_is_reported() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node(1);

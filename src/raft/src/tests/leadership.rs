@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_cluster_survives_losing_its_leader_and_lets_it_rejoin() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "before").await;
@@ -29,7 +29,7 @@ async fn the_cluster_survives_losing_its_leader_and_lets_it_rejoin() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_handed_over_without_a_gap() {
     let (cluster, [old, ..]) = Cluster::start_calm().await;
     // Only the handover can then cause an election.
@@ -49,7 +49,7 @@ async fn leadership_is_handed_over_without_a_gap() {
 
 /// The next leader receives the entire log despite continuous writes. Each transfer causes exactly
 /// one election, which the target wins.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_handed_over_under_writes() {
     let cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "before").await;
@@ -92,7 +92,7 @@ async fn leadership_is_handed_over_under_writes() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_quorum_nothing_is_applied_and_nothing_is_read() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "before").await;
@@ -148,7 +148,7 @@ async fn without_a_quorum_nothing_is_applied_and_nothing_is_read() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_no_leader_reaches_knows_that_it_is_behind() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "before").await;
@@ -160,9 +160,9 @@ async fn a_node_that_no_leader_reaches_knows_that_it_is_behind() {
         put_at(&cluster.node(other), "orders", &number.to_string()).await;
     }
     // The node can poll the others, but they cannot reach it at its new address.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = cluster.new_address();
     cluster
-        .start_as(moved, Some(moved), BTreeMap::new(), None, listener)
+        .start_as(moved, Some(moved), BTreeMap::new(), None, &address)
         .await;
     let node = cluster.node(moved);
     until("it knows", || {
@@ -175,7 +175,7 @@ async fn a_node_that_no_leader_reaches_knows_that_it_is_behind() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_idle_follower_learns_of_a_commit_before_the_next_heartbeat() {
     let settings = RaftSettings {
         heartbeat: SOON * 2,
@@ -197,7 +197,7 @@ async fn an_idle_follower_learns_of_a_commit_before_the_next_heartbeat() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_request_waiting_for_a_dead_leader_is_not_applied_and_never_unknown() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "before").await;
@@ -207,7 +207,7 @@ async fn a_request_waiting_for_a_dead_leader_is_not_applied_and_never_unknown() 
         cluster.stop_node(id).await;
     }
     // A listener at the leader's address accepts connections but never responds.
-    let _silent = bind(&cluster.members[&leader]).await;
+    let _silent = network::transport(leader, &cluster.members[&leader]);
     let follower = (1..=3).find(|&id| id != leader).unwrap();
     cluster.start_node(follower).await;
     for millis in [1, 5, 50, 300, 1200] {
@@ -247,7 +247,7 @@ async fn a_request_waiting_for_a_dead_leader_is_not_applied_and_never_unknown() 
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_campaigns_again_if_its_successor_never_does() {
     // The core's own timeout is 20 times as long, and so exceeds the test's limit.
     let settings = RaftSettings {
@@ -273,7 +273,7 @@ async fn a_leader_campaigns_again_if_its_successor_never_does() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn no_change_of_members_makes_the_quorum_depend_on_a_hung_disk() {
     let (cluster, [leader, hung, other]) = Cluster::start_calm().await;
     cluster

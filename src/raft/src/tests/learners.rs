@@ -1,19 +1,17 @@
 //! Tests of learners that talk to one voter, and of slow ones.
 
-use tokio::net::TcpStream;
-
+use super::network::{Link, set_link};
 use super::*;
 use crate::model::limits::SCALE_LEVEL;
 
 impl Cluster {
     /// Starts a node that joins through any voter, and returns its ID once it knows the leader.
     pub(super) async fn add_learner(&mut self, label: u64) -> NodeId {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        self.start_learner(label, listener).await;
+        self.start_learner(label).await;
         self.joined(label).await
     }
 
-    pub(super) async fn start_learner(&mut self, label: u64, listener: TcpListener) {
+    pub(super) async fn start_learner(&mut self, label: u64) {
         let is_raised = |running: &Running| running.node.state().feature_level() >= SCALE_LEVEL;
         until("the level is raised", || {
             self.running.values().any(is_raised)
@@ -25,8 +23,14 @@ impl Cluster {
             .cloned()
             .collect::<Vec<_>>()
             .join(", ");
-        self.start_as(label, None, BTreeMap::new(), Some(join), listener)
-            .await;
+        self.start_as(
+            label,
+            None,
+            BTreeMap::new(),
+            Some(join),
+            &self.new_address(),
+        )
+        .await;
     }
 
     pub(super) async fn joined(&self, label: u64) -> NodeId {
@@ -39,7 +43,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
     let mut cluster = Cluster::start(3).await;
     cluster.add_learner(4).await;
@@ -91,60 +95,39 @@ async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
 }
 
 impl Cluster {
-    /// Starts a learner behind a link, and returns the future that operates the link. It forwards
-    /// about 3 MB per second to the learner.
-    async fn start_slow_learner(&mut self, label: u64) -> impl Future<Output = ()> + use<> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let link = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let advertised = link.local_addr().unwrap().to_string();
-        self.advertised.insert(label, advertised);
-        let target = listener.local_addr().unwrap();
-        self.start_learner(label, listener).await;
-        slow_link(link, target)
+    /// Starts a learner that receives this many bytes per second from node 1.
+    async fn start_slow_learner(&mut self, label: u64, bytes_per_second: u32) {
+        let link = Link {
+            bytes_per_second,
+            ..Link::default()
+        };
+        set_link(1, label, link);
+        self.start_learner(label).await;
     }
 }
 
-async fn slow_link(listener: TcpListener, target: std::net::SocketAddr) {
-    let mut links = JoinSet::new();
-    while let Ok((client, _)) = listener.accept().await {
-        links.spawn(async move {
-            let (mut from_client, mut to_client) = client.into_split();
-            let (mut from_server, mut to_server) = TcpStream::connect(target).await?.into_split();
-            let slowly = async {
-                let mut buffer = vec![0; 65_536];
-                while let count @ 1.. = from_client.read(&mut buffer).await? {
-                    to_server.write_all(&buffer[..count]).await?;
-                    // This limits the rate, and waits for no event.
-                    sleep(Duration::from_secs(count as u64) / 3_000_000).await;
-                }
-                to_server.shutdown().await
-            };
-            tokio::try_join!(slowly, tokio::io::copy(&mut from_server, &mut to_client))
-        });
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_slow_learner_does_not_keep_the_log_from_being_purged() {
-    let mut cluster = Cluster::start(1).await;
-    let link = tokio::spawn(cluster.start_slow_learner(2).await);
+    let mut cluster = Cluster::start_with_short_log(1).await;
+    cluster.start_slow_learner(2, 300_000).await;
     cluster.joined(2).await;
     let (leader, learner) = (cluster.node(1), cluster.node(2));
-    let large = "x".repeat(900_000);
+    let large = "x".repeat(30_000);
     let mut revision = Revision(0);
     while leader.status().purged_index <= learner.status().last_log_index {
         assert!(revision.0 < 300, "not purged: {:?}", leader.status());
         revision = put_at(&leader, "large", &format!("{}{large}", revision.0)).await;
+        sleep(Duration::from_millis(10)).await;
     }
     until("the learner gets a snapshot", || {
         cluster.running[&2].metrics.raft_snapshots_installed.get() > 0
     })
     .await;
-    link.abort();
+
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "slow: sends six large snapshots"]
 async fn snapshots_go_to_four_learners_at_a_time() {
     let mut cluster = Cluster::start(1).await;
@@ -161,11 +144,9 @@ async fn snapshots_go_to_four_learners_at_a_time() {
         )
         .await;
     }
-    let mut links = Vec::new();
     for label in 2..8 {
-        links.push(cluster.start_slow_learner(label).await);
+        cluster.start_slow_learner(label, 3_000_000).await;
     }
-    let mut links = JoinSet::from_iter(links);
     let beyond = |bytes| {
         let has_more = |label: &u64| {
             let files = std::fs::read_dir(cluster.data_dir(*label).join("snapshots")).unwrap();
@@ -183,6 +164,6 @@ async fn snapshots_go_to_four_learners_at_a_time() {
     })
     .await;
     until("a fifth learner gets its turn", || beyond(0) > 4).await;
-    links.abort_all();
+
     cluster.stop().await;
 }

@@ -2,8 +2,6 @@
 
 use openraft::async_runtime::WatchReceiver;
 
-use tokio::net::TcpSocket;
-
 use super::*;
 use crate::store::{Membership, Payload};
 
@@ -16,10 +14,10 @@ impl Cluster {
         node_id: Option<NodeId>,
         member: Option<NodeId>,
     ) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let address = self.new_address();
+
         let join = member.map(|member| self.members[&member].clone());
-        self.start_as(label, node_id, BTreeMap::new(), join, listener)
+        self.start_as(label, node_id, BTreeMap::new(), join, &address)
             .await;
         address
     }
@@ -82,7 +80,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_joins_votes_and_is_removed_permanently() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "before").await;
@@ -169,17 +167,15 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
     cluster.stop_node(1).await;
     cluster.start_node(1).await;
     cluster.stop_node(4).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = cluster.new_address();
     cluster
-        .start_as(4, None, BTreeMap::new(), None, listener)
+        .start_as(4, None, BTreeMap::new(), None, &address)
         .await;
     until("the removed node hears it again", || {
         cluster.node(4).status().removed.is_some()
     })
     .await;
-    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
-        .await
-        .unwrap();
+    let mut client = cluster.client();
     let refused = client
         .status(pb::StatusRequest {
             stray_address: String::new(),
@@ -198,7 +194,7 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_waits_is_added_by_any_member() {
     let mut cluster = Cluster::start(3).await;
     let address = cluster.join(4, None, None).await;
@@ -220,10 +216,7 @@ async fn a_node_that_waits_is_added_by_any_member() {
         matches!(&again, Err(MemberError::Refused(reason)) if reason.contains("belongs to cluster")),
         "{again:?}"
     );
-    // Without a listener the port refuses connections, and no other test can get it.
-    let unused = TcpSocket::new_v4().unwrap();
-    unused.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let unused_address = unused.local_addr().unwrap().to_string();
+    let unused_address = cluster.new_address();
     let unreachable = cluster
         .node(1)
         .add_member(&unused_address, None, Instant::now() + SOON)
@@ -235,7 +228,7 @@ async fn a_node_that_waits_is_added_by_any_member() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_learner_that_never_catches_up_can_be_removed() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -270,7 +263,7 @@ async fn a_learner_that_never_catches_up_can_be_removed() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_a_lost_disk_is_refused_and_replaced_as_its_error_advises() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "kept").await;
@@ -299,7 +292,7 @@ async fn a_node_with_a_lost_disk_is_refused_and_replaced_as_its_error_advises() 
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_change_that_would_leave_no_majority_is_refused() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -345,7 +338,7 @@ async fn a_change_that_would_leave_no_majority_is_refused() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_moves_to_the_requested_voter() {
     let mut cluster = Cluster::start(3).await;
     cluster.join(4, None, Some(1)).await;
@@ -374,7 +367,7 @@ async fn leadership_moves_to_the_requested_voter() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_abandoned_joint_configuration_is_finished() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -401,7 +394,7 @@ async fn an_abandoned_joint_configuration_is_finished() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_join_request_is_refused() {
     let mut cluster = Cluster::start(1).await;
     cluster.name = "other";
@@ -414,14 +407,12 @@ async fn an_invalid_join_request_is_refused() {
     );
     cluster.name = "test";
     // A candidate claims the first node's address.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = cluster.new_address();
     let member = cluster.members[&1].clone();
-    let mut client = PeerClient::connect(format!("http://{member}"))
-        .await
-        .unwrap();
+    let mut client = cluster.client();
     let request = pb::JoinRequest {
         cluster_name: "test".to_owned(),
-        peer_address: listener.local_addr().unwrap().to_string(),
+        peer_address: address.clone(),
         incarnation: Bytes::from_static(&[7; 16]),
         protocol: 1,
         feature_level_max: FEATURE_LEVEL_MAX,
@@ -454,9 +445,9 @@ async fn an_invalid_join_request_is_refused() {
 
 /// A command that needs a feature level waits for the first level, just as it waits for the first
 /// leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_cluster_accepts_a_command_that_needs_its_first_level() {
-    let mut cluster = Cluster::prepare(3).await;
+    let mut cluster = Cluster::prepare(3);
     cluster.start_node(1).await;
     let node = cluster.node(1);
     let stage = |deadline| {
@@ -491,9 +482,9 @@ async fn a_new_cluster_accepts_a_command_that_needs_its_first_level() {
 }
 
 /// Node 3 receives the requests while it is blocked from applying entries.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_change_returns_only_once_the_called_node_reflects_it() {
-    let mut cluster = Cluster::prepare(3).await;
+    let mut cluster = Cluster::prepare(3);
     for id in 1..=3 {
         cluster.start_node(id).await;
         cluster.running[&id].brake.send_replace(id == 3);

@@ -1,4 +1,7 @@
-//! Tests with several nodes in one process, using loopback connections and real disks.
+//! Tests with several nodes on a simulated clock and network, with real data directories.
+//!
+//! Time passes only while all tasks wait, so the machine's speed has no effect. The tests of TLS
+//! use real sockets and the real clock.
 
 mod addresses;
 mod bootstrap;
@@ -10,7 +13,9 @@ mod leadership;
 mod learners;
 mod links;
 mod members;
+mod network;
 mod old_disks;
+mod replication;
 mod secured;
 mod snapshots;
 mod strangers;
@@ -31,6 +36,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tonic::transport::{Channel, Endpoint};
 
 use super::*;
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -45,6 +51,11 @@ use crate::store::{self, StoreOptions};
 use crate::tls::PeerTls;
 
 pub(crate) const SOON: Duration = Duration::from_secs(20);
+const CALM: RaftSettings = RaftSettings {
+    heartbeat: Duration::from_millis(50),
+    election_timeout_min: Duration::from_millis(1000),
+    election_timeout_max: Duration::from_millis(1500),
+};
 
 pub(super) fn member(port: usize, incarnation: u8) -> store::Member {
     store::Member {
@@ -75,8 +86,9 @@ pub(crate) struct Cluster {
     settings: RaftSettings,
     /// The nodes that start as ephemeral nodes.
     ephemeral: BTreeSet<u64>,
-    /// The addresses that nodes advertise instead of their own.
-    advertised: BTreeMap<u64, String>,
+    /// Whether the nodes use real sockets.
+    is_real: bool,
+    snapshot_log_bytes: u64,
     /// The time that the resolution of a peer's name takes.
     resolution: Option<Duration>,
 }
@@ -100,14 +112,9 @@ impl Cluster {
         Cluster::start_with(size, RaftSettings::default()).await
     }
 
-    /// Starts three nodes whose leader survives a busy machine. Returns the leader and its followers.
+    /// Starts three nodes whose leader survives the restart of a follower. Returns the leader and its followers.
     async fn start_calm() -> (Cluster, [NodeId; 3]) {
-        let settings = RaftSettings {
-            heartbeat: Duration::from_millis(50),
-            election_timeout_min: Duration::from_millis(1000),
-            election_timeout_max: Duration::from_millis(1500),
-        };
-        let cluster = Cluster::start_with(3, settings).await;
+        let cluster = Cluster::start_with(3, CALM).await;
         let leader = cluster.leader().await;
         let node = cluster.node(leader);
         until("the level is raised", || node.state().feature_level() > 0).await;
@@ -127,19 +134,73 @@ impl Cluster {
     }
 
     async fn start_with(size: u64, settings: RaftSettings) -> Cluster {
-        let mut cluster = Cluster {
+        Cluster {
             settings,
-            ..Cluster::prepare(size).await
-        };
-        for id in 1..=size {
-            cluster.start_node(id).await;
+            ..Cluster::prepare(size)
         }
-        cluster.leader().await;
-        cluster
+        .start_all()
+        .await
     }
 
-    async fn prepare(size: u64) -> Cluster {
+    /// Starts nodes that take a snapshot after few writes.
+    async fn start_with_short_log(size: u64) -> Cluster {
+        Cluster {
+            snapshot_log_bytes: 128 << 10,
+            ..Cluster::prepare(size)
+        }
+        .start_all()
+        .await
+    }
+
+    async fn start_all(mut self) -> Cluster {
+        for id in self.members.clone().into_keys() {
+            self.start_node(id).await;
+        }
+        self.leader().await;
+        self
+    }
+
+    /// Prepares nodes with real sockets, whose leader survives a busy machine.
+    fn prepare_real(size: u64) -> Cluster {
         let members = (1..=size).map(|id| (id, reserve_port().to_string()));
+        Cluster {
+            members: members.collect(),
+            is_real: true,
+            settings: CALM,
+            ..Cluster::prepare(0)
+        }
+    }
+
+    fn new_address(&self) -> String {
+        if self.is_real {
+            reserve_port().to_string()
+        } else {
+            network::new_address()
+        }
+    }
+
+    /// Returns a client for the peer port of node 1.
+    fn client(&self) -> PeerClient<Channel> {
+        let dialer =
+            network::transport(network::TESTER, &self.new_address()).dialer(&Metrics::new());
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.members[&1])).unwrap();
+        PeerClient::new(dialer.channel(endpoint, None).0)
+    }
+
+    /// Opens a data directory. In simulated time, no thread may work while the clock runs on.
+    fn open(&self, options: StoreOptions) -> store::Opened {
+        if self.is_real {
+            return store::open(options).unwrap();
+        }
+        let simulated = store::Simulated {
+            file: Arc::new(store::SledFile::open(&options.dir.join("log")).unwrap()),
+            snapshot_log_bytes: self.snapshot_log_bytes,
+        };
+        store::open_simulated(options, simulated).unwrap()
+    }
+
+    fn prepare(size: u64) -> Cluster {
+        let members = (1..=size).map(|id| (id, network::new_address()));
         Cluster {
             directory: tempfile::tempdir().unwrap(),
             name: "test",
@@ -148,7 +209,8 @@ impl Cluster {
             identities: BTreeMap::new(),
             settings: RaftSettings::default(),
             ephemeral: BTreeSet::new(),
-            advertised: BTreeMap::new(),
+            is_real: false,
+            snapshot_log_bytes: 4 << 20,
             resolution: None,
         }
     }
@@ -158,8 +220,8 @@ impl Cluster {
     }
 
     pub(crate) async fn start_node(&mut self, id: NodeId) {
-        let listener = bind(&self.members[&id]).await;
-        self.start_as(id, Some(id), self.members.clone(), None, listener)
+        let address = self.members[&id].clone();
+        self.start_as(id, Some(id), self.members.clone(), None, &address)
             .await;
     }
 
@@ -171,7 +233,7 @@ impl Cluster {
         node_id: Option<NodeId>,
         initial_members: BTreeMap<NodeId, String>,
         join: Option<String>,
-        peer_listener: TcpListener,
+        peer_address: &str,
     ) {
         let metrics = Metrics::new();
         let options = StoreOptions {
@@ -181,20 +243,17 @@ impl Cluster {
             feature_level_max: FEATURE_LEVEL_MAX,
             metrics: metrics.clone(),
         };
-        let opened = tokio::task::spawn_blocking(move || store::open(options))
-            .await
-            .unwrap()
-            .unwrap();
+        let opened = self.open(options);
         let log = opened.closer.clone();
         let failure = opened.failure.clone();
         let tamper = opened.tamper.clone();
         let brake = opened.brake.clone();
-        let peer_address = peer_listener.local_addr().unwrap().to_string();
-        let peer_address = self.advertised.get(&label).cloned().unwrap_or(peer_address);
+
         let transport = match self.identities.get(&label) {
-            None => Transport::Tcp(peer_listener),
+            None if !self.is_real => network::transport(label, peer_address),
+            None => Transport::Tcp(bind(peer_address).await),
             Some(identity) => Transport::Tls {
-                listener: peer_listener,
+                listener: bind(peer_address).await,
                 identity: Arc::clone(identity),
             },
         };
@@ -209,7 +268,7 @@ impl Cluster {
         let options = NodeOptions {
             node_id,
             join,
-            peer_address,
+            peer_address: peer_address.to_owned(),
             cluster_name: self.name.to_owned(),
             initial_members,
             settings: self.settings,
@@ -374,258 +433,4 @@ async fn put_once_at(node: &Node, name: &str, text: &str) {
 
 fn text_of(state: &crate::model::State, name: &str) -> Option<Bytes> {
     state.get(&key(name)).map(|resource| resource.spec.clone())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_form_a_cluster_and_write_and_read_anywhere() {
-    let cluster = Cluster::start(3).await;
-    let ids: Vec<_> = cluster
-        .running
-        .values()
-        .map(|running| running.node.cluster_id())
-        .collect();
-    assert!(
-        ids[0].is_some() && ids.windows(2).all(|pair| pair[0] == pair[1]),
-        "{ids:?}"
-    );
-    for writer in 1..=3 {
-        let text = format!("from {writer}");
-        let revision = put_at(&cluster.node(writer), "orders", &text).await;
-        assert_eq!(revision, Revision(writer));
-        for reader in 1..=3 {
-            let state = cluster
-                .node(reader)
-                .read(Instant::now() + SOON)
-                .await
-                .unwrap();
-            assert_eq!(
-                text_of(&state, "orders"),
-                Some(spec(&text)),
-                "written at {writer}, read at {reader}"
-            );
-        }
-    }
-    cluster.all_at(Revision(3)).await;
-    until("every node sees every member", || {
-        cluster.running.values().all(|running| {
-            let status = running.node.status();
-            let member_fine = |member: &MemberStatus| {
-                member.reachable
-                    && member.revision == Some(Revision(3))
-                    && member.version == env!("CARGO_PKG_VERSION")
-            };
-            status.quorum
-                && status.members.len() == 3
-                && status.members.iter().all(member_fine)
-                && status.diverged.is_none()
-        })
-    })
-    .await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_one_works_and_resumes() {
-    let mut cluster = Cluster::start(1).await;
-    put_at(&cluster.node(1), "orders", "kept").await;
-    let id = cluster.node(1).cluster_id();
-    cluster.stop_node(1).await;
-    cluster.start_node(1).await;
-    let state = cluster.node(1).read(Instant::now() + SOON).await.unwrap();
-    assert_eq!(text_of(&state, "orders"), Some(spec("kept")));
-    assert_eq!(cluster.node(1).cluster_id(), id);
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_transaction_commits_from_a_follower() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let follower = (1..=3).find(|&id| id != leader).unwrap();
-    let names: Vec<String> = (0..4).map(|n| format!("r{n}")).collect();
-    let megabyte = spec(&"x".repeat(1024 * 1024 - 100));
-    let operations: Vec<_> = names
-        .iter()
-        .map(|name| (name.as_str(), megabyte.clone()))
-        .collect();
-    let outcome = cluster
-        .node(follower)
-        .propose(put(&operations, None), Instant::now() + SOON)
-        .await
-        .unwrap();
-    assert_eq!(outcome.revision(), Revision(1));
-    assert!(matches!(outcome, Outcome::Applied { results, .. } if results.len() == 4));
-    let operations: Vec<_> = names
-        .iter()
-        .cycle()
-        .take(8)
-        .map(|name| (name.as_str(), megabyte.clone()))
-        .collect();
-    let error = cluster
-        .node(follower)
-        .propose(put(&operations, None), Instant::now() + SOON)
-        .await
-        .unwrap_err();
-    assert!(matches!(error, ProposeError::TooLarge { .. }), "{error:?}");
-    cluster.all_at(Revision(1)).await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lags_past_the_purge_gets_a_snapshot() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let offline = (1..=3).find(|&id| id != leader).unwrap();
-    let first = put_at(&cluster.node(leader), "orders", "first").await;
-    cluster.all_at(first).await;
-    cluster.stop_node(offline).await;
-    let node = cluster.node(leader);
-    let purged_before = node.status().purged_index;
-    let large = "x".repeat(900_000);
-    let deadline = Instant::now() + SOON * 3;
-    let mut revision = first;
-    while node.status().purged_index <= purged_before + 2 {
-        assert!(
-            Instant::now() < deadline,
-            "the log is never purged: {:?}",
-            node.status()
-        );
-        revision = put_at(&node, "large", &format!("{}{large}", revision.0)).await;
-    }
-    cluster.start_node(offline).await;
-    cluster.all_at(revision).await;
-    let installed = cluster.running[&offline]
-        .metrics
-        .raft_snapshots_installed
-        .get();
-    assert!(installed >= 1, "caught up by a snapshot");
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_for_endpoints_reports_members_with_older_versions() {
-    let cluster = Cluster::start(3).await;
-    put_at(&cluster.node(1), "orders", "live").await;
-    let publish = |id: NodeId, version| {
-        cluster.running[&id]
-            .published
-            .send_modify(|published| published.endpoints_version = version)
-    };
-    for (id, version) in [(1, 7), (2, 8), (3, 6)] {
-        publish(id, version);
-    }
-    let node = cluster.node(1);
-    let members = node
-        .wait_endpoints_live(7, Instant::now() + Duration::from_millis(700))
-        .await;
-    assert_eq!(
-        members.iter().map(|member| member.live).collect::<Vec<_>>(),
-        [true, true, false],
-        "{members:?}"
-    );
-    let (members, ()) = tokio::join!(node.wait_endpoints_live(7, Instant::now() + SOON), async {
-        publish(3, 7)
-    });
-    assert!(members.iter().all(|member| member.live), "{members:?}");
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_for_live_reports_late_and_unresponsive_members() {
-    let mut cluster = Cluster::start(3).await;
-    let revision = put_at(&cluster.node(1), "orders", "live").await;
-    let publish = |cluster: &Cluster, id: NodeId| {
-        let _ = cluster.running[&id].published.send(Published {
-            revision,
-            ..Published::default()
-        });
-    };
-    publish(&cluster, 1);
-    publish(&cluster, 2);
-    let live = cluster
-        .node(1)
-        .wait_live(revision, Instant::now() + Duration::from_millis(1500))
-        .await;
-    let shown: Vec<_> = live.iter().map(|member| (member.id, member.live)).collect();
-    assert_eq!(shown, [(1, true), (2, true), (3, false)]);
-    assert_eq!(live[2].reason.as_deref(), Some("not published in time"));
-
-    let waiting = tokio::spawn({
-        let node = cluster.node(1);
-        async move { node.wait_live(revision, Instant::now() + SOON).await }
-    });
-    publish(&cluster, 3);
-    assert!(waiting.await.unwrap().iter().all(|member| member.live));
-
-    cluster.stop_node(3).await;
-    let live = cluster
-        .node(1)
-        .wait_live(revision, Instant::now() + SOON)
-        .await;
-    assert!(
-        live[2]
-            .reason
-            .as_ref()
-            .unwrap()
-            .starts_with("no response for "),
-        "{live:?}"
-    );
-    assert_eq!(
-        live[2].revision,
-        Some(revision),
-        "the last revision that the member reported"
-    );
-
-    cluster.stop_node(2).await;
-    let node = cluster.node(1);
-    until("node 2 is known to be silent", || {
-        node.silence_of(2) > Some(node.stretched(Duration::from_secs(2)))
-    })
-    .await;
-    cluster.running[&1]
-        .published
-        .send_modify(|published| published.revision = revision.next());
-    // This deadline would pass first if the wait for the silence began again.
-    let live = node
-        .wait_live(revision.next(), Instant::now() + Duration::from_millis(700))
-        .await;
-    for member in &live[1..] {
-        assert!(
-            member
-                .reason
-                .as_deref()
-                .is_some_and(|reason| reason.starts_with("no response for ")),
-            "{member:?}"
-        );
-    }
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_writers_at_every_node_make_revisions_without_gaps() {
-    const WRITERS: u64 = 64;
-    const WRITES: u64 = 20;
-    let cluster = Cluster::start(3).await;
-    let mut writers = tokio::task::JoinSet::new();
-    for writer in 0..WRITERS {
-        let node = cluster.node(writer % 3 + 1);
-        let reader = cluster.node((writer + 1) % 3 + 1);
-        writers.spawn(async move {
-            let mut revisions = Vec::new();
-            for write in 0..WRITES {
-                let revision = put_at(&node, &format!("r{writer}"), &write.to_string()).await;
-                let seen = reader.read(Instant::now() + SOON).await.unwrap().revision();
-                assert!(
-                    seen >= revision,
-                    "read {seen} after {revision} was acknowledged"
-                );
-                revisions.push(revision.0);
-            }
-            revisions
-        });
-    }
-    let mut revisions: Vec<u64> = writers.join_all().await.into_iter().flatten().collect();
-    revisions.sort_unstable();
-    assert_eq!(revisions, (1..=WRITERS * WRITES).collect::<Vec<_>>());
-    cluster.stop().await;
 }

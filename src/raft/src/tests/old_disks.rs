@@ -62,7 +62,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_with_an_old_disk_is_demoted_catches_up_and_is_promoted() {
     let (mut cluster, [leader, old, other]) = Cluster::start_calm().await;
     cluster.copy_disk(old, old + COPY).await;
@@ -80,7 +80,7 @@ async fn a_voter_with_an_old_disk_is_demoted_catches_up_and_is_promoted() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_old_disk_neither_counts_nor_votes_until_a_majority_has_demoted_it() {
     let (mut cluster, [leader, old, other]) = Cluster::start_calm().await;
     cluster.copy_disk(old, old + COPY).await;
@@ -134,7 +134,7 @@ async fn an_old_disk_neither_counts_nor_votes_until_a_majority_has_demoted_it() 
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_majority_of_old_disks_follows_the_leader_and_a_learner_stays_one() {
     let (mut cluster, [leader, first, second]) = Cluster::start_calm().await;
     cluster.copy_disk(first, first + COPY).await;
@@ -164,7 +164,7 @@ async fn a_majority_of_old_disks_follows_the_leader_and_a_learner_stays_one() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_only_node_with_lost_writes_keeps_them_and_says_so() {
     let (mut cluster, [keeper, old, lagging]) = Cluster::start_calm().await;
     cluster.copy_disk(old, old + COPY).await;

@@ -39,7 +39,7 @@ pub(super) async fn client_with(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_commit_failover_and_join_work_over_tls() {
-    let mut cluster = Cluster::prepare(3).await;
+    let mut cluster = Cluster::prepare_real(3);
     let pki = Pki::new();
     for id in 1..=3 {
         cluster.identities.insert(id, identity(&pki, id));
@@ -59,10 +59,10 @@ async fn election_commit_failover_and_join_work_over_tls() {
     cluster.all_at(Revision(4)).await;
 
     cluster.identities.insert(4, identity(&pki, 4));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = cluster.new_address();
     let join = Some(cluster.members[&1].clone());
     cluster
-        .start_as(4, Some(4), BTreeMap::new(), join, listener)
+        .start_as(4, Some(4), BTreeMap::new(), join, &address)
         .await;
     until("the new node has everything", || {
         cluster.node(4).state().revision() == Revision(4)
@@ -74,7 +74,7 @@ async fn election_commit_failover_and_join_work_over_tls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sender_that_differs_from_its_certificate_is_refused_and_counted() {
-    let mut cluster = Cluster::prepare(1).await;
+    let mut cluster = Cluster::prepare_real(1);
     let pki = Pki::new();
     cluster.identities.insert(1, identity(&pki, 1));
     cluster.start_node(1).await;
@@ -130,7 +130,7 @@ async fn a_sender_that_differs_from_its_certificate_is_refused_and_counted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_and_ca_mismatches_are_detected_and_counted() {
-    let mut cluster = Cluster::prepare(3).await;
+    let mut cluster = Cluster::prepare_real(3);
     let pki = Pki::new();
     let other = Pki::new();
     cluster.identities.insert(1, identity(&pki, 1));
@@ -161,7 +161,7 @@ async fn tls_and_ca_mismatches_are_detected_and_counted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_lock_a_peer_out() {
-    let mut cluster = Cluster::prepare(1).await;
+    let mut cluster = Cluster::prepare_real(1);
     let pki = Pki::new();
     cluster.identities.insert(1, identity(&pki, 1));
     cluster.start_node(1).await;

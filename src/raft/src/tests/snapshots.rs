@@ -22,9 +22,7 @@ impl Receiving {
     async fn start() -> Receiving {
         let cluster = Cluster::start(1).await;
         put_at(&cluster.node(1), "orders", "kept").await;
-        let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
-            .await
-            .unwrap();
+        let mut client = cluster.client();
         let hello = client
             .hello(pb::HelloRequest::default())
             .await
@@ -152,7 +150,7 @@ impl Receiving {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_that_is_damaged_mislabelled_or_unwanted_leaves_nothing_behind() {
     let receiving = Receiving::start().await;
     // The sender's disk flipped a bit before the checksum was computed.
@@ -224,13 +222,11 @@ async fn a_snapshot_that_is_damaged_mislabelled_or_unwanted_leaves_nothing_behin
     receiving.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_whose_sender_dies_gives_way_to_the_next_one() {
     let receiving = Receiving::start().await;
     for _ in 0..3 {
-        let client = PeerClient::connect(format!("http://{}", receiving.cluster.members[&1]))
-            .await
-            .unwrap();
+        let client = receiving.cluster.client();
         let (parts, stream) = mpsc::channel(4);
         let call = tokio::spawn({
             let mut client = client;
@@ -267,7 +263,7 @@ async fn a_snapshot_whose_sender_dies_gives_way_to_the_next_one() {
     receiving.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_of_committed_entries_is_acknowledged_only_once_they_are_durable() {
     let receiving = Receiving::start().await;
     let running = &receiving.cluster.running[&1];

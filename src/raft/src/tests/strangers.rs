@@ -2,15 +2,13 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn invalid_peers_are_refused_and_counted() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.running[&1];
     // The membership is enforced only once it is applied.
     node.node.read(Instant::now() + SOON).await.unwrap();
-    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
-        .await
-        .unwrap();
+    let mut client = cluster.client();
     let hello = client
         .hello(pb::HelloRequest::default())
         .await
@@ -170,13 +168,13 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn many_cancelled_calls_do_not_close_a_connection() {
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
     const GOAWAY: u8 = 7;
     let cluster = Cluster::start(1).await;
-    let mut stream = tokio::net::TcpStream::connect(&cluster.members[&1])
+    let mut stream = network::connect(network::TESTER, &cluster.members[&1])
         .await
         .unwrap();
     let mut bytes = [
@@ -208,7 +206,7 @@ async fn many_cancelled_calls_do_not_close_a_connection() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_stream_checks_each_of_its_appends() {
     let cluster = Cluster::start(1).await;
     cluster.running[&1]
@@ -216,9 +214,7 @@ async fn a_stream_checks_each_of_its_appends() {
         .read(Instant::now() + SOON)
         .await
         .unwrap();
-    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
-        .await
-        .unwrap();
+    let mut client = cluster.client();
     let append = |node_id| pb::AppendRequest {
         header: Some(cluster.strange_header(9)),
         vote: Some(pb::VoteState {

@@ -157,7 +157,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
             "{error}"
         );
     };
-    let step = whole.len() / 97;
+    let step = whole.len() / raftgate_testing::cases(97) as usize;
     (0..whole.len())
         .step_by(step)
         .chain([whole.len() - 8, whole.len() - 1])

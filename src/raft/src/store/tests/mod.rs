@@ -140,6 +140,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn openrafts_own_suite() -> TestResult {
     Suite::test_all(Builder).await?;
     Ok(())
