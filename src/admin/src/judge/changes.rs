@@ -1,6 +1,8 @@
 //! Finds the recent revisions that have changed a resource on which a request depends.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
+use std::hash::BuildHasher as _;
+use std::ops::Range;
 use std::time::Instant;
 
 use crate::model::schema::walk::references_in;
@@ -25,7 +27,8 @@ pub(super) fn id_of(key: &ResourceKey) -> u64 {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     revisions: BTreeMap<Revision, Entry>,
-    by_resource: BTreeSet<(u64, Revision)>,
+    /// The hashes of a resource's spec before and after each of its changes.
+    by_resource: BTreeMap<(u64, Revision), [u64; 2]>,
     resources: HashMap<ResourceKey, Known>,
 }
 
@@ -52,21 +55,31 @@ impl Changes {
             .filter_map(|revision| state.history_at(Revision(revision)))
         {
             let changed = if entry.omitted.is_some() || entry.changes.len() > CHANGES_MAX / 4 {
-                vec![EVERYTHING]
+                vec![(EVERYTHING, [0, 1])]
             } else {
                 entry
                     .changes
                     .iter()
-                    .map(|change| id_of(&change.key))
+                    .map(|change| {
+                        let specs = [&change.before, &change.after]
+                            .map(|version| version.as_ref().map(|version| &version.spec));
+                        (
+                            id_of(&change.key),
+                            specs.map(|spec| self.resources.hasher().hash_one(spec)),
+                        )
+                    })
                     .collect()
             };
-            self.by_resource
-                .extend(changed.iter().map(|id| (*id, entry.revision)));
+            self.by_resource.extend(
+                changed
+                    .iter()
+                    .map(|(id, specs)| ((*id, entry.revision), *specs)),
+            );
             self.revisions.insert(
                 entry.revision,
                 Entry {
                     live_at,
-                    changed,
+                    changed: changed.into_iter().map(|(id, _)| id).collect(),
                     is_skipped: false,
                 },
             );
@@ -113,7 +126,7 @@ impl Changes {
     ) -> BTreeMap<Revision, Vec<u64>> {
         let mut found: BTreeMap<Revision, Vec<u64>> = BTreeMap::new();
         for id in uses.chain([EVERYTHING]).filter(|_| after < last) {
-            for (_, revision) in self
+            for ((_, revision), _) in self
                 .by_resource
                 .range((id, Revision(after.0 + 1))..=(id, last))
             {
@@ -121,6 +134,21 @@ impl Changes {
             }
         }
         found
+    }
+
+    /// Returns true if the `revisions` together leave all `uses` as they were.
+    pub(super) fn cancel_out(
+        &self,
+        uses: impl Iterator<Item = u64>,
+        revisions: Range<Revision>,
+    ) -> bool {
+        uses.chain([EVERYTHING]).all(|id| {
+            let mut changes = self
+                .by_resource
+                .range((id, revisions.start)..(id, revisions.end));
+            let last = changes.clone().next_back().map(|(_, [_, after])| after);
+            changes.next().map(|(_, [before, _])| before) == last
+        })
     }
 
     /// Returns the IDs of a request's resources, and of those that they use.

@@ -9,6 +9,7 @@ use itertools::Itertools as _;
 
 use super::changes::{Changes, USES_MAX};
 use super::evidence::{Counts, PERIOD_ENDS};
+use super::harm::SAMPLES_MIN;
 use crate::model::Revision;
 use crate::model::trial::{Norm, Outcome, Outcomes, Response, Sender};
 use crate::table::impact::{Observation, Way};
@@ -233,7 +234,9 @@ impl Track {
                     changes.skip(self.cases.remove(least).revision);
                 }
                 self.note_repairs();
-                self.cases.push(self.new_case(revision, live_at, causes));
+                let mut case = self.new_case(revision, live_at, causes);
+                self.bridge_undo(&mut case, changes);
+                self.cases.push(case);
                 self.changed = self.changed.max(revision);
                 self.era = self.era.wrapping_add(1);
             } else if !is_new {
@@ -288,6 +291,43 @@ impl Track {
                 former_way: self.way.clone(),
                 ..Counts::default()
             },
+        }
+    }
+
+    /// Gives a case the control group from before an undone revision, if too few requests have
+    /// followed the undo to form one.
+    fn bridge_undo(&mut self, case: &mut Case, changes: &Changes) {
+        let latest = self
+            .seen
+            .iter()
+            .filter(|seen| seen.revision >= self.changed);
+        let latest = Outcomes::from_iter(latest.map(|seen| seen.outcome));
+        let is_undone = |earlier: &Case| {
+            let uses = self.uses.iter().map(|(id, _)| *id);
+            latest.requests() < SAMPLES_MIN
+                && earlier.revision < case.revision
+                && changes.cancel_out(uses, earlier.revision..case.revision)
+        };
+        let Some(first) = self.cases.iter().rposition(is_undone) else {
+            return;
+        };
+        let undone = &self.cases[first];
+        case.target = undone.target;
+        case.counts.before.clone_from(&undone.counts.before);
+        case.counts.former_way.clone_from(&undone.counts.former_way);
+        // Failures since the undo show that the harm has another cause.
+        let norm = Norm::of(&case.counts.before);
+        if latest
+            .share(|outcome| norm.symptom(outcome).is_some())
+            .value()
+            < 0.5
+        {
+            case.counts
+                .just_before
+                .clone_from(&undone.counts.just_before);
+            self.cases[first..]
+                .iter_mut()
+                .for_each(|case| case.is_repaired = true);
         }
     }
 

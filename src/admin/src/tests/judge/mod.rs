@@ -143,6 +143,7 @@ async fn paths_that_never_repeat_are_compared_in_bounded_memory() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn a_revision_among_too_many_says_that_it_was_not_judged() {
     let mut world = shop(1, 0.0).await;
     let mut revisions = BTreeSet::new();
@@ -194,7 +195,8 @@ async fn an_undo_that_weakens_a_guard_or_restores_a_credential_is_marked() {
 /// seconds every ten minutes on average. `RAFTGATE_JUDGE_SEEDS` sets the number of revisions.
 #[tokio::test]
 async fn harmless_revisions_are_rarely_blamed() {
-    let seeds = std::env::var("RAFTGATE_JUDGE_SEEDS").map_or(1_000, |text| text.parse().unwrap());
+    let seeds = std::env::var("RAFTGATE_JUDGE_SEEDS")
+        .map_or(raftgate_testing::cases(1_000), |text| text.parse().unwrap());
     let mut world = World::new(&catalogue()["base"], 0).await;
     let era = |world: &World| {
         (
@@ -277,4 +279,37 @@ async fn a_mistake_is_named_however_often_it_is_repeated() {
         world.change(&timeout(2 * round + 1)).await;
         world.run(5.0, "", "", 0.0);
     }
+}
+
+#[tokio::test]
+async fn a_mistake_right_after_an_undo_is_named() {
+    let deletion = (json!({"Route/a-api": null}), "404 gateway");
+    let mistakes = [deletion, (timeout(3), FAILS)];
+    // After 25 seconds, a node has forgotten the requests from before the first mistake.
+    for (outage, gap, (mistake, effect)) in itertools::iproduct!([5.0, 25.0], [0.0, 0.1], &mistakes)
+    {
+        let mut world = World::new(&catalogue()["base"], 1).await;
+        world.change(&timeout(1)).await;
+        world.run(10.0, "", "", 0.0);
+        for _ in 0..2 {
+            let broken = world.change(&timeout(2)).await;
+            world.run(outage, "", FAILS, 1.0);
+            assert_eq!(world.blamed(), [broken], "{outage} {gap}");
+            world.change(&timeout(1)).await;
+            world.run(gap, "", "", 0.0);
+        }
+        let next = world.change(mistake).await;
+        world.run(10.0, "", effect, 1.0);
+        assert_eq!(world.reported(), [(next, true)], "{outage} {gap} {effect}");
+    }
+}
+
+#[tokio::test]
+async fn an_outage_that_outlasts_an_undo_is_not_blamed_on_the_next_change() {
+    let mut world = shop(1, 0.0).await;
+    for (seconds, length, errors) in [(1, 10.0, 0.0), (2, 5.0, 1.0), (1, 0.5, 1.0), (3, 5.0, 1.0)] {
+        world.change(&timeout(seconds)).await;
+        world.run(length, "", FAILS, errors);
+    }
+    assert_eq!(world.blamed(), []);
 }

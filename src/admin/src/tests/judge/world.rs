@@ -248,13 +248,25 @@ impl World {
         evidence::sum((1..).zip(reports).collect())
     }
 
-    /// Returns the current harm that has a revision.
-    pub(super) fn harms(&self) -> Vec<Harm> {
+    fn all_harms(&self) -> Vec<Harm> {
         let suspects = self
             .nodes
             .iter()
             .flat_map(|(watch, _)| watch.suspects(0.0, self.now));
-        let mut harms = harm::find(&self.cases(&suspects.collect()), &self.api.cluster.state());
+        harm::find(&self.cases(&suspects.collect()), &self.api.cluster.state())
+    }
+
+    /// Returns the revision of each notice, and whether it is blamed.
+    pub(super) fn reported(&self) -> Vec<(Revision, bool)> {
+        let reported = self.all_harms().into_iter().filter(Harm::is_reported);
+        reported
+            .map(|harm| (harm.revision, harm.is_blamed))
+            .collect()
+    }
+
+    /// Returns the current harm that has a revision.
+    pub(super) fn harms(&self) -> Vec<Harm> {
+        let mut harms = self.all_harms();
         harms.retain(|harm| harm.is_blamed && !harm.is_over && !harm.is_dismissed);
         harms
     }
