@@ -29,9 +29,10 @@ const NAMES: u64 = 60;
 
 /// Returns the total number of transactions that the clients send.
 fn transactions() -> usize {
-    std::env::var("RAFTGATE_TRANSACTIONS").map_or(1_600, |count| {
-        count.parse().expect("RAFTGATE_TRANSACTIONS is a number")
-    })
+    std::env::var("RAFTGATE_TRANSACTIONS")
+        .map_or(400 + raftgate_testing::cases(1_200) as usize, |count| {
+            count.parse().expect("RAFTGATE_TRANSACTIONS is a number")
+        })
 }
 
 /// A three-node cluster on loopback.

@@ -9,8 +9,6 @@ use serde_json::json;
 
 use crate::harness::{Backend, Cluster, Traffic, route, wait_for_responses};
 
-const MOVES: usize = 60;
-
 /// The number of successful responses that each node must serve after a move. This ensures that
 /// every move is checked, regardless of the machine's speed.
 const RESPONSES_PER_MOVE: u64 = 3;
@@ -52,8 +50,9 @@ async fn a_path_moves_between_backends_atomically() {
             )
         })
         .collect();
+    let moves = raftgate_testing::cases(60) as usize;
     let names = ["old", "new"];
-    for turn in 0..MOVES {
+    for turn in 0..moves {
         let from = names[turn % 2];
         let to = names[(turn + 1) % 2];
         let service = if turn % 2 == 0 { "b" } else { "a" };
@@ -90,8 +89,8 @@ async fn a_path_moves_between_backends_atomically() {
         );
     }
     assert!(
-        seen.len() > MOVES / 2,
-        "responses were seen at only {} of {MOVES} revisions",
+        seen.len() > moves / 2,
+        "responses were seen at only {} of {moves} revisions",
         seen.len()
     );
 }

@@ -12,7 +12,7 @@ use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_phase, wit
 /// Kills a node while traffic and writes are running, and prints the longest pause in writes.
 /// `pick` chooses the node, given the leader's index.
 async fn kill_one(pick: impl Fn(usize) -> usize) {
-    let (mut cluster, _backend) = with_backend(Load::Alone).await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let leader = cluster.leader(0).await;
     let victim = pick(leader);
     let survivors: Vec<usize> = (0..3).filter(|&index| index != victim).collect();
@@ -65,6 +65,7 @@ async fn a_killed_leader_loses_nothing_and_writes_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_killed_follower_does_not_stop_writes_and_catches_up() {
     kill_one(|leader| (leader + 1) % 3).await;
 }
@@ -93,6 +94,7 @@ async fn killing_all_nodes_loses_no_acknowledged_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_node_restarted_without_a_quorum_serves_its_committed_table() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     for number in 0..50 {

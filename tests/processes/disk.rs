@@ -92,6 +92,7 @@ async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn the_largest_transaction_commits_without_an_election_while_every_sync_takes_200_ms() {
     let _turn = Turn::take(Load::Alone);
     let (cluster, _backend) = with_shim().await;
@@ -127,6 +128,7 @@ async fn the_largest_transaction_commits_without_an_election_while_every_sync_ta
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_failed_sync_permanently_stops_raft_on_the_leader() {
     let (mut cluster, _backend) = with_shim().await;
     let failing = cluster.leader(0).await;

@@ -209,6 +209,7 @@ async fn an_ephemeral_node_refuses_the_data_directory_of_a_numbered_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_limit_counts_each_request_once_across_voters_and_ephemeral_nodes() {
     let mut cluster = Cluster::start().await;
     let backend = Backend::start("in").await;

@@ -37,6 +37,7 @@ async fn wait_for_status(cluster: &Cluster, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn requests_stay_in_their_zone_unless_that_overloads_it() {
     let mut cluster = Cluster::start().await;
     let mut backends = Vec::new();

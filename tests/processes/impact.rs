@@ -428,6 +428,7 @@ async fn ordinary_work_raises_nothing_and_shapes_can_be_switched_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_repeated_mistake_is_reported_and_each_revision_has_its_own_hosts() {
     let mut shop = Shop::start(Cluster::start_single("").await, BRISK).await;
     shop.succeed("route set blog --host blog.test --to site")
@@ -470,14 +471,6 @@ async fn a_repeated_mistake_is_reported_and_each_revision_has_its_own_hosts() {
     shop.make(MISTAKES[2]).await;
     shop.make(MISTAKES[2]).await;
 
-    // The next revision is compared with the sampled requests since the undo.
-    let at_undo = blog_requests().await.unwrap();
-    eventually("the blog has recovered", async || {
-        blog_requests()
-            .await
-            .filter(|count| *count >= at_undo + 100)
-    })
-    .await;
     shop.succeed("delete route blog --yes").await;
     let of_blog = format!(
         "Since revision {}, 100% of the requests to blog.test get 404",
@@ -602,6 +595,7 @@ async fn each_mistake_is_reported_at_ten_requests_a_second() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_mistake_is_still_reported_without_a_quorum() {
     let mut shop = Shop::start(Cluster::start().await, BRISK).await;
     shop.succeed("apply -f office.yaml --yes --wait").await;

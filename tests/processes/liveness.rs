@@ -42,7 +42,7 @@ async fn a_write_is_served_by_the_node_that_acknowledged_it() {
         .put(0, "/v1/services/backend", &backend.service())
         .await;
     // Use each node in turn, to cover both the leader and followers that forward the write.
-    for number in 0..60 {
+    for number in 0..raftgate_testing::cases(60) as usize {
         let path = format!("/own/{number}");
         let name = format!("/v1/routes/r{number}");
         let request = || {

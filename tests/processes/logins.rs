@@ -239,6 +239,7 @@ async fn a_busy_provider_causes_no_session_and_a_refusal_is_logged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_providers_logout_waits_for_a_quorum_and_is_written_once() {
     let mut site = Site::start().await;
     let login = json!({"issuer": site.provider.issuer(), "clientId": "wiki", "claimHeaders": {"X-User": "sub"}, "backChannelLogout": true});
@@ -293,6 +294,7 @@ async fn a_providers_logout_waits_for_a_quorum_and_is_written_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn logins_and_logouts_work_across_the_groups_of_a_trial() {
     let site = Site::on(Cluster::start_steady(crate::harness::Load::Cluster).await).await;
     let mark = json!({"set": [{"name": "x-tried", "value": "yes"}]});

@@ -72,6 +72,7 @@ async fn no_port_uses_up_the_reserved_descriptors() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn slow_readers_of_a_list_are_refused_and_then_make_room() {
     let cluster = single("true").await;
     for operations in large_transaction(60, 0)["operations"]

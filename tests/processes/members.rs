@@ -41,6 +41,7 @@ fn start_traffic(cluster: &Cluster, indexes: &[usize]) -> Vec<Traffic> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_continue() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let lost = cluster.leader(0).await;
@@ -105,6 +106,7 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_rolling_restart_fails_no_request_and_loses_no_write() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let mut gaps = Vec::new();
@@ -144,6 +146,7 @@ async fn a_rolling_restart_fails_no_request_and_loses_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn leadership_moves_on_request_and_a_removed_node_reports_its_removal() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let writer = Writer::start_idempotent(admin_bases(&cluster));

@@ -71,6 +71,7 @@ fn check_whole(output: &Output) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_node_serves_and_stops_while_its_output_is_not_read() {
     let cluster = Cluster::prepare();
     let mut child = start(&cluster);

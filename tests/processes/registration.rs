@@ -322,6 +322,7 @@ async fn the_examples_of_the_manual_register_and_deregister() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn renewals_need_no_quorum_and_leases_survive_its_loss() {
     let mut cluster = Cluster::start_with(Load::Light).await;
     cluster

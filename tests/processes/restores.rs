@@ -100,6 +100,7 @@ async fn a_restore_on_every_node_is_reported_with_its_fix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn an_ephemeral_node_follows_a_restore_and_a_recovery_but_no_other_cluster() {
     let backend = Backend::start("in").await;
     let (mut cluster, backup) = Cluster::with_backup(&backend).await;

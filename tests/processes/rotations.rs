@@ -254,6 +254,7 @@ async fn a_node_with_the_wrong_key_seals_nothing_and_does_not_become_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn connections_with_a_replaced_ca_are_closed() {
     let (mut cluster, old) = Cluster::prepare_secured();
     certs(&[

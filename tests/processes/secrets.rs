@@ -143,6 +143,7 @@ pub(crate) async fn new_key(path: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn no_byte_of_a_private_key_stays_on_any_disk() {
     let mut cluster = Cluster::prepare();
     let shared = cluster.path().join("key");

@@ -73,6 +73,7 @@ async fn kill_during_transfer(cluster: &mut Cluster, leader: usize, lagging: usi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_node_killed_during_a_snapshot_transfer_receives_it_again_and_keeps_serving() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let leader = cluster.leader(0).await;

@@ -185,6 +185,7 @@ async fn a_damaged_log_is_refused_and_says_how_to_replace_the_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_damaged_snapshot_is_refused_and_says_how_to_replace_the_member() {
     let mut cluster = Cluster::start().await;
     // Write large documents until the log is big enough for a snapshot.

@@ -107,6 +107,7 @@ async fn commands_name_their_surprising_effects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn status_names_an_incomplete_reload_a_hidden_balancer_and_a_lost_issuer() {
     let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
     let node = &shop.cluster.nodes[0];

@@ -185,7 +185,8 @@ impl Run<'_, '_> {
         let term = |run: &Self| NODES.map(|id| run.view(id).term).into_iter().max().unwrap();
         let first = term(self);
         self.world.apply(&Event::Start(leader));
-        let seconds = std::env::var(SECONDS_VARIABLE).map_or(15, |text| text.parse().unwrap());
+        let seconds = std::env::var(SECONDS_VARIABLE)
+            .map_or(raftgate_testing::cases(15), |text| text.parse().unwrap());
         let end = self.world.sim.elapsed() + Duration::from_secs(seconds);
         while self.world.sim.elapsed() < end {
             self.expect_write()?;

@@ -18,7 +18,7 @@
 //! global to the process, so parallel seeds run in separate processes ([`work`]).
 //!
 //! ```sh
-//! cargo test --test simulation                                    # 9 seeds; .ci/long runs 400
+//! cargo test --test simulation                                    # a few seeds; .ci/long runs 400
 //! RAFTGATE_SIMULATION_SEEDS=0..5000 cargo test --test simulation  # more seeds
 //! RAFTGATE_SIMULATION_SEEDS=17..18 cargo test --test simulation   # replay one seed
 //! ```
@@ -178,7 +178,7 @@ fn main() -> ExitCode {
 }
 
 fn every_seed_preserves_the_invariants() {
-    let seeds = seeds().unwrap();
+    let seeds = raftgate_testing::seeds(SEEDS_VARIABLE, SEEDS.end);
     let count = seeds.end - seeds.start;
     let (failed, report) = run_all(&Work {
         seeds,

@@ -48,7 +48,7 @@ impl Cluster {
         // already installed it.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let turn = Turn::take(Load::Cluster);
-        let testbed = Testbed::new(PROGRAM, std::env::temp_dir());
+        let testbed = Testbed::new(PROGRAM, std::env::temp_dir()).under_test();
         let nodes = (1..=3).map(|id| testbed.founder(id, 3, "test", PUBLIC_LISTENER));
         let client = builder(&ClientFiles::default())
             .timeout(Duration::from_secs(20))
@@ -101,6 +101,7 @@ impl Cluster {
         command
             .args(["--server", &server, "--timeout", "15s"])
             .args(arguments.split_whitespace())
+            .env(raftgate_base::testing::VARIABLE, "1")
             .envs(self.environment.clone())
             .stdin(Stdio::null());
         let output = command.output().await.unwrap();

@@ -258,6 +258,7 @@ with_registries! {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn deploys_by_registration_fail_no_request() {
     deploys_fail_no_request(None).await;
 }

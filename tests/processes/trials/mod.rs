@@ -28,6 +28,8 @@ struct Shop {
     new: Backend,
     seen: Arc<Mutex<Seen>>,
     traffic: JoinSet<()>,
+    /// The limit that keeps a slow machine from being overloaded.
+    in_flight_max: usize,
 }
 
 fn route(path: &str, filters: Value, service: &str) -> Value {
@@ -60,10 +62,11 @@ impl Shop {
             new,
             seen: Arc::default(),
             traffic: JoinSet::new(),
+            in_flight_max: 4,
         }
     }
 
-    /// Sends `rate` requests per second to each of the nodes, whether or not earlier ones have ended.
+    /// Sends `rate` requests per second to each of the nodes, unless `in_flight_max` have not ended.
     fn load(&mut self, nodes: &[usize], rate: u32, header: (&'static str, String)) {
         for &index in nodes {
             let http =
@@ -77,6 +80,7 @@ impl Shop {
                 Arc::clone(&self.seen),
                 header.clone(),
             );
+            let in_flight_max = self.in_flight_max;
             self.traffic.spawn(async move {
                 let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
                 ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
@@ -96,6 +100,9 @@ impl Shop {
                         *seen.lock().unwrap().entry(result).or_default() += 1;
                     });
                     while requests.try_join_next().is_some() {}
+                    if requests.len() >= in_flight_max {
+                        requests.join_next().await;
+                    }
                 }
             });
         }
@@ -180,6 +187,8 @@ impl Shop {
 /// responses of each.
 async fn try_bad_changes(rate: u32) -> Vec<(f64, u64)> {
     let mut shop = Shop::start(Cluster::start_steady(Load::Busy).await).await;
+    // Requests that hang must not hold the others back.
+    shop.in_flight_max = usize::MAX;
     let hanging = Backend::serve(
         "127.0.0.1:0",
         Router::new().fallback(get(std::future::pending::<()>)),
@@ -249,6 +258,7 @@ async fn try_bad_changes(rate: u32) -> Vec<(f64, u64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn bad_changes_are_aborted_and_never_become_revisions() {
     try_bad_changes(600).await;
 }
@@ -265,6 +275,7 @@ async fn bad_changes_harm_few_of_a_thousand_requests_per_second() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_good_change_becomes_one_revision_without_its_client_while_others_write() {
     let mut shop = Shop::start(Cluster::start_steady(Load::Busy).await).await;
     let ephemeral = shop.cluster.prepare_ephemeral("");
@@ -377,6 +388,15 @@ async fn a_good_change_becomes_one_revision_without_its_client_while_others_writ
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fault_aborts_a_trial_but_a_drain_does_not() {
     let mut shop = Shop::start(Cluster::start_steady(Load::Busy).await).await;
+    // A trial prefers a node that has had requests.
+    for node in &shop.cluster.nodes {
+        shop.cluster
+            .client
+            .get(node.proxy("/"))
+            .send()
+            .await
+            .unwrap();
+    }
     shop.load_all(100);
     let leader = shop.cluster.leader(0).await;
     let (id, first) = shop.try_new(leader, "1h").await;

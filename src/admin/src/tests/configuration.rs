@@ -150,6 +150,7 @@ async fn a_large_upload_becomes_live_in_one_revision() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn a_large_upload_can_be_a_yaml_stream() {
     let api = Api::open();
     let documents: Vec<String> = (0..MANY)
@@ -211,6 +212,7 @@ async fn a_yaml_export_of_any_size_can_be_uploaded() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn an_upload_catches_up_with_concurrent_writes() {
     let api = Api::open();
     api.cluster.concurrent_writes.store(5, Ordering::SeqCst);
@@ -247,6 +249,7 @@ async fn an_upload_catches_up_with_concurrent_writes() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn a_failed_upload_changes_nothing_and_leaves_nothing_staged() {
     let api = Api::open();
     api.put("/v1/services/old", &service(9)).await;
@@ -325,6 +328,7 @@ async fn a_lost_staging_response_is_reported_as_not_applied() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn a_dry_run_shows_the_first_changes_and_counts_the_rest() {
     let api = Api::open();
     let dry = put(&api, "?dryRun=true", items(0..MANY, "")).await;
@@ -343,6 +347,7 @@ async fn a_dry_run_shows_the_first_changes_and_counts_the_rest() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn a_repeated_upload_with_its_key_is_applied_once() {
     let api = Api::open();
     let key = [

@@ -369,6 +369,7 @@ async fn a_rollback_restores_the_winning_route() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn a_large_rollback_restores_the_order_of_routes_as_well() {
     let api = Api::open();
     raise(&api, 3);

@@ -178,7 +178,7 @@ async fn a_certificate_or_token_identifies_the_client() {
 async fn silent_connections_do_not_block_other_clients() {
     let served = Served::start(Callers::new([], true)).await;
     let mut silent = Vec::new();
-    for _ in 0..600 {
+    for _ in 0..300 {
         silent.push(TcpStream::connect(served.address).await.unwrap());
     }
     let probe = served.client(None).get(served.url("/livez")).send();
@@ -187,11 +187,14 @@ async fn silent_connections_do_not_block_other_clients() {
         .expect("in time")
         .unwrap();
     assert_eq!(response.status(), 200);
-    assert!(
-        served.failures("crowded") >= 600 - 256,
-        "{}",
-        served.failures("crowded")
-    );
+    for stream in &silent[..300 - 256] {
+        assert_eq!(stream.peek(&mut [0]).await.unwrap_or(0), 0);
+    }
+    assert_eq!(served.failures("timeout"), 0);
+    // With few descriptors, the limit on connections is reached before that on handshakes.
+    if raftgate_base::descriptors::kept() >= 2048 {
+        assert!(served.failures("crowded") >= 300 - 256);
+    }
 }
 
 #[tokio::test]

@@ -376,10 +376,8 @@ impl World {
 
 #[test]
 fn working_hosts_stay_valid_within_the_limits_of_the_ca() {
-    let range = std::env::var(SEEDS_VARIABLE).unwrap_or("0..4".to_owned());
-    let (first, end) = range.split_once("..").expect("a range such as 0..100");
     let mut hosts = 0;
-    for seed in first.parse().unwrap()..end.parse::<u64>().unwrap() {
+    for seed in raftgate_testing::seeds(SEEDS_VARIABLE, 4) {
         let mut world = World::new(seed);
         let result = std::panic::catch_unwind(AssertUnwindSafe(|| world.run()));
         let seeds = format!("{SEEDS_VARIABLE}={seed}..{}", seed + 1);

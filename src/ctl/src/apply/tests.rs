@@ -330,6 +330,7 @@ async fn a_bad_document_aborts_the_upload() {
 }
 
 #[tokio::test]
+#[ignore = "long: .ci/run runs it"]
 async fn a_reader_panic_is_not_treated_as_end_of_input() {
     let address =
         serve(|_, body| async move { whole(body).await.map(|_| (StatusCode::OK, json!({}))) })

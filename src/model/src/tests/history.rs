@@ -150,6 +150,7 @@ fn by(actor: &str, operations: Vec<Operation>) -> Command {
 }
 
 #[test]
+#[ignore = "long: .ci/run runs it"]
 fn a_team_that_fills_the_history_loses_only_its_own_revisions() {
     let large = "x".repeat(DOCUMENT_BYTES_MAX - 8);
     let by_size = |n: usize| vec![put("b-1", &format!("{large}{n}"))];

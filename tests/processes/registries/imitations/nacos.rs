@@ -187,6 +187,7 @@ async fn wait_for_count(scenario: &Scenario, field: &str, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
 async fn a_refusal_affects_only_its_service() {
     let scenario = Scenario::prepare(Kind::Nacos, 1).await;
     let nacos = start(&scenario, 0).await;

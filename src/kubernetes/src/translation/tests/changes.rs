@@ -119,7 +119,7 @@ fn reports(translation: &Translation) -> String {
 #[test]
 fn changes_give_the_result_of_a_fresh_translation() {
     let mut kinds = BTreeSet::new();
-    for seed in 0..20 {
+    for seed in 0..raftgate_testing::cases(20) {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut store = Store::default();
         let mut ids = BTreeSet::new();

@@ -3,8 +3,6 @@
 //! Each seed generates guarded rules with open neighbours, and writes them as resources, as objects of
 //! Gateway API, or as Ingresses. `RAFTGATE_GUARD_SEEDS=0..1000` selects other seeds.
 
-use std::ops::Range;
-
 use fastrand::Rng;
 use itertools::iproduct;
 use serde_json::{Value, json};
@@ -302,11 +300,7 @@ fn world_of(all: &[Value], is_gradual: bool) -> World {
     world
 }
 
-fn check(source: Source, fault: Fault, seeds: Range<u64>) {
-    let chosen = std::env::var("RAFTGATE_GUARD_SEEDS").ok().map(|text| {
-        let (start, end) = text.split_once("..").unwrap();
-        start.parse().unwrap()..end.parse().unwrap()
-    });
+fn check(source: Source, fault: Fault, count: u64) {
     // This keeps the filler compiled.
     let _filler = Pattern::new(FILLER).unwrap();
     let requests = iproduct!(
@@ -320,7 +314,7 @@ fn check(source: Source, fault: Fault, seeds: Range<u64>) {
         format!("{method} {scheme}://{host}{path}{header}")
     }));
     let mut guarded = 0;
-    for seed in chosen.unwrap_or(seeds) {
+    for seed in raftgate_testing::seeds("RAFTGATE_GUARD_SEEDS", count) {
         let mut random = Rng::with_seed(seed);
         let mut all = configuration(&mut random, source);
         let is_restart = fault == Fault::Restart;
@@ -354,48 +348,50 @@ const SOURCES: [Source; 3] = [Source::Resources, Source::Gateway, Source::Ingres
 fn an_invalid_expression_opens_nothing() {
     SOURCES
         .into_iter()
-        .for_each(|it| check(it, Fault::InvalidExpression, 0..40));
+        .for_each(|it| check(it, Fault::InvalidExpression, 40));
 }
 
 #[test]
 fn an_invalid_field_opens_nothing() {
     SOURCES
         .into_iter()
-        .for_each(|it| check(it, Fault::InvalidField, 0..40));
+        .for_each(|it| check(it, Fault::InvalidField, 40));
 }
 
 #[test]
 fn an_unknown_field_opens_nothing() {
     SOURCES
         .into_iter()
-        .for_each(|it| check(it, Fault::UnknownField, 0..60));
+        .for_each(|it| check(it, Fault::UnknownField, 60));
 }
 
 #[test]
 fn a_missing_secret_or_policy_opens_nothing() {
-    check(Source::Resources, Fault::MissingSecret, 0..20);
-    check(Source::Gateway, Fault::MissingSecret, 0..20);
-    check(Source::Ingress, Fault::MissingSecret, 0..20);
-    check(Source::Gateway, Fault::MissingPolicy, 0..20);
-    check(Source::Resources, Fault::MissingPolicy, 0..20);
+    check(Source::Resources, Fault::MissingSecret, 20);
+    check(Source::Gateway, Fault::MissingSecret, 20);
+    check(Source::Ingress, Fault::MissingSecret, 20);
+    check(Source::Gateway, Fault::MissingPolicy, 20);
+    check(Source::Resources, Fault::MissingPolicy, 20);
 }
 
 #[test]
+#[ignore = "long: .ci/run runs it"]
 fn an_exhausted_budget_opens_nothing() {
-    check(Source::Resources, Fault::Budget, 0..2);
-    check(Source::Gateway, Fault::Budget, 0..4);
-    check(Source::Ingress, Fault::Budget, 0..2);
+    check(Source::Resources, Fault::Budget, 2);
+    check(Source::Gateway, Fault::Budget, 4);
+    check(Source::Ingress, Fault::Budget, 2);
 }
 
 #[test]
 fn a_lost_conflict_opens_nothing() {
-    check(Source::Resources, Fault::Conflict, 0..60);
+    check(Source::Resources, Fault::Conflict, 60);
 }
 
 #[test]
+#[ignore = "long: .ci/run runs it"]
 fn a_restart_changes_no_response() {
-    check(Source::Gateway, Fault::Restart, 0..3);
-    check(Source::Ingress, Fault::Restart, 0..1);
+    check(Source::Gateway, Fault::Restart, 3);
+    check(Source::Ingress, Fault::Restart, 1);
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn guard(random: &mut Rng) -> Value {
 #[test]
 fn no_order_of_changes_opens_a_named_guard() {
     let mut results = std::collections::BTreeSet::new();
-    for seed in 0..200 {
+    for seed in 0..raftgate_testing::cases(200) {
         let mut random = Rng::with_seed(seed);
         let mut choices = guarded_objects(&mut random);
         choices.push(object(
