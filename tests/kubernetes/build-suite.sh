@@ -11,7 +11,7 @@ cd "$1/suite"
 rm -f go.mod go.sum
 go mod init rig
 # The suite's go.mod names its parent as v0.0.0-00010101..., with a replace that applies only inside that repository.
-go mod edit -require "$api/conformance@$version" -replace "$api=$api@$version"
+go mod edit -require "$api/conformance@$version" -replace "$api=$api@$version" -require "$api-conformance-images@v0.2.0"
 cat > suite_test.go <<END
 package rig
 
