@@ -31,6 +31,12 @@ pub(crate) struct Matrix {
     /// Run only tests whose name contains this string.
     #[arg(long)]
     only: Option<String>,
+    /// The number of parts into which the tests are divided.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    parts: u16,
+    /// The part to run, starting at 1.
+    #[arg(long, default_value_t = 1)]
+    part: u16,
 }
 
 /// Statistics aggregated over all tests.
@@ -241,11 +247,16 @@ impl Matrix {
             time,
             seed,
             only,
+            part,
+            parts,
         } = self;
-        let only = only
+        let mut only = only
             .as_ref()
             .map(|only| format!(" --only {only}"))
             .unwrap_or_default();
+        if *parts > 1 {
+            only += &format!(" --part {part} --parts {parts}");
+        }
         let so_far = if rows.len() < of {
             format!(" ({} of {of} tests so far)", rows.len())
         } else {
@@ -287,7 +298,15 @@ impl Matrix {
             });
         let requests: Vec<Request> = requests.map(complete).collect();
         let all: Vec<String> = requests.iter().map(Request::name).collect();
-        let chosen = requests.into_iter().filter(|request| {
+        anyhow::ensure!(
+            (1..=self.parts).contains(&self.part),
+            "--part must be between 1 and --parts"
+        );
+        let part = requests
+            .into_iter()
+            .skip(usize::from(self.part) - 1)
+            .step_by(self.parts.into());
+        let chosen = part.filter(|request| {
             self.only
                 .as_ref()
                 .is_none_or(|only| request.name().contains(only))
@@ -423,6 +442,8 @@ mod tests {
             time: 1,
             seed: 1,
             only: Some(only.to_owned()),
+            parts: 1,
+            part: 1,
         };
         assert_eq!(matrix("kill-leader-3").requests().unwrap().len(), 1);
         let error = matrix("nosuch").requests().unwrap_err().to_string();
@@ -458,6 +479,8 @@ mod tests {
             time: 9,
             seed: 4,
             only: None,
+            parts: 1,
+            part: 1,
         };
         let row = "| a ".repeat(COLUMNS) + "|";
         let text = |rows: &[String]| matrix.text(rows, 2, &Totals::default());
@@ -483,6 +506,8 @@ mod tests {
             time: 20,
             seed: 5,
             only: None,
+            parts: 1,
+            part: 1,
         };
         let requests = matrix.requests().unwrap();
         let names: std::collections::BTreeSet<String> =
@@ -506,6 +531,8 @@ mod tests {
         );
         let some = Matrix {
             only: Some("power-cut".to_owned()),
+            parts: 1,
+            part: 1,
             ..matrix
         };
         assert_eq!(some.requests().unwrap().len(), 3);

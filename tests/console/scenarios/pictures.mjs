@@ -7,5 +7,5 @@ await until('the chart has twelve slots', async () => (await api(demo, 'GET /v1/
 const view = await Console.open(demo);
 await view.shows('Review the change');
 await view.settle();
-await view.screenshot(inProject('docs/images/overview.png'));
+await view.screenshot(process.env.PICTURE ?? inProject('docs/images/overview.png'));
 finish();

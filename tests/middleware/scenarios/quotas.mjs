@@ -26,10 +26,13 @@ assert.equal(received, 10);
 received = 0;
 const start = Date.now();
 await inParallel(async (lane) => {
-  while ((await call(lane, '/flood')) === 200);
+  while ((await call(lane, '/flood')) === 200) assert.ok(received < 2 * limit, 'the quota does not stop the flood');
 });
-console.log(`${count} nodes admitted ${received} of ${limit}, or ${Math.round(((received - limit) / received) * (Date.now() - start))} ms more`);
+const excess = Math.round(((received - limit) / received) * (Date.now() - start));
+console.log(`${count} nodes admitted ${received} of ${limit}, or ${excess} ms more`);
 assert.ok(received >= limit);
+// Nodes exchange their counts several times a second, and each lane can have one request in flight.
+assert.ok(received <= 1.02 * limit + 30, 'the quota was exceeded by over 2%');
 await until('the total equals the count of the backend', () => total('flood') === received);
 
 const indexes = Array.from({ length: consumers }, (_, index) => index);

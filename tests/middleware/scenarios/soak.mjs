@@ -1,6 +1,6 @@
 // Uses the cache, a script, logins, HTTP/3, quotas, trials, verdicts and new keys on three nodes during 300,000 writes, and checks that the nodes'
 // memory, disk space and file descriptors level off. SOAK_SECONDS sets the duration; the rate of writes stays the same.
-// `.ci/long install` installs the programs that it needs.
+// `.ci/long soak` installs the programs that it needs.
 import assert from 'node:assert/strict';
 import { execFile, execFileSync } from 'node:child_process';
 import { once } from 'node:events';

@@ -1,0 +1,314 @@
+# The steps of .ci/long, in order. `after` names the builds that a step needs, and `needs` its tools from .ci/install.
+for tool in registries nacos caddy compose kubernetes; do
+    PATH="$PATH:$PWD/target/$tool/bin"
+done
+export PYTHONPATH=$PWD/target/nacos/sdk ALL_CASES=1
+# cluster/release.sh packs only such a program.
+export BUILD_PORTABLE=1
+optimised=(--locked --profile long)
+export PROGRAM=$PWD/target/long/raftgate
+# A future version, with the known bugs and the crash points.
+next=target/long/raftgate-next
+suite=target/long/raftgate-jepsen
+# Followed by filters, these commands run the tests whose reason starts with "slow".
+slow_units=(cargo test --locked --lib -- --ignored)
+slow_processes=(cargo test "${optimised[@]}" --test processes -- --ignored)
+
+# ---- builds
+
+step_debug() { must cargo test --locked --no-run; }
+step_libraries() { must cargo build "${optimised[@]}" -p raftgate-features; }
+
+step_build() {
+    after libraries
+    must cargo build "${optimised[@]}" --workspace --bins
+}
+
+step_build-tests() {
+    after build
+    must cargo test "${optimised[@]}" --no-run --test processes --test in_process --test simulation
+}
+
+step_build-next() {
+    after build
+    must cargo build "${optimised[@]}" --workspace --bin raftgate --features next-format,known-bugs,crash-points
+    must cp "$PROGRAM" "$next"
+    must cargo build "${optimised[@]}" --workspace --bins
+}
+
+step_release() { must cargo build --locked --release -p raftgate; }
+
+# Usage: build_old COMMIT NAME. The program is target/NAME/bin/raftgate.
+build_old() { must cargo install --locked --debug --git "file://$PWD" --rev "$1" --root "target/$2" raftgate; }
+step_format-1() { build_old 37aaf08 format-1; }
+step_level-11() { build_old a0c6888 level-11; }
+step_level-18() { build_old 108c8a2b level-18; }
+step_level-27() { build_old bf99c33c level-27; }
+step_level-36() { build_old b786f3c4 level-36; }
+step_level-42() { build_old 2245c0c5 level-42; }
+
+# ---- the sources, and the tests in Rust
+
+# .ci/run lints the default features.
+step_lint() { check cargo clippy --locked --features known-bugs,crash-points --target-dir target/clippy --workspace --all-targets -- -D warnings; }
+step_released() { check .ci/released-tests a0c6888 108c8a2b bf99c33c b786f3c4 2245c0c5; }
+
+repeat() {
+    after debug
+    for condition; do check env -u ALL_CASES tests/repeat "$condition"; done
+}
+step_paused-tests() { repeat pauses few-files; }
+step_busy-tests() { repeat busy; }
+step_slowed-tests() { repeat slow; }
+
+step_large-inputs() {
+    after debug
+    check "${slow_units[@]}" tests::configuration:: tests::waiting:: apply::tests:: pages::tests:: tests::staging:: \
+        tests::http2_floods:: tests::divergence:: tests::learners::
+}
+
+step_fuzz() {
+    after debug build-tests
+    check env RAFTGATE_FUZZ_SECONDS=120 cargo test "${optimised[@]}" --test in_process fuzz
+    check env RAFTGATE_FUZZ_SECONDS=120 cargo test --locked -p raftgate-upstream http1::tests::fuzz
+    check env RAFTGATE_TRANSACTIONS=10000 cargo test "${optimised[@]}" --test in_process agreement
+}
+
+step_schemathesis() {
+    after build-tests
+    needs schemathesis
+    check env RAFTGATE_FUZZ_SECONDS=120 "${slow_processes[@]}" --nocapture openapi::schemathesis
+}
+
+step_simulation() {
+    after build-tests
+    check env RAFTGATE_SIMULATION_SECONDS=300 cargo test "${optimised[@]}" --test simulation lasting
+    check env RAFTGATE_SIMULATION_SEEDS=0..400 cargo test "${optimised[@]}" --test simulation
+}
+
+# Usage: seeds VARIABLE=SEEDS CRATE FILTER...
+seeds() {
+    after build
+    check env "RAFTGATE_$1" cargo test "${optimised[@]}" -p "raftgate-$2" --lib -- "${@:3}"
+}
+
+step_table-seeds() {
+    seeds TABLE_SEEDS=0..1000 table tests::random::the_table_agrees
+    seeds TABLE_SEEDS=0..150 table --skip policy::
+}
+
+step_guard-seeds() {
+    seeds GUARD_SEEDS=100..500 kubernetes an_invalid an_unknown a_missing
+    seeds OUTCOME_SEEDS=0..1000 kubernetes tests::outcomes
+}
+
+step_verdict-seeds() {
+    seeds TRIAL_SEEDS=2000 model trial::tests::harmless
+    seeds JUDGE_SEEDS=10000 admin tests::judge::harmless
+}
+
+step_outcome-seeds() { seeds OUTCOME_SEEDS=0..1000 proxy tests::outcomes; }
+step_acme-seeds() { seeds ACME_SEEDS=0..200 controllers acme; }
+
+step_processes() {
+    after build-tests
+    check "${slow_processes[@]}" balancer:: impact:: overview::
+    check "${slow_processes[@]}" trials::bad_changes_harm_few
+    check env RAFTGATE_FLOOD_ROUNDS=5 "${slow_processes[@]}" floods::
+}
+
+step_nacos() { needs nacos; }
+step_neighbours() { needs neighbours; }
+
+step_registries() {
+    after build-tests nacos neighbours
+    needs registries etcd dns haproxy
+    # The SDK of Nacos does not start without an address outside 127.0.0.0/8.
+    check env CARGO_NET_OFFLINE=true unshare --net sh -c 'ip link set lo up && ip address add 192.0.2.1 dev lo && exec "$@"' sh \
+        "${slow_processes[@]}" --nocapture registries::
+    check env PATH="$PWD/target/neighbours/bin:$PATH" "${slow_processes[@]}" etcd
+}
+
+# ---- scenarios
+
+step_console() {
+    after build format-1
+    needs browser wrk nginx-light
+    check tests/run console faults signing-in lists views
+    check env KEYS=100000 tests/run console applications
+    check env PICTURE="$PWD/target/logs/overview.png" tests/run console pictures
+    check env OTHER=target/format-1/bin/raftgate tests/run console costs
+}
+
+acme() {
+    after build
+    needs acme new-pebble caddy faketime
+    check env PATH="$PWD/target/new-pebble:$PATH" MOTO="$PWD/target/moto" tests/run acme "$@"
+}
+step_acme() { acme challenges renewals leader_dies back_off history many_hosts renewal_info second_ca client_certificates; }
+
+step_acme-providers() {
+    needs moto browser libnss3-tools
+    acme browser next_to_caddy providers route53 coverage limits slow_orders listeners
+}
+
+step_keycloak() {
+    after build
+    needs browser keycloak
+    check env PROVIDER=keycloak PAUSE_SECONDS=65 tests/run middleware company
+}
+
+step_middleware() {
+    after build
+    needs browser provider firewall cache-tests nginx-light
+    check env ROUNDS=1000 NGINX=1 tests/run middleware revocation scripts firewall purges cache-suite
+}
+
+step_verdicts() {
+    after build
+    needs browser
+    check tests/run middleware catalogue busy-judge frontend
+}
+
+step_quotas() {
+    after build
+    needs clients
+    for count in 3 30; do check env NODES=$count tests/run middleware quotas; done
+}
+
+step_moving-in() {
+    after build
+    needs clients eureka nginx-light caddy traefik
+    check env DEFAULTS=1 LOG_LINES=10000000 tests/run middleware eureka ports
+}
+
+step_soak() {
+    after build
+    needs clients provider quic-go
+    check env SOAK_SECONDS=1620 tests/run middleware soak
+}
+
+step_http3() {
+    after build
+    needs browser ngtcp2-client aioquic quic-go caddy envoy ethtool
+    check env MIB=100 ROUNDS=100 tests/run http3 clients changes floods next_to_peers
+}
+
+step_upgrades() {
+    after build-tests build-next level-11 level-18 level-27 level-36 level-42
+    needs haproxy acme
+    for level in 11 18 27 36 42; do check env OLD="target/level-$level/bin/raftgate" tests/run upgrade rolling; done
+    check env OLD=target/level-18/bin/raftgate tests/run acme upgrade
+    check "${slow_processes[@]}" versions::
+    check "$suite" test --workload traffic --nemesis rolling-upgrade --time 30 --seed 1 \
+        --binary target/level-11/bin/raftgate --other-binary "$PROGRAM"
+}
+
+step_packages() {
+    after build format-1
+    needs dpkg-dev compose kubernetes debootstrap systemd-container acme
+    check tests/packages/installed.sh "$PROGRAM"
+    check tests/packages/manifests.sh "$PROGRAM"
+    check tests/packages/debian.sh "$PROGRAM" target/format-1/bin/raftgate
+}
+
+step_containers() {
+    after build
+    needs guest qemu-system-x86
+    check tests/packages/containers.sh "$PROGRAM" target/guest
+}
+
+# ---- Kubernetes
+
+step_control-plane() { needs kubernetes conformance; }
+
+kubernetes() {
+    after build control-plane
+    check tests/run kubernetes "$@"
+}
+step_conformance() { kubernetes conformance; }
+step_kubernetes-policies() { kubernetes policies policy_fields policy_faults policy_reports; }
+step_kubernetes-faults() { kubernetes rollouts outages registry drain; }
+
+step_kubernetes-guides() {
+    needs acme ngtcp2-client
+    kubernetes manual http3 migration acme
+    for families in 6 6,4; do FAMILIES=$families kubernetes families; done
+}
+
+step_kubernetes-scale() {
+    needs traefik
+    kubernetes next_to_traefik large many_ingresses
+}
+
+step_kubernetes-chart() {
+    after neighbours level-27
+    needs helm3 lua5.4 lua-dkjson acme
+    kubernetes switches gitops cert_manager
+    OLD=target/level-27/bin/raftgate kubernetes upgrade
+}
+
+# ---- faults
+
+before_faults() {
+    after build-next
+    needs faketime
+    # Unwritten files of earlier steps would delay the nodes' syncs.
+    must sync
+}
+
+matrix() {
+    before_faults
+    # In less time a test may have a single fault, and too few operations during it to be judged.
+    check "$suite" matrix --nodes 3 --time 15 --part "$1" --parts 4 --binary "$PROGRAM" --other-binary "$next"
+}
+step_matrix-1() { matrix 1; }
+step_matrix-2() { matrix 2; }
+step_matrix-3() { matrix 3; }
+step_matrix-4() { matrix 4; }
+
+step_faults() {
+    before_faults
+    for nemesis in partition-leader-minority kill-leader; do
+        check "$suite" test --workload listeners --nemesis $nemesis --time 20 --seed 1
+        check "$suite" test --workload cache --nemesis $nemesis --time 20 --seed 1
+    done
+    check "$suite" test --workload trials --nemesis kill-leader,kill-follower,partition-leader-minority,clock-jump --time 60 --seed 1
+    check "$suite" test --workload register --nemesis crash-point --time 120 --seed 1 --binary "$next"
+}
+
+step_known-bugs() {
+    after debug
+    before_faults
+    check "$suite" bugs --only grant-never-expires --time 25 --binary "$next"
+    for bug in counts-not-sent counts-added-twice silence-unnoticed restart-forgets watch-skips-backlog revocation-unchecked purge-misses-fetches usage-counted-twice; do
+        check "$suite" bugs --only "$bug" --time 12 --binary "$next"
+    done
+    check cargo test --locked --features known-bugs --test processes trials::held::a_change_that_crashes
+}
+
+# The limit on elections applies to five minutes, which is longer than a test of the matrix.
+step_slow-machines() {
+    after build
+    needs etcd strace
+    check benches/slow_machines.py "$PROGRAM"
+}
+
+# ---- speed
+
+step_peers() {
+    after build
+    needs haproxy nginx-light caddy wrk nghttp2-client ngtcp2-client
+    check tests/run listeners next_to_haproxy
+    check benches/delay.py "$PROGRAM"
+    check benches/scale.py "$PROGRAM" churn --nodes 8 --seconds 30 --ephemeral-timeout 10
+    check env PATH="$PATH:$PWD/target/long" benches/compare.py "$PROGRAM" --peers HAProxy nginx Caddy --rounds 1 --seconds 1
+}
+
+# The fixed rates keep the timers' share the same on a busy machine.
+step_instructions() {
+    after release
+    needs valgrind nginx-light
+    check env RECORDED=34371 RATE=250 benches/instructions.sh target/release/raftgate
+    check env RECORDED=585500 RATE=20 WRITES=1 benches/instructions.sh target/release/raftgate
+}
