@@ -267,7 +267,7 @@ async fn tamper_on_disk(cluster: &Cluster, id: NodeId) {
         feature_level_max: FEATURE_LEVEL_MAX,
         metrics: Metrics::new(),
     };
-    let mut opened = store::open(options).unwrap();
+    let mut opened = cluster.open(options);
     let committed = openraft::storage::RaftLogStorage::read_committed(&mut opened.log)
         .await
         .unwrap()

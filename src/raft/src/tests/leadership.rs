@@ -79,13 +79,24 @@ async fn leadership_is_handed_over_under_writes() {
         })
         .await;
         let old = cluster.leader().await;
+        // The target always lags, unless the writes pause.
+        let target = old % 3 + 1;
+        let distant = network::Link {
+            delay: Duration::from_millis(30),
+            ..Default::default()
+        };
+        network::set_link(old, target, distant);
+        sleep(distant.delay).await;
+        let node = cluster.node(old);
+        let term = node.status().term;
         assert!(
-            cluster
-                .node(old)
-                .hand_over(Instant::now() + Duration::from_secs(5))
+            node.shared()
+                .hand_over(Some(target), Instant::now() + SOON)
                 .await,
             "by node {old}"
         );
+        assert_eq!(cluster.node(target).status().term, term + 1);
+        network::set_link(old, target, Default::default());
     }
     stop.cancel();
     writers.join_all().await;

@@ -35,7 +35,7 @@ impl Receiving {
             feature_level_max: FEATURE_LEVEL_MAX,
             metrics: Metrics::new(),
         };
-        let mut opened = store::open(options).unwrap();
+        let mut opened = cluster.open(options);
         let commands =
             (0..200).map(|number| put(&[(&format!("r{number}"), spec(&"x".repeat(10_000)))], None));
         let entries = commands.enumerate().map(|(index, command)| {
