@@ -14,6 +14,12 @@ suite=target/long/raftgate-jepsen
 slow_units=(cargo test --locked --lib -- --ignored)
 slow_processes=(cargo test "${optimised[@]}" --test processes -- --ignored)
 
+# The words of which the steps consist. A failed check does not end its step, so that one run finds all failures.
+after() { [ "$mode" != --plan ] || echo "after $*"; }
+needs() { must .ci/install "$@"; }
+must() { if [ "$mode" = --plan ]; then echo "$*"; else show "$@"; fi; }
+check() { must "$@" || { echo "== FAILED: $*" && status=1; }; }
+
 # ---- builds
 
 step_debug() { must cargo test --locked --no-run; }
