@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Fails if an ignored test or a scenario belongs to no step. Prints the ignored tests that belong to .ci/run.
 
-Usage: .ci/ignored.py LOG    LOG is the output of `cargo test`.
+Usage: .ci/ignored.py LOG    LOG is the output of a whole `cargo test`.
 
 A test whose reason starts with "slow" needs a filter in .ci/long. All other ignored tests belong to .ci/run.
 """
@@ -40,7 +40,7 @@ def problems(commands: str, slow: list[tuple[str, str]], scenarios: set[tuple[st
 
 
 def main() -> None:
-    if len(sys.argv) != 2:
+    if len(sys.argv) != 2 or not Path(sys.argv[1]).is_file():
         sys.exit(__doc__)
     root = Path(__file__).resolve().parent.parent
     tests = ignored_tests(Path(sys.argv[1]).read_text())

@@ -188,10 +188,12 @@ step_moving-in() {
     check env DEFAULTS=1 LOG_LINES=10000000 tests/run middleware eureka ports
 }
 
+# The soak itself needs 30 minutes to judge growth.
+declare -A minutes=([soak]=40)
 step_soak() {
     after build
-    needs clients provider quic-go
-    check env SOAK_SECONDS=1620 tests/run middleware soak
+    needs clients provider quic-go ngtcp2-client
+    check tests/run middleware soak
 }
 
 step_http3() {
@@ -239,7 +241,7 @@ step_kubernetes-faults() { kubernetes rollouts outages registry drain; }
 step_kubernetes-guides() {
     needs acme ngtcp2-client
     kubernetes manual http3 migration acme
-    for families in 6 6,4; do FAMILIES=$families kubernetes families; done
+    for families in 6 6,4; do check env FAMILIES=$families tests/run kubernetes families; done
 }
 
 step_kubernetes-scale() {
@@ -251,7 +253,7 @@ step_kubernetes-chart() {
     after neighbours level-27
     needs helm3 lua5.4 lua-dkjson acme
     kubernetes switches gitops cert_manager
-    OLD=target/level-27/bin/raftgate kubernetes upgrade
+    check env OLD=target/level-27/bin/raftgate tests/run kubernetes upgrade
 }
 
 # ---- faults

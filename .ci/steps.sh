@@ -31,7 +31,8 @@ check_names() {
     for name in "$@"; do
         [[ " ${steps[*]} " != *" $name "* ]] || continue
         [[ $name = -h || $name = --help ]] || echo "$0: there is no step \"$name\"" >&2
-        echo "usage: $0 [STEP...]"$'\n'"steps: ${steps[*]}" >&2
+        sed -n '/^[^#]/q; s/^# //p' ".ci/${0##*/}" >&2
+        echo "Steps: ${steps[*]}" >&2
         [[ $name = -h || $name = --help ]] && exit 0 || exit 2
     done
 }

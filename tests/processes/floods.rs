@@ -220,7 +220,6 @@ async fn many_large_transactions_are_served_or_refused_in_bounded_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: .ci/run runs it"]
 async fn a_dead_peer_is_logged_once_and_again_when_it_recovers() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader(0).await;

@@ -66,7 +66,6 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: .ci/run runs it"]
 async fn a_running_tls_cluster_rotates_its_ca() {
     let (mut cluster, authority) = Cluster::prepare_secured();
     cluster.nodes.iter_mut().for_each(Node::start);

@@ -107,8 +107,20 @@ async fn commands_name_their_surprising_effects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_names_an_incomplete_reload_and_a_hidden_balancer() {
+    check_status().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: .ci/run runs it"]
-async fn status_names_an_incomplete_reload_a_hidden_balancer_and_a_lost_issuer() {
+async fn status_names_a_lost_issuer() {
+    check_status()
+        .await
+        .prints("status", "keys cannot be fetched")
+        .await;
+}
+
+async fn check_status() -> Shop {
     let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
     let node = &shop.cluster.nodes[0];
     let file = fs::read_to_string(node.config_file()).unwrap();
@@ -138,5 +150,5 @@ async fn status_names_an_incomplete_reload_a_hidden_balancer_and_a_lost_issuer()
         .unwrap();
     shop.prints("status", "Policy inner may admit every client")
         .await;
-    shop.prints("status", "keys cannot be fetched").await;
+    shop
 }

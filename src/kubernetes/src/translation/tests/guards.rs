@@ -378,7 +378,7 @@ fn a_missing_secret_or_policy_opens_nothing() {
 #[ignore = "long: .ci/run runs it"]
 fn an_exhausted_budget_opens_nothing() {
     check(Source::Resources, Fault::Budget, 2);
-    check(Source::Gateway, Fault::Budget, 4);
+
     check(Source::Ingress, Fault::Budget, 2);
 }
 
@@ -418,4 +418,9 @@ fn one_namespace_cannot_take_all_expressions() {
             .problems()
             .any(|it| it.contains("dev/filler") && it.contains("no room"))
     );
+}
+
+#[test]
+fn an_exhausted_budget_opens_no_route_of_a_gateway() {
+    check(Source::Gateway, Fault::Budget, 4);
 }

@@ -113,7 +113,6 @@ over_http3! {
         routes_with_the_same_name_are_distinguished_by_kind
     }
     grpc_calls {
-        unary_calls_carry_metadata_both_ways
         calls_are_mirrored_to_services_that_carry_them
         messages_may_be_large
         a_hundred_calls_share_a_connection
@@ -246,4 +245,10 @@ over_http3! {
         a_login_waits_for_keys_that_arrive_slowly
         an_unsupported_algorithm_is_named
     }
+}
+
+#[test]
+fn grpc_calls_carry_metadata_both_ways() {
+    super::IS_RELAYED.set(true);
+    crate::tests::grpc_calls::unary_calls_carry_metadata_both_ways();
 }
