@@ -172,6 +172,8 @@ impl Gateway {
             quic_key_file: None,
             workers,
         };
+        // Concurrent tests exceed the usual soft limit of 1,024.
+        raftgate_base::descriptors::raise_limit().unwrap();
         let handle = Some(Proxy::start(options).unwrap());
         let mut gateway = Gateway {
             state: State::default(),

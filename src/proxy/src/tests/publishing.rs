@@ -308,7 +308,10 @@ fn no_request_is_served_by_parts_of_two_tables() {
         let echo = field(&seen.bytes, "x-revision")
             .unwrap_or("none")
             .to_owned();
-        let response = format!("HTTP/1.1 200 OK\r\nX-Echo: {echo}\r\nContent-Length: 0\r\n\r\n");
+        // Otherwise each of the 200 services would keep its connections.
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nX-Echo: {echo}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+        );
         std::io::Write::write_all(stream, response.as_bytes()).is_ok()
     });
     let address = backend.address;
