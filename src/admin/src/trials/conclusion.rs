@@ -206,6 +206,7 @@ fn author(running: &Running, state: &State) -> Principal {
             .unwrap_or_default(),
         other_accounts: Vec::new(),
         services: None,
+        node: None,
         proof: Proof::None,
         credential: running.credential.clone(),
         expires_at: None,

@@ -173,6 +173,9 @@ async fn decide(shared: &Shared, running: &Running, term: u64) -> Option<Decisio
     let (cluster, record) = (&shared.admin.cluster, &running.record);
     let own_id = cluster.status().node_id;
     let mut run = Run::new(record.id, record.settings.clone(), own_id, Instant::now());
+    if cluster.status().members.len() > 1 {
+        run.spare_leader();
+    }
     let routes = record.changes.iter();
     let routes = routes.filter(|(key, change)| key.kind.is_route() && change != "deleted");
     let routes = Vec::from_iter(routes.map(|(key, _)| key.name.as_str()));

@@ -23,6 +23,8 @@ use crate::model::trial::{
 use crate::table::trial::GRANT_TIME;
 
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time in which a briefly paused follower can still become the first node.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
 const POINTS_MAX: usize = 60;
 /// The percentage of each group in each step.
 const SHARES: [u8; 4] = [0, 5, 10, 50];
@@ -46,6 +48,8 @@ pub(super) struct Run {
     settings: Settings,
     leader: NodeId,
     created_at: Instant,
+    /// The time from which the leader may be the first node.
+    leader_from: Instant,
     /// The time at which the first member was ready.
     began_at: Option<Instant>,
     parts: BTreeMap<NodeId, Part>,
@@ -63,12 +67,18 @@ impl Run {
             settings,
             leader,
             created_at: now,
+            leader_from: now,
             began_at: None,
             parts: BTreeMap::new(),
             departed: Tally::default(),
             points: Vec::new(),
             point_interval: 0.9,
         }
+    }
+
+    /// Gives the other members time to report their requests, before the leader takes the first risk.
+    pub(super) fn spare_leader(&mut self) {
+        self.leader_from = self.created_at + FOLLOWER_TIMEOUT;
     }
 
     fn elapsed(&self, now: Instant) -> Duration {
@@ -166,6 +176,7 @@ impl Run {
                 (requests > 0, node != self.leader, requests)
             };
             let first = available.into_iter().max_by_key(rank);
+            let first = first.filter(|(node, ..)| *node != self.leader || now >= self.leader_from);
             available = Vec::from_iter(first.filter(|_| self.parts.is_empty()));
         }
         if self.elapsed(now) < self.settings.duration {

@@ -255,3 +255,14 @@ fn a_clear_repair_needs_few_requests() {
         summary(script.play_well(300)).starts_with("promote passed: the change was clearly better")
     );
 }
+
+#[test]
+fn the_leader_goes_first_only_if_the_followers_stay_silent() {
+    for (silent_rounds, shares) in [(3, [None, None, Some(5)]), (4, [Some(5), None, None])] {
+        let mut script = Script::new(false);
+        script.run.spare_leader();
+        script.play(silent_rounds, |node, report| (node == 1).then_some(report));
+        script.play_well(2);
+        assert_eq!(script.shares(), shares);
+    }
+}
