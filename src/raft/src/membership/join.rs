@@ -224,8 +224,18 @@ impl Shared {
             ));
         }
         // With TLS, this requires the proxy certificate at the advertised address.
-        candidate.node_id = Some(EPHEMERAL_IDS.start);
+        let claimed = candidate.node_id.replace(EPHEMERAL_IDS.start);
         self.verify_address(&candidate).await?;
+        if claimed.is_some() {
+            // The node only checks its membership. Any other ID makes it join again with a new store, so
+            // a member that was added now would never run.
+            self.check_quorum()?;
+            let known = member_id(
+                self.tiers.membership().nodes(),
+                candidate.member.incarnation,
+            );
+            return Ok(known.unwrap_or(EPHEMERAL_IDS.end));
+        }
         self.roster
             .submit(Change::Join(candidate.member), deadline)
             .await

@@ -109,7 +109,7 @@ fn refusal_trouble(own: NodeId, address: &str, reason: &str) -> Trouble {
     Trouble::new(TroubleKind::OtherCluster, own, detail)
 }
 
-async fn request_join(
+pub(crate) async fn request_join(
     shared: &Shared,
     address: &str,
     node_id: Option<NodeId>,

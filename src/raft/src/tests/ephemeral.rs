@@ -133,6 +133,29 @@ async fn a_node_that_never_received_a_membership_learns_of_its_removal() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_removed_node_that_checks_its_membership_adds_no_member() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.add_ephemeral(10).await;
+    let voter = cluster.node(1);
+    let shared = cluster.node(10).shared();
+    let address = voter.shared().peer_address.clone();
+    let check = async || {
+        crate::membership::joining::request_join(&shared, &address, None)
+            .await
+            .unwrap()
+            .1
+    };
+    assert_eq!(check().await, FIRST);
+    voter
+        .change_member(MemberChange::Remove(FIRST), soon())
+        .await
+        .unwrap();
+    assert_ne!(check().await, FIRST);
+    assert_eq!(voter.state().next_ephemeral_id(), FIRST + 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_voter_passes_on_neither_nested_statuses_nor_those_of_strangers() {
     let mut cluster = Cluster::start(1).await;
     cluster.add_ephemeral(10).await;
