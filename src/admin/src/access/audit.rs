@@ -151,6 +151,15 @@ impl Audit {
         self.kept().gap.clone()
     }
 
+    /// Waits until the file has the lines so far, so that a crash loses none of an acknowledged write.
+    pub(crate) async fn flush(&self) {
+        match &self.file {
+            Some(AuditFile::Records(file)) => file.flush().await,
+            Some(AuditFile::Entries(file)) => file.flush().await,
+            None => {}
+        }
+    }
+
     fn kept(&self) -> MutexGuard<'_, Kept> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }

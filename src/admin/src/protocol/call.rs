@@ -107,6 +107,9 @@ pub(crate) async fn finish(
         headers.insert(CLUSTER, id);
     }
     recording.end(&response, problem.as_ref());
+    if write && response.status().is_success() {
+        shared.audit.flush().await;
+    }
     response
 }
 
@@ -130,8 +133,9 @@ pub(crate) async fn admit(
         Right::Metrics | Right::Register => Refresh::IfUnknown,
         _ => Refresh::Always,
     };
-    let certificate = request.extensions().get();
-    let found = accounts::authenticate(&shared, request.headers(), certificate, refresh).await;
+
+    let found =
+        accounts::authenticate(&shared, request.headers(), request.extensions(), refresh).await;
     let principal = match found {
         Ok(principal) => principal,
         Err(problem) => return problem.into_response(),

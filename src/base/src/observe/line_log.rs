@@ -12,11 +12,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use rustix::fs::OFlags;
 use serde::Serialize;
+use tokio::sync::oneshot;
 
 use super::access_log::{AccessOptions, WithOptions};
 use super::log_throttle::LogThrottle;
@@ -30,6 +31,8 @@ const QUEUE_CAPACITY: usize = 8192;
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The size at which a batch is written.
 const BATCH_BYTES: usize = 64 * 1024;
+/// The time after which a flush gives up.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The type of a log's entries.
 pub trait LogEntry: Serialize + Send + 'static {
@@ -37,12 +40,20 @@ pub trait LogEntry: Serialize + Send + 'static {
     const LOG: &'static str;
 }
 
+enum Message<E> {
+    Entry(WithOptions<E>),
+    /// A request to write, with a sender that the writer drops afterwards.
+    Flush(Option<oneshot::Sender<()>>),
+}
+
 /// A handle that accepts entries from any thread. Clones share one writer, which flushes and exits
 /// when the last clone is dropped.
 #[derive(Debug)]
 pub struct LineLog<E> {
-    /// The writer's queue. Sending `None` only wakes the writer.
-    entries: SyncSender<Option<WithOptions<E>>>,
+    entries: SyncSender<Message<E>>,
+    writer: Thread,
+    /// Whether a flush has timed out, and the writer has completed nothing since.
+    is_stalled: Arc<AtomicBool>,
     is_rotated: Arc<AtomicBool>,
     dropped: Counter,
 }
@@ -51,6 +62,8 @@ impl<E> Clone for LineLog<E> {
     fn clone(&self) -> LineLog<E> {
         LineLog {
             entries: self.entries.clone(),
+            writer: self.writer.clone(),
+            is_stalled: Arc::clone(&self.is_stalled),
             is_rotated: Arc::clone(&self.is_rotated),
             dropped: self.dropped.clone(),
         }
@@ -88,31 +101,52 @@ impl<E: LogEntry> LineLog<E> {
         reopen: impl Fn(&mut WholeLines<W>) + Send + 'static,
     ) -> io::Result<(LineLog<E>, JoinHandle<()>)> {
         let (entries, queue) = sync_channel(QUEUE_CAPACITY);
+        let is_rotated = Arc::<AtomicBool>::default();
+        let is_stalled = Arc::<AtomicBool>::default();
+        let write = {
+            let is_rotated = Arc::clone(&is_rotated);
+            let is_stalled = Arc::clone(&is_stalled);
+            let dropped = dropped.clone();
+            let prepare = move |target: &mut WholeLines<W>| {
+                if is_rotated.swap(false, Ordering::SeqCst) {
+                    reopen(target);
+                }
+            };
+            move || write_all(&queue, target, prepare, &dropped, &is_stalled)
+        };
+        let thread = std::thread::Builder::new()
+            .name(E::LOG.replace(' ', "-"))
+            .spawn(write)?;
         let log = LineLog {
             entries,
-            is_rotated: Arc::default(),
-            dropped: dropped.clone(),
+            writer: thread.thread().clone(),
+            is_stalled,
+            is_rotated,
+            dropped,
         };
-        let is_rotated = Arc::clone(&log.is_rotated);
-        let prepare = move |target: &mut WholeLines<W>| {
-            if is_rotated.swap(false, Ordering::SeqCst) {
-                reopen(target);
-            }
-        };
-        let write = move || write_all(&queue, target, prepare, &dropped);
-        Ok((
-            log,
-            std::thread::Builder::new()
-                .name(E::LOG.replace(' ', "-"))
-                .spawn(write)?,
-        ))
+        Ok((log, thread))
     }
 
     /// Makes the writer reopen the file by its path, for log rotation.
     pub fn reopen(&self) {
         self.is_rotated.store(true, Ordering::SeqCst);
         // If the queue is full, the writer is already awake.
-        let _ = self.entries.try_send(None);
+        let _ = self.entries.try_send(Message::Flush(None));
+    }
+
+    /// Waits until the operating system has the entries so far, unless the writer is stalled.
+    #[doc(hidden)]
+    pub async fn flush(&self) {
+        let (done, written) = oneshot::channel();
+        if self.is_stalled.load(Ordering::SeqCst)
+            || self.entries.try_send(Message::Flush(Some(done))).is_err()
+        {
+            return;
+        }
+        self.writer.unpark();
+        if tokio::time::timeout(FLUSH_TIMEOUT, written).await.is_err() {
+            self.is_stalled.store(true, Ordering::SeqCst);
+        }
     }
 
     /// Queues an entry, or counts it as dropped if the queue is full.
@@ -125,7 +159,7 @@ impl<E: LogEntry> LineLog<E> {
     pub fn record_with(&self, entry: E, options: AccessOptions) {
         if self
             .entries
-            .try_send(Some(WithOptions { entry, options }))
+            .try_send(Message::Entry(WithOptions { entry, options }))
             .is_err()
         {
             self.dropped.inc();
@@ -176,25 +210,22 @@ fn ends_within_line(path: &Path) -> bool {
 
 /// Writes queued entries in batches until the channel closes. Calls `prepare` before each write.
 fn write_all<W: Write, E: LogEntry>(
-    queue: &Receiver<Option<WithOptions<E>>>,
+    queue: &Receiver<Message<E>>,
     mut target: WholeLines<W>,
     prepare: impl Fn(&mut WholeLines<W>),
     dropped: &Counter,
+    is_stalled: &AtomicBool,
 ) {
     let mut lines = Vec::with_capacity(BATCH_BYTES);
     let errors = LogThrottle::default();
+    let mut flushes = Vec::new();
     while let Ok(first) = queue.recv() {
-        std::thread::sleep(BATCH_DELAY);
+        std::thread::park_timeout(BATCH_DELAY);
         let mut next = Some(first);
-        while let Some(entry) = next {
-            let begin = lines.len();
-            let written = entry.map(|line| match (line.options.cache, line.options.trial) {
-                (None, None) => serde_json::to_writer(&mut lines, &line.entry),
-                _ => serde_json::to_writer(&mut lines, &line),
-            });
-            match written {
-                Some(Ok(())) => lines.push(b'\n'),
-                Some(Err(_)) | None => lines.truncate(begin),
+        while let Some(message) = next {
+            match message {
+                Message::Entry(line) => append(&mut lines, &line),
+                Message::Flush(done) => flushes.extend(done),
             }
             next = queue.try_recv().ok();
             if next.is_some() && lines.len() < BATCH_BYTES {
@@ -208,7 +239,21 @@ fn write_all<W: Write, E: LogEntry>(
                 }
             }
             lines.clear();
+            is_stalled.store(false, Ordering::SeqCst);
+            flushes.clear();
         }
+    }
+}
+
+fn append<E: LogEntry>(lines: &mut Vec<u8>, line: &WithOptions<E>) {
+    let begin = lines.len();
+    let written = match (line.options.cache, line.options.trial) {
+        (None, None) => serde_json::to_writer(&mut *lines, &line.entry),
+        _ => serde_json::to_writer(&mut *lines, line),
+    };
+    match written {
+        Ok(()) => lines.push(b'\n'),
+        Err(_) => lines.truncate(begin),
     }
 }
 
@@ -271,6 +316,33 @@ mod tests {
                 .get("traceId")
                 .is_some_and(serde_json::Value::is_null)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flush_waits_for_the_line_but_only_once_for_a_stalled_writer() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.log");
+        let (release, stuck) = std::sync::mpsc::channel();
+        let (log, _) = AccessLog::to(
+            open(&path).unwrap(),
+            Metrics::new().access_log_dropped,
+            move |_| stuck.recv().unwrap(),
+        )
+        .unwrap();
+        // A blocking task keeps the clock from advancing.
+        let (resume, paused) = std::sync::mpsc::channel();
+        tokio::task::spawn_blocking(move || paused.recv());
+        log.record(entry("/written"));
+        log.flush().await;
+        assert!(std::fs::read_to_string(&path).unwrap().contains("/written"));
+        resume.send(()).unwrap();
+
+        log.reopen();
+        let start = tokio::time::Instant::now();
+        log.flush().await;
+        log.flush().await;
+        assert_eq!(start.elapsed(), FLUSH_TIMEOUT);
+        release.send(()).unwrap();
     }
 
     #[test]
