@@ -240,3 +240,62 @@ async fn invalid_tls_files_are_refused_with_the_setting_and_file_name() {
         assert!(!message.contains("panicked"), "{message}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_certificate_of_a_removed_node_is_refused_also_on_open_connections() {
+    let (mut cluster, authority) = Cluster::prepare_secured();
+    cluster.nodes.iter_mut().for_each(Node::start);
+    for index in 0..3 {
+        cluster.wait_ready(index).await;
+    }
+    let files = ClientFiles {
+        ca: Some(authority.path("ca.pem")),
+        system: false,
+        identity: Some((authority.path("node3.pem"), authority.path("node3-key.pem"))),
+    };
+    let client = builder(&files).build().unwrap();
+    let write = async |index: usize| {
+        client
+            .put(cluster.nodes[index].admin("/v1/routes/a"))
+            .json(&route("/", "none"))
+            .send()
+            .await
+            .unwrap()
+    };
+    assert_eq!(write(0).await.status(), StatusCode::CREATED);
+    let watch = client
+        .get(cluster.nodes[1].admin("/v1/watch"))
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(watch.status(), StatusCode::OK);
+
+    let (code, output) = cluster.command(0, "cluster remove 3").await;
+    assert!(
+        code == Some(0) && output.contains("the encryption key"),
+        "{output}"
+    );
+    for index in 0..2 {
+        assert!(
+            write(index)
+                .await
+                .text()
+                .await
+                .unwrap()
+                .contains("belongs to node 3")
+        );
+        let backup = client
+            .get(cluster.nodes[index].admin("/v1/backup"))
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(backup.status(), StatusCode::UNAUTHORIZED);
+    }
+    cluster
+        .put(0, "/v1/routes/later", &route("/later", "none"))
+        .await;
+    let events = tokio::time::timeout(crate::harness::WAIT_TIMEOUT, watch.text())
+        .await
+        .unwrap();
+    assert!(!events.unwrap().contains("later"));
+}

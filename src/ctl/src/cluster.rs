@@ -5,17 +5,26 @@ use reqwest::Method;
 
 use super::arguments::{ClusterCommand, Output};
 use super::client::Client;
-use super::print::{BAD, GOOD, WARN, or_dash, out, print_or_parse, styled, table};
+use super::print::{BAD, GOOD, WARN, note, or_dash, out, print_or_parse, styled, table};
 use super::prompt::{confirm_warnings, is_redirected};
 use crate::api::{
-    AddMember, ChangeMember, ClusterStatus, FeatureLevel, Member, MemberRole, Membership,
-    MoveMember, RaiseFeatureLevel, TransferLeadership,
+    AddMember, Alert, ChangeMember, ClusterStatus, FeatureLevel, Member, MemberRole, Membership,
+    MoveMember, RaiseFeatureLevel, Status, TransferLeadership,
 };
 use crate::model::NodeId;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 
 /// The number of digest characters in a table.
 const DIGEST_CHARS: usize = 12;
+/// The alerts about a member that responds, but cannot store changes.
+const UNFIT_ALERTS: [&str; 4] = [
+    "RaftgateDiskHung",
+    "RaftgateNotReceiving",
+    "RaftgateFurtherWrites",
+    "RaftgateOldDisk",
+];
+const REMOVAL_NOTE: &str = "that machine still has the configuration, the encryption key, and so every secret, and any \
+     token in its node's file. Erase its disk, or replace the key, the secrets and those tokens";
 
 /// Runs a `cluster` subcommand.
 pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Result<()> {
@@ -40,14 +49,21 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
         ClusterCommand::Demote { id } => set_role(client, id, MemberRole::Learner).await?,
         ClusterCommand::Remove { id, yes } => {
             let status: ClusterStatus = client.get("/v1/cluster").await?;
+            // An older node has no such call.
+            let problems = client
+                .get::<Status>("/v1/status")
+                .await
+                .map(|status| status.problems)
+                .unwrap_or_default();
             confirm_warnings(
-                &removal_warnings(&status.members, id),
+                &removal_warnings(&status.members, &problems, id),
                 yes || is_redirected(),
             )?;
             let response: Membership = client.remove(&format!("/v1/cluster/members/{id}")).await?;
             let removed = styled(GOOD, "removed");
             out(format!("node {id} {removed}; its id will never be reused"));
             print_members(&response.members, response.leader);
+            note(REMOVAL_NOTE);
         }
         ClusterCommand::RaiseFeatureLevel { level } => {
             let request = RaiseFeatureLevel { level };
@@ -82,14 +98,22 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
 }
 
 /// Returns warnings about removing member `id` from `members`.
-fn removal_warnings(members: &[Member], id: NodeId) -> Vec<String> {
+fn removal_warnings(members: &[Member], problems: &[Alert], id: NodeId) -> Vec<String> {
     let voters = members.iter().filter(|member| member.role != "learner");
     let (removed, others): (Vec<&Member>, Vec<&Member>) =
         voters.partition(|member| member.id == id);
     let Some(removed) = removed.first().filter(|_| !others.is_empty()) else {
         return Vec::new();
     };
-    let is_healthy = |member: &Member| member.reachable && member.diverged.is_none();
+    let is_unfit = |id| {
+        problems.iter().any(|problem| {
+            UNFIT_ALERTS.contains(&problem.name.as_str())
+                && !problem.recovering
+                && problem.nodes.contains(&id)
+        })
+    };
+    let is_healthy =
+        |member: &Member| member.reachable && member.diverged.is_none() && !is_unfit(member.id);
     let mut warnings = Vec::new();
     if is_healthy(removed) {
         warnings.push(format!(

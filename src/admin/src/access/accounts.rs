@@ -7,10 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::{Extensions, HeaderMap};
 use tokio::time::Instant;
 
 use super::callers::{Claim, Identified};
+use super::nodes::ClientCertificate;
 use super::oidc::Identity;
 use super::{Principal, Proof, identities};
 use crate::Shared;
@@ -39,11 +40,30 @@ pub(crate) enum Refresh {
 pub(crate) async fn authenticate(
     shared: &Shared,
     headers: &HeaderMap,
-    certificate: Option<&CallerName>,
+    connection: &Extensions,
     refresh: Refresh,
 ) -> Result<Principal, Problem> {
     let choice = identities::choice(headers);
-    let client = find_client(shared, headers, certificate, refresh, choice.as_deref()).await?;
+    let mut client = find_client(
+        shared,
+        headers,
+        connection.get(),
+        refresh,
+        choice.as_deref(),
+    )
+    .await?;
+    if let Proof::Certificate(_) = client.proof
+        && let Some(certificate) = connection.get::<ClientCertificate>()
+        && let Some(node) = certificate.node(shared)?
+    {
+        client.node = Some(node);
+        let fresh = if refresh == Refresh::Always && client.is_other_node() {
+            latest(shared).await
+        } else {
+            None
+        };
+        node.check(&fresh.unwrap_or_else(|| shared.admin.cluster.state()))?;
+    }
     match choice {
         Some(name) if name != *client.name => return Err(identities::not_own(&name)),
         Some(_) => {}
@@ -108,6 +128,7 @@ pub(crate) fn check(principal: &Principal, state: &State) -> Result<(), Problem>
     if KnownBug::RevocationUnchecked.is_on() {
         return Ok(());
     }
+    principal.node.map_or(Ok(()), |node| node.check(state))?;
     Ok(state.access().check(&principal.credential)?)
 }
 
@@ -119,13 +140,13 @@ pub(crate) async fn confirm(
     deadline: Instant,
 ) -> Result<(), Problem> {
     let state = match principal.credential {
-        Credential::Node => None,
+        Credential::Node if !principal.is_other_node() => None,
         Credential::Anonymous => latest(shared).await,
-        Credential::Account { .. } => {
+        Credential::Node | Credential::Account { .. } => {
             let state = shared.admin.cluster.read(deadline).await;
             Some(state.map_err(|error| {
                 Problem::unavailable(format!(
-                    "cannot check that the account's token is still valid: {error}; without a \
+                    "cannot check that the token or certificate is still valid: {error}; without a \
                      quorum, use a token from `admin.tokens`"
                 ))
             })?)
@@ -226,6 +247,7 @@ fn principal(
         scope: spec.scope.clone().map(Arc::new),
         limits: options.limits().unwrap_or_default(),
         services: None,
+        node: None,
         other_accounts: Vec::new(),
         proof,
         credential: Credential::Account {

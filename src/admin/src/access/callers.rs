@@ -38,6 +38,10 @@ pub struct Callers {
 
 /// The result of reading a request's credential.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it is never stored, and a box would cost every call"
+)]
 pub(crate) enum Identified<'a> {
     /// The node accepts the client without an account.
     Principal(Principal),

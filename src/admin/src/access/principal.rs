@@ -6,6 +6,7 @@ use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 use regex::{Captures, Regex};
 
+use super::nodes::ClientNode;
 use crate::api::openapi::Right;
 use crate::model::access::{ANONYMOUS, Credential, Role, Scope, ScopeLimits};
 use crate::model::secret_text::HIDDEN;
@@ -29,6 +30,8 @@ pub(crate) struct Principal {
     /// The only services of a token in the node's file that has the role `endpoints`.
     pub(crate) services: Option<Vec<Name>>,
     pub(crate) proof: Proof,
+    /// The node whose certificate is the proof.
+    pub(crate) node: Option<ClientNode>,
     /// The credential that the client's commands carry.
     pub(crate) credential: Credential,
     pub(crate) expires_at: Option<Timestamp>,
@@ -72,6 +75,7 @@ impl Principal {
             limits: ScopeLimits::default(),
             other_accounts: Vec::new(),
             services: None,
+            node: None,
             proof,
             credential: Credential::Node,
             expires_at: None,

@@ -194,13 +194,7 @@ async fn proxy_readiness(shared: &Shared, parts: &Parts, obstacle: Option<&str>)
 }
 
 async fn may_read(shared: &Shared, parts: &Parts) -> bool {
-    let client = authenticate(
-        shared,
-        &parts.headers,
-        parts.extensions.get(),
-        Refresh::Never,
-    )
-    .await;
+    let client = authenticate(shared, &parts.headers, &parts.extensions, Refresh::Never).await;
     client.is_ok_and(|client| client.sees_all())
 }
 

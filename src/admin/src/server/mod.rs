@@ -31,6 +31,7 @@ use tracing::{debug, info, warn};
 
 use self::connections::{Activity, Connections, NEXT_CALL_TIMEOUT, TrackedBody};
 use super::access::audit::ClientAddress;
+use crate::access::nodes::ClientCertificate;
 use crate::descriptors;
 use crate::observe::{Counter, CounterVec};
 use crate::tls::{AdminTls, HandshakeLimit, HandshakePermit};
@@ -174,6 +175,9 @@ async fn connection(
             let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
             if let Some(name) = caller {
                 client.insert(name);
+            }
+            if let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() {
+                client.insert(ClientCertificate::new(certificate));
             }
             let distrusted = tls.distrusted(stream.get_ref().1);
             tokio::select! {

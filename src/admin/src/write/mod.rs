@@ -351,6 +351,9 @@ pub(crate) async fn propose(
     call: &Call,
     body: CommandBody,
 ) -> Result<Outcome, Problem> {
+    if call.principal.is_other_node() {
+        Box::pin(call.confirm(shared)).await?;
+    }
     call.trail.proposal(&body);
     let cluster = &shared.admin.cluster;
     let state = cluster.state();

@@ -59,7 +59,7 @@ pub use authority::{Authority, AuthorityError, Issued, Subject};
 pub use client::{ClientFiles, client_config};
 pub use failure::{HandshakeError, advice};
 pub use files::FileError;
-pub use names::ANY_EPHEMERAL;
+pub use names::{ANY_EPHEMERAL, node_of};
 pub use names::{CallerName, Validity};
 pub use peer::{PeerFiles, PeerTls};
 

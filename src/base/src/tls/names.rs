@@ -50,7 +50,11 @@ fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralNa
 
 /// Returns the node id in a certificate. The certificate must name exactly one node, which must
 /// belong to `cluster`. Returns [`ANY_EPHEMERAL`] for the proxy certificate.
-pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result<NodeId, String> {
+///
+/// # Errors
+///
+/// Returns the reason why it is not such a certificate.
+pub fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result<NodeId, String> {
     let parsed = parse(certificate)?;
     let uris: Vec<&str> = alternative_names(&parsed)
         .iter()
