@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use raftgate_base::config::NodeConfig;
+use raftgate_base::secrets::rotation::{Holder, unreadable};
 use raftgate_base::secrets::{
     ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation, new_token,
 };
@@ -136,7 +137,7 @@ pub struct Restored {
     cluster_id: ClusterId,
     revision: Revision,
     resource_count: usize,
-    /// Warnings about resources whose secrets cannot be unsealed with any available key.
+    /// Warnings about secrets and their keys.
     unopened: Vec<String>,
     /// An admin account and its new token, if the backup has accounts.
     admin: Option<(Name, String)>,
@@ -230,9 +231,7 @@ pub(crate) fn restore(
         peer_address,
         admin_address,
     )?;
-    if !keys.is_empty() {
-        ClusterKeys::import(&config.data_dir, &keys)?;
-    }
+    let new_key = ClusterKeys::import_for(&config.data_dir, &keys, &needed_keys(&backup))?;
     ClusterKeys::open(&config.data_dir, Arc::clone(&keyring))?;
     let table = Snapshot::with_keyring(Arc::clone(&keyring)).rebuilt(backup.state());
     let unopened = table
@@ -245,7 +244,9 @@ pub(crate) fn restore(
         .filter(|kind| has_secrets(kind) && *kind != Kind::Certificate)
         .flat_map(|kind| backup.state().resources_after(kind, None));
     let unopened = unopened
-        .chain(others.filter_map(|resource| unopened_secret(resource, &keyring)))
+        .chain(others.filter_map(|resource| unopened_secret(resource, &keyring))).chain(lost_keys(&backup, &keyring)).chain(new_key.map(|id| format!(
+            "the backup does not show which key is the newest, so the cluster has the new key {id}; \
+             save it with `raftgate secrets export`")))
         .collect();
     Ok(Restored {
         admin,
@@ -265,19 +266,30 @@ pub(crate) fn check_backup(path: &Path) -> Result<String, BackupError> {
         state.revision(),
         state.len()
     );
-    let kinds = Kind::ALL
-        .into_iter()
-        .filter(|kind| kind.info().has_secrets(Protection::Sealed));
-    let mut keys = BTreeSet::new();
-    for resource in kinds.flat_map(|kind| state.resources_after(kind, None)) {
-        let spec = serde_json::from_slice(&resource.spec).unwrap_or_default();
-        let secrets = sealed_secrets(resource.key.kind, &spec);
-        keys.extend(secrets.into_iter().map(|(_, sealed)| sealed.key_id));
-    }
-    for key in keys {
+    for key in needed_keys(&backup) {
         text += &format!("\n  its secrets need the key {key}, which is not in the backup");
     }
     Ok(text)
+}
+
+/// Returns the IDs of the keys with which a backup's current secrets are sealed.
+fn needed_keys(backup: &Backup) -> Vec<String> {
+    let ids = unreadable(backup.state(), &[])
+        .into_iter()
+        .map(|(_, id)| id);
+    Vec::from_iter(BTreeSet::from_iter(ids))
+}
+
+/// Returns a warning for each key that `keyring` lacks for the secrets that the cluster made itself.
+fn lost_keys(backup: &Backup, keyring: &Keyring) -> impl Iterator<Item = String> {
+    let secrets = unreadable(backup.state(), &Vec::from_iter(keyring.key_ids())).into_iter();
+    let ids = secrets.filter_map(|(holder, id)| matches!(holder, Holder::Status(_)).then_some(id));
+    BTreeSet::from_iter(ids).into_iter().map(|id| {
+        format!(
+            "the key {id} is missing, so automatic certificates must be ordered again; \
+             to keep them, empty the data directory and restore with --key-file"
+        )
+    })
 }
 
 /// Returns a warning if `keyring` cannot unseal a secret of the resource.

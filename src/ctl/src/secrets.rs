@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use raftgate_base::secrets::{ClusterKeys, create_key_file};
+use raftgate_base::secrets::{ClusterKeys, ImportedKey, create_key_file};
 
 use super::arguments::{NodeArguments, SecretsCommand};
-use super::print::{note, out};
+use super::print::out;
 use crate::config::NodeConfig;
 
 /// Runs a command under `secrets`.
@@ -41,35 +41,26 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
         config.data_dir.display()
     );
     let keys = ClusterKeys::open(&config.data_dir, Arc::default())?;
-    let id = keys.export(file)?;
-    let key_file = &config.secrets.key_file;
-    let Some(id) = id else {
-        match key_file {
-            Some(key_file) => {
-                bail!(
-                    "the cluster has not generated a key because secrets.key_file is set; copy \
-                     {} instead",
-                    key_file.display()
-                )
-            }
-            None => bail!(
-                "{}: the cluster has not generated a key yet; it will do so once all members \
-                 are up",
-                config.data_dir.display()
-            ),
-        }
+    let files = config
+        .secrets
+        .key_file
+        .iter()
+        .chain(&config.secrets.previous_key_files);
+    let configured = files
+        .map(|file| ImportedKey::read(file))
+        .collect::<Result<Vec<_>, _>>()?;
+    let exported = match &keys.export_with(&configured, file)?[..] {
+        [] => bail!(
+            "{}: the cluster has not generated a key yet; it will do so once all members are up",
+            config.data_dir.display()
+        ),
+        [id] => format!("the key {id}"),
+        ids => format!("the keys {}", ids.join(", ")),
     };
     out(format!(
-        "{}: exported the key {id}; store it separately from backups, and pass it to `raftgate \
+        "{}: exported {exported}; store the file separately from backups, and pass it to `raftgate \
          restore --key-file`",
         file.display()
     ));
-    if let Some(key_file) = key_file {
-        note(format!(
-            "secrets that were encrypted after secrets.key_file was set also require that key: \
-             {}",
-            key_file.display()
-        ));
-    }
     Ok(())
 }

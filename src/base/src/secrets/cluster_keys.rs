@@ -4,6 +4,7 @@
 //! or backups. A key is used for sealing only after every member has it ([`ClusterKeys::confirm`]),
 //! so losing a disk cannot lose the only copy.
 
+use std::cmp::Reverse;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -16,15 +17,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
-use super::file::{KeyFileError, write_key};
+use super::file::{KeyBytes, KeyFileError, derive, read_key_bytes, write_keys};
 use super::key::{KEY_BYTES, Key};
 use super::keyring::Keyring;
 
 /// The name of the key file in the data directory.
 const FILE_NAME: &str = "cluster-keys.json";
-/// The maximum number of keys per node. A node can have more than one key if members generate keys
-/// concurrently.
-const KEYS_MAX: usize = 16;
+/// The maximum number of keys per node. Retired keys remain, because older backups need them.
+const KEYS_MAX: usize = 64;
 
 /// The contents of the key file.
 #[derive(Serialize, Deserialize, Default)]
@@ -38,6 +38,9 @@ struct StoredKey {
     key: String,
     /// Whether every member has received the key.
     shared: bool,
+    /// The key's rank. A shared key retires those of lower generations, which then only decrypt.
+    #[serde(default)]
+    generation: u32,
 }
 
 impl Drop for StoredKey {
@@ -172,7 +175,16 @@ impl ClusterKeys {
             .bytes()
     }
 
-    /// Generates a key and returns its ID. The key is not used for sealing until it is confirmed.
+    /// Returns the generation of key `id`, for sending to another member.
+    #[doc(hidden)]
+    pub fn generation(&self, id: &str) -> u32 {
+        self.current()
+            .iter()
+            .find(|(key, _)| key.id == id)
+            .map_or(0, |(_, stored)| stored.generation)
+    }
+
+    /// Generates a key and returns its ID. Once it is confirmed, it seals in place of the others.
     /// Blocks on disk I/O.
     ///
     /// # Errors
@@ -183,7 +195,15 @@ impl ClusterKeys {
         SystemRandom::new()
             .fill(bytes.as_mut())
             .map_err(|_| io::Error::other("a cryptographic operation failed"))?;
-        self.add(bytes.as_ref())
+        let latest = self
+            .current()
+            .iter()
+            .map(|(_, stored)| stored.generation)
+            .max();
+        self.add_generation(
+            bytes.as_ref(),
+            latest.map_or(0, |latest| latest.saturating_add(1)),
+        )
     }
 
     /// Adds a key from another member and returns its ID. Blocks until the key is durable.
@@ -193,6 +213,12 @@ impl ClusterKeys {
     /// Returns an error if the key is invalid, there are too many keys, or the file cannot be
     /// written.
     pub fn add(&self, bytes: &[u8]) -> io::Result<String> {
+        self.add_generation(bytes, 0)
+    }
+
+    /// Works like [`ClusterKeys::add`], for a key that may retire others.
+    #[doc(hidden)]
+    pub fn add_generation(&self, bytes: &[u8], generation: u32) -> io::Result<String> {
         let invalid = |message| io::Error::new(io::ErrorKind::InvalidInput, message);
         let bytes: Zeroizing<[u8; KEY_BYTES]> = Zeroizing::new(
             bytes
@@ -212,6 +238,7 @@ impl ClusterKeys {
         let stored = StoredKey {
             key: STANDARD.encode(bytes.as_ref()),
             shared: false,
+            generation,
         };
         keys.push((
             ClusterKey {
@@ -247,16 +274,20 @@ impl ClusterKeys {
         Ok(())
     }
 
-    /// Selects the shared key with the lowest ID for sealing, so that all nodes choose the same
-    /// key.
+    /// Returns the keys in an order that is the same on all nodes, with the sealing key first.
+    fn ranked(&self) -> Keys {
+        let mut keys = Keys::clone(&self.current());
+        keys.sort_by_key(|(key, stored)| {
+            (Reverse((key.is_shared, stored.generation)), key.id.clone())
+        });
+        keys
+    }
+
     fn seal_with_first(&self) {
-        let keys = self.current();
-        let first = keys
-            .iter()
-            .map(|(key, _)| key)
-            .filter(|key| key.is_shared)
-            .min();
-        self.keyring.seal_with(first.map(|key| key.id.as_str()));
+        let keys = self.ranked();
+        let first = keys.first().filter(|(key, _)| key.is_shared);
+        self.keyring
+            .seal_with(first.map(|(key, _)| key.id.as_str()));
     }
 
     fn write(&self, keys: &[(ClusterKey, StoredKey)]) -> io::Result<()> {
@@ -279,26 +310,35 @@ impl ClusterKeys {
             .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     }
 
-    /// Writes the sealing key to a new file, like [`create_key_file`](super::create_key_file), and
-    /// returns its ID. Returns `None` if there is no sealing key.
+    /// Writes all keys to a new file, like [`create_key_file`](super::create_key_file), and
+    /// returns the ID of the sealing key. Returns `None` if there is none.
     ///
     /// # Errors
     ///
     /// Returns an error if the file already exists or cannot be written.
     pub fn export(&self, path: &Path) -> Result<Option<String>, KeyFileError> {
-        let keys = self.current();
-        let sealing = keys
-            .iter()
-            .filter(|(key, _)| key.is_shared)
-            .min_by(|(one, _), (other, _)| one.cmp(other));
-        let Some((key, stored)) = sealing else {
-            return Ok(None);
-        };
-        let bytes = stored.bytes().ok_or_else(|| KeyFileError::Content {
-            path: self.path.clone(),
-        })?;
-        write_key(path, &bytes)?;
-        Ok(Some(key.id.clone()))
+        Ok(self.export_with(&[], path)?.into_iter().next())
+    }
+
+    /// Works like [`ClusterKeys::export`], but puts the `configured` keys first, and returns all IDs.
+    #[doc(hidden)]
+    pub fn export_with(
+        &self,
+        configured: &[ImportedKey],
+        path: &Path,
+    ) -> Result<Vec<String>, KeyFileError> {
+        let own = self.ranked();
+        if configured.is_empty() && own.iter().all(|(key, _)| !key.is_shared) {
+            return Ok(Vec::new());
+        }
+        let keys = distinct(
+            configured,
+            own.iter().filter_map(|(_, stored)| stored.bytes()),
+        );
+        write_keys(path, &keys)?;
+        keys.iter()
+            .map(|bytes| Ok(derive(bytes, path)?.id))
+            .collect()
     }
 
     /// Copies the keys from the old data directory to the new one after a recovery. Blocks on disk
@@ -321,21 +361,58 @@ impl ClusterKeys {
     ///
     /// Returns an error if the directory's key file cannot be read or written.
     pub fn import(dir: &Path, keys: &[ImportedKey]) -> Result<(), KeyFileError> {
+        ClusterKeys::import_for(dir, keys, &[]).map(drop)
+    }
+
+    /// Works like [`ClusterKeys::import`], for a backup whose current secrets use the keys `in_use`.
+    ///
+    /// A key file has no age, so a key seals only if no other can have replaced it. Otherwise this
+    /// generates a new key, and returns its ID.
+    #[doc(hidden)]
+    pub fn import_for(
+        dir: &Path,
+        keys: &[ImportedKey],
+        in_use: &[String],
+    ) -> Result<Option<String>, KeyFileError> {
         let present = ClusterKeys::open(dir, Arc::default())?;
         let failed = |source| KeyFileError::File {
             path: present.path.clone(),
             source,
         };
-        for key in keys {
-            let id = present.add(key.0.as_ref()).map_err(failed)?;
+        let keys = distinct(keys, []);
+        let mut needs_new_key = !keys.is_empty();
+        for bytes in &keys {
+            let id = derive(bytes, &present.path)?.id;
+            let is_current =
+                in_use.iter().all(|used| *used == id) && (keys.len() == 1 || !in_use.is_empty());
+            needs_new_key &= !is_current;
+            present
+                .add_generation(bytes.as_ref(), is_current.into())
+                .map_err(failed)?;
             present.confirm(&id).map_err(failed)?;
         }
-        Ok(())
+        if !needs_new_key {
+            return Ok(None);
+        }
+        let id = present.create().map_err(failed)?;
+        present.confirm(&id).map_err(failed)?;
+        Ok(Some(id))
     }
 }
 
-/// A key that was read from a file but not yet imported.
-pub struct ImportedKey(Zeroizing<[u8; KEY_BYTES]>);
+/// Returns the keys of `files` and then the `others`, without repetitions.
+fn distinct(files: &[ImportedKey], others: impl IntoIterator<Item = KeyBytes>) -> Vec<KeyBytes> {
+    let mut keys = Vec::new();
+    for key in files.iter().flat_map(|file| file.0.clone()).chain(others) {
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
+    keys
+}
+
+/// The keys that were read from a file but not yet imported.
+pub struct ImportedKey(Vec<KeyBytes>);
 
 impl ImportedKey {
     /// Reads a key file.
@@ -344,7 +421,7 @@ impl ImportedKey {
     ///
     /// Returns an error if the file is unreadable or does not contain a key.
     pub fn read(path: &Path) -> Result<ImportedKey, KeyFileError> {
-        super::file::read_key_bytes(path).map(ImportedKey)
+        read_key_bytes(path).map(ImportedKey)
     }
 }
 
@@ -353,6 +430,44 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn only_the_key_of_the_current_secrets_seals_after_a_restore() {
+        let id = |byte: &u8| Key::derive(&[*byte; KEY_BYTES]).unwrap().id;
+        let cases: [(&[u8], &[u8], _); 7] = [
+            (&[1, 2], &[1], Some(1)),
+            (&[1, 2], &[2, 2], Some(2)),
+            (&[1, 1], &[], Some(1)),
+            (&[1, 2], &[1, 2], None),
+            (&[1, 2], &[], None),
+            (&[1], &[2], None),
+            (&[1], &[1, 2], None),
+        ];
+        for (given, used, sealing) in cases {
+            let dir = tempfile::tempdir().unwrap();
+            let files = Vec::from_iter(
+                given
+                    .iter()
+                    .map(|byte| ImportedKey(vec![[*byte; KEY_BYTES].into()])),
+            );
+            let new =
+                ClusterKeys::import_for(dir.path(), &files, &Vec::from_iter(used.iter().map(id)))
+                    .unwrap();
+            assert_eq!(new.is_none(), sealing.is_some(), "{given:?} {used:?}");
+            let keys = ClusterKeys::open(dir.path(), Arc::default()).unwrap();
+            assert_eq!(keys.keyring.sealing_id(), sealing.as_ref().map(id).or(new));
+            let path = dir.path().join("exported");
+            keys.export(&path).unwrap();
+            let exported = Keyring::load(Some(&path), &[]).unwrap();
+            assert_eq!(exported.sealing_id(), keys.keyring.sealing_id());
+            assert!(
+                given
+                    .iter()
+                    .all(|byte| exported.file_ids().contains(&id(byte)))
+            );
+        }
+    }
+
     use crate::model::{Kind, Name};
     use crate::secrets::{SealError, SecretLocation};
 

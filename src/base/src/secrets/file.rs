@@ -1,5 +1,5 @@
 //! Key files, which contain 32 random bytes in base64 or hexadecimal and are private to their
-//! owner.
+//! owner. A file may have several keys, one on each line, of which the first is the newest.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -14,8 +14,11 @@ use zeroize::Zeroizing;
 
 use super::key::{KEY_BYTES, Key};
 
-/// The maximum size of a key file, which allows for 64 digits and some white space.
-const FILE_BYTES_MAX: u64 = 256;
+/// The maximum size of a key file, which allows for a hundred keys.
+const FILE_BYTES_MAX: u64 = 8 * 1024;
+
+/// The secret bytes of one key.
+pub(super) type KeyBytes = Zeroizing<[u8; KEY_BYTES]>;
 
 /// The permissions of a new key file.
 const MODE: u32 = 0o600;
@@ -67,20 +70,29 @@ pub fn create_key_file(path: &Path) -> Result<String, KeyFileError> {
         .map_err(|_| KeyFileError::Cryptography {
             path: path.to_owned(),
         })?;
-    write_key(path, &bytes)
+    let id = derive(&bytes, path)?.id;
+    write_keys(path, &[bytes])?;
+    Ok(id)
 }
 
-/// Writes a key to a file that must not exist yet.
-pub(super) fn write_key(path: &Path, bytes: &[u8; KEY_BYTES]) -> Result<String, KeyFileError> {
+/// Derives a key that belongs to the file at `path`.
+pub(super) fn derive(bytes: &KeyBytes, path: &Path) -> Result<Key, KeyFileError> {
+    Key::derive(bytes).map_err(|_| KeyFileError::Cryptography {
+        path: path.to_owned(),
+    })
+}
+
+/// Writes keys to a file that must not exist yet.
+pub(super) fn write_keys(path: &Path, keys: &[KeyBytes]) -> Result<(), KeyFileError> {
     let failed = |source| KeyFileError::File {
         path: path.to_owned(),
         source,
     };
-    let key = Key::derive(bytes).map_err(|_| KeyFileError::Cryptography {
-        path: path.to_owned(),
-    })?;
-    let mut text = Zeroizing::new(STANDARD.encode(bytes));
-    text.push('\n');
+    let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize));
+    for key in keys {
+        STANDARD.encode_string(key.as_ref(), &mut text);
+        text.push('\n');
+    }
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -94,20 +106,19 @@ pub(super) fn write_key(path: &Path, bytes: &[u8; KEY_BYTES]) -> Result<String, 
         // Remove the partial file, because the next attempt would refuse to overwrite it.
         let _ = fs::remove_file(path);
         failed(source)
-    })?;
-    Ok(key.id)
-}
-
-/// Reads a key file. Logs a warning if other users can read it.
-pub(super) fn read_key(path: &Path) -> Result<Key, KeyFileError> {
-    let bytes = read_key_bytes(path)?;
-    Key::derive(&bytes).map_err(|_| KeyFileError::Cryptography {
-        path: path.to_owned(),
     })
 }
 
+/// Reads a key file. Logs a warning if other users can read it.
+pub(super) fn read_keys(path: &Path) -> Result<Vec<Key>, KeyFileError> {
+    read_key_bytes(path)?
+        .iter()
+        .map(|bytes| derive(bytes, path))
+        .collect()
+}
+
 /// Reads the raw bytes of a key file. Logs a warning if other users can read it.
-pub(super) fn read_key_bytes(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyFileError> {
+pub(super) fn read_key_bytes(path: &Path) -> Result<Vec<KeyBytes>, KeyFileError> {
     let failed = |source| KeyFileError::File {
         path: path.to_owned(),
         source,
@@ -128,8 +139,12 @@ pub(super) fn read_key_bytes(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, 
             io::ErrorKind::InvalidData => content(),
             _ => failed(error),
         })?;
-    decode(text.trim())
-        .filter(|_| text.len() as u64 <= FILE_BYTES_MAX)
+    let keys: Option<Vec<_>> = text
+        .trim_start_matches('\u{feff}')
+        .split_whitespace()
+        .map(decode)
+        .collect();
+    keys.filter(|keys| !keys.is_empty() && text.len() as u64 <= FILE_BYTES_MAX)
         .ok_or_else(content)
 }
 
@@ -167,7 +182,10 @@ mod tests {
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o600
         );
-        assert_eq!(read_key(&path).unwrap().id, id);
+        assert_eq!(
+            read_keys(&path).map(|mut keys| keys.remove(0)).unwrap().id,
+            id
+        );
         let before = fs::read(&path).unwrap();
         let error = create_key_file(&path).unwrap_err().to_string();
         assert!(error.contains("exists") && error.contains("key"), "{error}");
@@ -180,7 +198,9 @@ mod tests {
         let path = dir.path().join("key");
         let read = |text: &[u8]| {
             fs::write(&path, text).unwrap();
-            read_key(&path).map(|key| key.id)
+            read_keys(&path)
+                .map(|mut keys| keys.remove(0))
+                .map(|key| key.id)
         };
         let base64 = STANDARD.encode([7; KEY_BYTES]);
         let id = read(base64.as_bytes()).unwrap();
@@ -212,7 +232,7 @@ mod tests {
                 .contains("expected 32 bytes")
         );
         assert!(matches!(
-            read_key(&dir.path().join("none")),
+            read_keys(&dir.path().join("none")),
             Err(KeyFileError::File { .. })
         ));
     }

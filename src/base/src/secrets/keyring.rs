@@ -12,7 +12,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use super::file::{KeyFileError, read_key};
+use super::file::{KeyFileError, read_keys};
 use super::key::Key;
 use crate::model::spec::SealedSecret;
 use crate::model::{Kind, Name};
@@ -116,9 +116,10 @@ impl Keyring {
         let files = key_file
             .into_iter()
             .chain(previous.iter().map(PathBuf::as_path));
-        let keys = files
-            .map(|file| read_key(file).map(Arc::new))
-            .collect::<Result<_, _>>()?;
+        let mut keys = Vec::new();
+        for file in files {
+            keys.extend(read_keys(file)?.into_iter().map(Arc::new));
+        }
         Ok(Keyring {
             keys,
             ..Keyring::default()

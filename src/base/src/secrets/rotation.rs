@@ -72,8 +72,8 @@ fn lacking_in_spec(kind: Kind, spec: &[u8], keys: &[String]) -> Vec<String> {
     ids.filter(|id| !keys.contains(id)).collect()
 }
 
-/// A status document has a copy of its secret for each of several keys, of which one is enough.
-fn lacking_in_status(document: &[u8], keys: &[String]) -> Option<String> {
+/// Returns the key that a status document needs, unless one of `keys` opens a copy of its secret.
+pub fn lacking_in_status(document: &[u8], keys: &[String]) -> Option<String> {
     mentions(document, keys)
         .max()
         .filter(|has_known| !has_known)?;
