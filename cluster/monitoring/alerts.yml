@@ -99,6 +99,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found a node that other voters cannot connect to"
           remedy: docs/operate/failures.md#slow-and-failing-machines
+      - alert: RaftgateLargePacketsLost
+        expr: raftgate_member_problems{kind="large_packets_lost"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a node whose large packets are lost"
+          remedy: docs/operate/failures.md#slow-and-failing-machines
       - alert: RaftgateWritesFailing
         expr: raftgate_member_problems{kind="writes_failing"} > 0
         labels: {severity: critical}

@@ -219,6 +219,17 @@ impl Node {
             }
             match tokio::time::timeout_at(deadline, self.read_once()).await {
                 Err(_) => break,
+                Ok(Ok(state)) if state.feature_level() == 0 => {
+                    // Dry runs and trials check their command against the level of this state.
+                    let half_time = started + deadline.saturating_duration_since(started) / 2;
+                    shared.wait_for_first_level(half_time).await;
+                    let later = self.state();
+                    return Ok(if later.feature_level() > 0 {
+                        later
+                    } else {
+                        state
+                    });
+                }
                 Ok(Ok(state)) => return Ok(state),
                 Ok(Err(cause)) => reason = cause,
             }

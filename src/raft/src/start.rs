@@ -15,7 +15,7 @@ use super::ephemeral::roster::{self, Roster};
 use super::error::StartError;
 use super::health::member_reports::MemberReports;
 use super::health::writes::WriteWatch;
-use super::health::{clocks, compaction, divergence, fitness, member_status, reception};
+use super::health::{clocks, compaction, divergence, fitness, member_status, reception, stalls};
 use super::membership::bootstrap::{find_cluster, form, members_hash};
 use super::membership::join::Invitation;
 use super::membership::{self, cluster_keys, joining, other_cluster};
@@ -96,6 +96,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         raft: raft.subscribe(),
         states: opened.states.clone(),
         is_own_ephemeral: !matches!(kind, Kind::Numbered),
+        progress: Arc::default(),
     };
     let timing = Arc::new(Timing::new(options.settings, opened.closer.disk().clone()));
     let shared = Arc::new(Shared {
@@ -195,6 +196,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         shared.spawn(cluster_keys::run(Arc::clone(&shared)));
         shared.spawn(reception::run(Arc::clone(&shared)));
         shared.spawn(fitness::run(Arc::clone(&shared)));
+        shared.spawn(stalls::run(Arc::clone(&shared)));
         shared.spawn(clocks::run(Arc::clone(&shared)));
         shared.spawn(renewals::run(Arc::clone(&shared)));
     } else {

@@ -9,6 +9,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
 use super::election::timing::Timing;
+use super::peers::progress::Progress;
 use super::shared::Raft;
 use crate::model::limits::SCALE_LEVEL;
 use crate::model::{EPHEMERAL_IDS, NodeId, State};
@@ -21,6 +22,7 @@ pub(super) struct Tiers {
     pub(super) states: watch::Receiver<State>,
     /// Whether this node is ephemeral, which implies the level even before the log has arrived.
     pub(super) is_own_ephemeral: bool,
+    pub(super) progress: Arc<Progress>,
 }
 
 impl Tiers {
@@ -54,8 +56,22 @@ impl Tiers {
         EPHEMERAL_IDS.contains(&id) && self.is_active()
     }
 
-    /// Returns true if this node is the leader, and a quorum has acknowledged it within its lease.
+    /// Returns true if `counts` holds for a majority of each set of voters.
+    pub(super) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        self.membership()
+            .get_joint_config()
+            .iter()
+            .all(|set| set.iter().filter(|&&id| counts(id)).count() > set.len() / 2)
+    }
+
+    /// Returns true if this node has the leader's lease, and its replication has not stalled.
     pub(super) fn leads(&self, timing: &Timing) -> bool {
+        let is_stalled = self.progress.records().is_stalled;
+        !is_stalled && self.has_lease(timing)
+    }
+
+    /// Returns true if this node is the leader, and a quorum has acknowledged it within its lease.
+    pub(super) fn has_lease(&self, timing: &Timing) -> bool {
         let Some(metrics) = self.raft.borrow().as_ref().map(Raft::metrics) else {
             return false;
         };

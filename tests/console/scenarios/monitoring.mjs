@@ -30,6 +30,7 @@ const CASES = {
   ClockSkew: [['raftgate_member_problems{kind="clock_skew"}', '0+0x20', '1+0x20']],
   DiskHung: [['raftgate_member_problems{kind="disk_hung"}', '0+0x20', '1+0x20']],
   PeerPortUnreachable: [['raftgate_member_problems{kind="peer_port_unreachable"}', '0+0x20', '1+0x20']],
+  LargePacketsLost: [['raftgate_member_problems{kind="large_packets_lost"}', '0+0x20', '1+0x20']],
   WritesFailing: [['raftgate_member_problems{kind="writes_failing"}', '0+0x20', '1+0x20']],
   ConnectionsRefused: [['raftgate_connections_refused_total{reason="open_files"}', '5+0x20', '5+1x20']],
   LogLinesLost: [['raftgate_audit_log_dropped_total', '5+0x20', '5+1x20']],

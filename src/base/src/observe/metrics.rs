@@ -319,8 +319,8 @@ families! {
     /// Rules through which requests get around a guard or have lost one, unless that is dismissed.
     guard_findings: Gauge = "raftgate_guard_findings";
     /// Members with a problem that `raftgate status` describes. `kind` is clock_skew, not_receiving,
-    /// old_disk, further_writes, second_address, other_cluster, disk_hung, peer_port_unreachable or
-    /// writes_failing.
+    /// old_disk, further_writes, second_address, other_cluster, disk_hung, peer_port_unreachable,
+    /// large_packets_lost or writes_failing.
     member_problems: GaugeVec = "raftgate_member_problems" ["kind"];
     /// 1 if the routing table was found to differ from the configuration and was rebuilt.
     table_diverged: Gauge = "raftgate_table_diverged";

@@ -28,6 +28,8 @@ use crate::store::{TypeConfig, Vote};
 
 /// The longest sleep of the timer, whose lateness measures the scheduler.
 const TICK: Duration = Duration::from_millis(100);
+/// The number of elections for which a node waits if it would stall, although it may have the longest log.
+const RESTRAINT_ELECTIONS: u32 = 4;
 
 pub(super) type Candidacy = VoteRequest<TypeConfig>;
 type Ballot = VoteResponse<TypeConfig>;
@@ -178,7 +180,10 @@ impl Shared {
     async fn wait_until_due(&self, share: f64, mut earliest: Instant) {
         loop {
             let now = Instant::now();
-            let due = self.election_timer.due(share).max(earliest);
+            let restraint = self.timing.election_time()
+                * RESTRAINT_ELECTIONS
+                * u32::from(self.is_prone_to_stall());
+            let due = (self.election_timer.due(share) + restraint).max(earliest);
             if due <= now {
                 return;
             }
@@ -216,16 +221,11 @@ impl Shared {
         candidacy: &Candidacy,
         timeout: Duration,
     ) -> Result<bool, CoreError> {
-        let membership = self.tiers.membership();
-        let sets = membership.membership().get_joint_config();
         let others = self.other_voters().into_iter();
         let requests = others.map(|id| self.request_pre_vote(id, candidacy, timeout));
         let mut ballots = FuturesUnordered::from_iter(requests);
         let mut granted = BTreeSet::from([self.node_id()]);
-        while sets
-            .iter()
-            .any(|set| set.intersection(&granted).count() <= set.len() / 2)
-        {
+        while !self.tiers.is_quorum(|id| granted.contains(&id)) {
             match ballots.next().await {
                 None => return Ok(false),
                 Some(Some((id, ballot))) if ballot.vote_granted => {

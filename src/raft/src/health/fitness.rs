@@ -28,7 +28,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             let leads = shared.leads_with_quorum();
             // The problem outlasts the handover, so that the operator learns of its cause.
             let complainant = shared
-                .voter_without_access_to(shared.node_id())
+                .voters_without_access_to(shared.node_id())
+                .next()
                 .filter(|_| leads || shared.unreached_by.borrow().is_some());
             unreached_since = complainant.map(|_| unreached_since.unwrap_or_else(Instant::now));
             let limit = shared.timing.for_call(UNREACHED_MAX);
@@ -73,22 +74,21 @@ impl Shared {
         report.is_some_and(|report| report.is_fresh() && report.unreached().contains(&to))
     }
 
-    fn voter_without_access_to(&self, id: NodeId) -> Option<NodeId> {
+    fn voters_without_access_to(&self, id: NodeId) -> impl Iterator<Item = NodeId> {
         self.other_voters()
             .into_iter()
-            .find(|&voter| self.fails_to_reach(voter, id))
+            .filter(move |&voter| self.fails_to_reach(voter, id))
     }
 
-    /// Returns true if another voter could win an election, and would not have to hand over again.
+    /// Returns true if another voter could win an election, and would not hand leadership back.
     fn is_fit(&self, id: NodeId) -> bool {
-        let voters = self.tiers.voters();
-        let can_vote =
-            |&&voter: &&NodeId| !self.has_hung_disk(voter) && !self.fails_to_reach(id, voter);
+        let complaints = |id| self.voters_without_access_to(id).count();
+        let can_vote = |voter| !self.has_hung_disk(voter) && !self.fails_to_reach(id, voter);
         self.is_reachable(id)
             && !self.has_hung_disk(id)
             && !self.divergence.is_outside(id)
-            && self.voter_without_access_to(id).is_none()
-            && voters.iter().filter(can_vote).count() > voters.len() / 2
+            && complaints(id) < complaints(self.node_id()).max(1)
+            && self.tiers.is_quorum(can_vote)
     }
 
     pub(super) fn disk_trouble(&self) -> Option<Trouble> {

@@ -10,5 +10,6 @@ pub(super) mod member_reports;
 pub(super) mod member_status;
 pub(super) mod reception;
 pub(super) mod report;
+pub(super) mod stalls;
 pub(super) mod troubles;
 pub(super) mod writes;

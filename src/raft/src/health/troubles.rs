@@ -30,10 +30,12 @@ pub enum TroubleKind {
     PeerPortUnreachable,
     /// The member's writes have been failing or pending for a long time.
     WritesFailing,
+    /// The member's small messages reach another member, but its large ones do not.
+    LargePacketsLost,
 }
 
 impl TroubleKind {
-    const ALL: [TroubleKind; 9] = [
+    const ALL: [TroubleKind; 10] = [
         TroubleKind::FurtherWrites,
         TroubleKind::OldDisk,
         TroubleKind::OtherCluster,
@@ -43,6 +45,7 @@ impl TroubleKind {
         TroubleKind::DiskHung,
         TroubleKind::PeerPortUnreachable,
         TroubleKind::WritesFailing,
+        TroubleKind::LargePacketsLost,
     ];
 
     /// Returns the name in metrics and peer messages.
@@ -57,6 +60,7 @@ impl TroubleKind {
             TroubleKind::DiskHung => "disk_hung",
             TroubleKind::PeerPortUnreachable => "peer_port_unreachable",
             TroubleKind::WritesFailing => "writes_failing",
+            TroubleKind::LargePacketsLost => "large_packets_lost",
         }
     }
 }
@@ -105,6 +109,7 @@ impl Trouble {
                 format!("The peer port of node {node} is unreachable")
             }
             TroubleKind::WritesFailing => format!("Writes at node {node} fail"),
+            TroubleKind::LargePacketsLost => format!("Large packets from node {node} are lost"),
         }
     }
 }
@@ -126,6 +131,7 @@ impl Shared {
             self.disk_trouble().or(reception),
             self.peer_port_trouble(),
             self.writes_trouble(),
+            self.packet_trouble(),
         ];
         troubles.into_iter().flatten().collect()
     }
@@ -138,7 +144,7 @@ impl Shared {
                 self.tiers.is_own_ephemeral || self.other_members().is_empty()
             }
             // This node may be the only one at which writes work.
-            TroubleKind::PeerPortUnreachable => false,
+            TroubleKind::PeerPortUnreachable | TroubleKind::LargePacketsLost => false,
             _ => true,
         };
         let reason = |trouble: Trouble| {

@@ -126,6 +126,7 @@ impl Shared {
             sender: self.node_id(),
             receiver,
             protocol: PROTOCOL,
+            ..pb::HelloRequest::default()
         };
         call(self.timing.for_call(limit), client.hello(request)).await
     }

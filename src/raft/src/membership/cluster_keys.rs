@@ -6,6 +6,7 @@
 //! ([`ClusterKeys::confirm`]). Ephemeral nodes do not count: a voter sends them its keys whenever
 //! their status shows that they lack one.
 
+use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,13 +101,20 @@ impl Shared {
             .filter(|id| !self.tiers.is_ephemeral(*id))
             .map(|id| (id, self.member_reports.report(id)))
             .collect();
-        let own = sharing.keys.keys();
+        let mut own = sharing.keys.keys();
         for (id, report) in &others {
             if let Some(report) = report.as_ref().filter(|report| report.is_fresh()) {
                 self.send_missing_keys(*id, report).await;
             }
         }
-        for key in own.iter().filter(|key| !key.is_shared) {
+        // A new member must not seal with a retired key while the current one is on its way.
+        let mut shared_by_peers = others
+            .iter()
+            .flat_map(|(_, report)| report)
+            .flat_map(|report| &report.keys.shared_keys);
+        let has_all = shared_by_peers.all(|id| own.iter().any(|key| key.id == *id));
+        own.sort_by_key(|key| Reverse(sharing.keys.generation(&key.id)));
+        for key in own.iter().filter(|key| has_all && !key.is_shared) {
             let has = |report: &Option<Arc<Report>>| {
                 report
                     .as_ref()
@@ -172,7 +180,9 @@ impl Shared {
             if !report.keys.keys.contains(&key.id)
                 && self.is_confidential(id, sharing)
                 && let Some(bytes) = sharing.keys.bytes(&key.id)
-                && let Err(error) = self.send_key(id, bytes.as_ref()).await
+                && let Err(error) = self
+                    .send_key(id, bytes.as_ref(), sharing.keys.generation(&key.id))
+                    .await
             {
                 tracing::debug!(peer = id, %error, "failed to send an encryption key");
                 return false;
@@ -181,10 +191,11 @@ impl Shared {
         true
     }
 
-    async fn send_key(&self, id: NodeId, key: &[u8]) -> Result<(), CallError> {
+    async fn send_key(&self, id: NodeId, key: &[u8], generation: u32) -> Result<(), CallError> {
         let request = pb::ShareKeyRequest {
             header: Some(self.identity.header(id)),
             key: Bytes::copy_from_slice(key),
+            generation,
         };
         let mut client = self.member(id)?.control();
         call(CALL_TIMEOUT, client.share_key(request))

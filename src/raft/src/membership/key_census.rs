@@ -47,6 +47,15 @@ impl KeyCensus {
         (certainly == self.is_majority(|keys| keys.has(key) != Some(false))).then_some(certainly)
     }
 
+    /// Returns true if no member is known to have a key, and a majority of the voters lacks it.
+    pub fn is_lost(&self, key: &str) -> bool {
+        self.majority_has(key) == Some(false)
+            && self
+                .members
+                .values()
+                .all(|keys| keys.has(key) != Some(true))
+    }
+
     /// Returns the members that are known to lack a key.
     pub fn lacking(&self, key: &str) -> Vec<NodeId> {
         self.members

@@ -6,10 +6,13 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::MEMBER_POLL_TIMEOUT;
 use crate::model::NodeId;
 use crate::shared::{Raft, Shared};
 
@@ -118,10 +121,10 @@ impl Shared {
                 .filter(may_lead)
                 .collect()
         };
-        // A slower voter could hardly win its election.
-        let limit = self.settings.election_timeout_min * 2 / 3;
-        for id in candidates {
-            let response = self.poll(id, limit).await;
+        // The nearest candidate responds first.
+        let poll = |id| async move { (id, self.poll(id, MEMBER_POLL_TIMEOUT).await) };
+        let mut polls = FuturesUnordered::from_iter(candidates.into_iter().map(poll));
+        while let Some((id, response)) = polls.next().await {
             if response.is_ok_and(|report| report.stands_aside.is_none())
                 && !self.divergence.is_outside(id)
                 && !self.has_hung_disk(id)

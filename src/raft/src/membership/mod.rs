@@ -6,11 +6,13 @@
 //! can be undone but a removal cannot. Every change is conditional on the membership that it was
 //! planned against, so changes from two leaders cannot interleave.
 //!
-//! A change is refused if a majority of the resulting voters is unreachable. A removed member's ID
-//! and incarnation stay in the state permanently. When a removed member contacts another member, it
-//! learns that it was removed ([`super::peers::identity`]) and stops its Raft core.
+//! A change is refused unless a majority of the resulting voters has just stored an entry ([`checks`]).
+//!
+//! A removed member's ID and incarnation stay in the state permanently. When it contacts another
+//! member, it learns that it was removed ([`super::peers::identity`]) and stops its Raft core.
 
 pub(super) mod bootstrap;
+mod checks;
 pub(super) mod cluster_keys;
 pub(super) mod feature_level;
 pub(super) mod join;
@@ -26,7 +28,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -40,9 +41,6 @@ use super::shared::{Raft, Shared};
 use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::store::{LogId, Member, StoredMembership, TypeConfig};
 
-/// The maximum lag, in entries, at which a learner counts as caught up. A lag this small may just
-/// be entries that are still in flight.
-const CAUGHT_UP_ENTRIES: u64 = 128;
 /// The timeout for a status request that a membership change depends on.
 pub(super) const MEMBER_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval at which a leader checks for an abandoned joint configuration.
@@ -104,7 +102,7 @@ impl Shared {
         }
         let turn = self.turn(deadline).await?;
         let seen = self.settled(&raft, deadline).await?;
-        match self.plan(change, &raft, &seen).await? {
+        match self.plan(change, &seen, deadline).await? {
             Plan::Done => Ok(seen.log_id().map_or(0, |id| id.index)),
             Plan::Propose(proposed) => {
                 let after = self
@@ -154,9 +152,17 @@ impl Shared {
     ) -> Result<Arc<StoredMembership>, MemberError> {
         loop {
             let effective = Arc::clone(&raft.metrics().borrow_watched().membership_config);
-            if effective.membership().get_joint_config().len() > 1 {
+            // openraft refuses a change, and logs an error, until a leader has committed its first entry.
+            let term = raft.metrics().borrow_watched().current_term;
+            let has_begun = self
+                .applied
+                .borrow()
+                .log_id
+                .is_some_and(|id| id.leader_id.term == term);
+            if has_begun && effective.membership().get_joint_config().len() > 1 {
                 self.finish_joint(raft, &effective).await?;
-            } else if *self.applied.borrow().membership.log_id() == *effective.log_id() {
+            } else if has_begun && *self.applied.borrow().membership.log_id() == *effective.log_id()
+            {
                 return Ok(effective);
             }
             if !self.pause(deadline).await {
@@ -168,10 +174,10 @@ impl Shared {
     }
 
     async fn plan(
-        &self,
+        self: &Arc<Self>,
         change: MemberChange,
-        raft: &Raft,
         seen: &StoredMembership,
+        deadline: Instant,
     ) -> Result<Plan, MemberError> {
         let (MemberChange::Promote(id)
         | MemberChange::Demote(id)
@@ -192,7 +198,8 @@ impl Shared {
         match change {
             MemberChange::Promote(_) if is_voter => return Ok(Plan::Done),
             MemberChange::Promote(_) => {
-                self.check_caught_up(raft, id)?;
+                self.check_voters(&Vec::from_iter(voters.into_iter().chain([id])), deadline)
+                    .await?;
                 return Ok(propose(
                     ChangeMembers::AddVoterIds(BTreeSet::from([id])),
                     true,
@@ -220,7 +227,7 @@ impl Shared {
                 "node {id} is the only voter: promote another member first"
             )));
         }
-        self.check_majority(&rest).await?;
+        self.check_voters(&rest, deadline).await?;
         if id == self.node_id() {
             return Ok(Plan::HandOver(None));
         }
@@ -228,78 +235,6 @@ impl Shared {
             ChangeMembers::RemoveVoters(BTreeSet::from([id])),
             matches!(change, MemberChange::Demote(_)),
         ))
-    }
-
-    /// Checks that a majority of `voters` can store a change. The voters are polled now, because the
-    /// stored reports may be a second old or missing.
-    async fn check_majority(&self, voters: &[NodeId]) -> Result<(), MemberError> {
-        let polls = voters.iter().map(|&id| async move {
-            let responds = id == self.node_id() || self.poll(id, MEMBER_POLL_TIMEOUT).await.is_ok();
-            responds && !self.has_hung_disk(id)
-        });
-        let reachable = join_all(polls)
-            .await
-            .into_iter()
-            .filter(|&responded| responded)
-            .count();
-        if reachable * 2 > voters.len() {
-            return Ok(());
-        }
-        Err(MemberError::Conflict(format!(
-            "only {reachable} of the remaining voters {voters:?} can be reached and have a working \
-             disk, which leaves no majority: restore one of them, or add and promote another \
-             node first"
-        )))
-    }
-
-    /// Waits until a learner is caught up.
-    async fn wait_caught_up(
-        &self,
-        raft: &Raft,
-        id: NodeId,
-        deadline: Instant,
-    ) -> Result<(), MemberError> {
-        loop {
-            match self.check_caught_up(raft, id) {
-                Err(MemberError::Conflict(_)) if self.pause(deadline).await => {}
-                checked => return checked,
-            }
-        }
-    }
-
-    /// Checks that a node has caught up. Voters always pass.
-    fn check_caught_up(&self, raft: &Raft, id: NodeId) -> Result<(), MemberError> {
-        let behind = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let membership = &metrics.membership_config;
-            if membership.membership().get_node(&id).is_none() {
-                return Err(no_member(id));
-            }
-            if membership.voter_ids().any(|voter| voter == id) {
-                return Ok(());
-            }
-            let matched = metrics
-                .replication
-                .as_ref()
-                .and_then(|all| all.get(&id).copied().flatten());
-            metrics
-                .last_log_index
-                .unwrap_or(0)
-                .saturating_sub(matched.map_or(0, |id| id.index))
-        };
-        let reason = if !self.is_reachable(id) {
-            "does not respond".to_owned()
-        } else if self.has_hung_disk(id) {
-            "has a hung disk".to_owned()
-        } else if behind > CAUGHT_UP_ENTRIES {
-            format!("is {behind} entries behind")
-        } else {
-            return Ok(());
-        };
-        Err(MemberError::Conflict(format!(
-            "node {id} {reason}: a voter must be caught up"
-        )))
     }
 
     /// Proposes a membership change. The change runs to completion even if the caller stops

@@ -58,6 +58,8 @@ impl Shared {
             arrival.member,
         )]))];
         if is_demoted {
+            let rest = Vec::from_iter(seen.voter_ids().filter(|&voter| voter != id));
+            self.check_voters(&rest, deadline).await?;
             changes.push(ChangeMembers::RemoveVoters([id].into()));
         }
         let proposed = Proposed {

@@ -6,7 +6,6 @@
 
 use std::sync::{Arc, Weak};
 
-use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -15,9 +14,6 @@ use tonic::{Response, Status, Streaming};
 use super::Peer;
 use crate::pb::peer::peer_client::PeerClient;
 use crate::pb::peer::{AppendRequest, AppendResponse};
-
-/// The size of the largest append on a stream, whose buffers never shrink.
-const BYTES_MAX: usize = 64 * 1024;
 
 /// The stream on one of a peer's two connections.
 #[derive(Debug, Default)]
@@ -28,7 +24,7 @@ pub(super) struct AppendStream {
 }
 
 impl AppendStream {
-    /// Sends an append through one of the clients of `peer`.
+    /// Sends a small append through one of the clients of `peer`. A stream's buffers never shrink.
     pub(super) async fn send(
         &mut self,
         peer: &Arc<Peer>,
@@ -36,7 +32,6 @@ impl AppendStream {
         request: AppendRequest,
     ) -> Result<Response<AppendResponse>, Status> {
         if self.offered_by.as_ptr() == Arc::as_ptr(peer)
-            && request.encoded_len() <= BYTES_MAX
             && let Some(response) = self.exchange(&mut client, request.clone()).await
         {
             return Ok(Response::new(response));

@@ -228,6 +228,17 @@ impl Identity {
         }
     }
 
+    /// Refuses the certificate of a removed node, for calls that have no header.
+    pub(crate) fn check_not_removed(&self, sender: Proved) -> Result<(), Status> {
+        let removed = sender
+            .0
+            .filter(|&id| self.applied.borrow().state.removed_member(id).is_some());
+        removed.map_or(Ok(()), |id| {
+  let detail = format!("node {id} was removed, and its id cannot be reused: issue a certificate for a new id");
+  Err(self.refuse("certificate", detail, removed))
+ })
+    }
+
     fn refuse(&self, reason: &'static str, detail: String, sender: Option<NodeId>) -> Status {
         self.metrics
             .raft_peer_refusals

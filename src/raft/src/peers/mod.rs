@@ -1,8 +1,8 @@
 //! Connections to the other nodes.
 //!
 //! Each peer has two connections. One carries urgent messages (heartbeats, votes and status), and
-//! the other carries entries, snapshots and forwarded calls. A snapshot on a slow link therefore
-//! never causes an election.
+//! the other carries entries and forwarded calls. Snapshots and other [`large`] messages get a third,
+//! so that they cause no election on a slow link.
 //!
 //! Connections are established on first use and again after a failure. HTTP/2 pings detect a dead
 //! connection within [`PING_INTERVAL`] + [`PING_TIMEOUT`], long before TCP would. Idle
@@ -12,10 +12,13 @@ mod append_stream;
 pub(super) mod exclusions;
 pub(super) mod handshakes;
 pub(super) mod identity;
+pub(super) mod large;
 pub(super) mod learner_link;
 pub(super) mod network;
 pub(super) mod plaintext;
 mod port;
+pub(super) mod progress;
+mod read_ahead;
 pub(super) mod rejected_peers;
 pub(super) mod transport;
 pub(super) mod wire;
@@ -52,6 +55,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct Peer {
     address: String,
+    node: Option<NodeId>,
+    dialer: Dialer,
+    spare: large::Spare,
     is_relaxed: bool,
     control: PeerClient<Channel>,
     bulk: PeerClient<Channel>,
@@ -66,21 +72,20 @@ impl Peer {
         is_relaxed: bool,
         dialer: &Dialer,
     ) -> Result<Peer, CallError> {
-        let client = || {
-            let (channel, connections) = dialer.channel(endpoint(address, is_relaxed)?, node);
-            let client = PeerClient::new(channel);
-            let client = client
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX);
-            Ok((client, connections))
-        };
-        let (control, _) = client()?;
-        let (bulk, connections) = client()?;
+        let endpoint = endpoint(address)?
+            .http2_keep_alive_interval(PING_INTERVAL * slowdown(is_relaxed))
+            .keep_alive_timeout(PING_TIMEOUT * slowdown(is_relaxed))
+            .keep_alive_while_idle(!is_relaxed);
+        let (control, _) = dialer.channel(endpoint.clone(), node);
+        let (bulk, connections) = dialer.channel(endpoint, node);
         Ok(Peer {
             address: address.to_owned(),
+            node,
+            dialer: dialer.clone(),
+            spare: large::Spare::default(),
             is_relaxed,
-            control,
-            bulk,
+            control: client(control),
+            bulk: client(bulk),
             connections,
         })
     }
@@ -90,7 +95,7 @@ impl Peer {
         self.control.clone()
     }
 
-    /// Returns the client for large or slow calls.
+    /// Returns the client for slow calls.
     pub(super) fn bulk(&self) -> PeerClient<Channel> {
         self.bulk.clone()
     }
@@ -101,14 +106,20 @@ impl Peer {
     }
 }
 
-fn endpoint(address: &str, is_relaxed: bool) -> Result<Endpoint, CallError> {
+fn client(channel: Channel) -> PeerClient<Channel> {
+    PeerClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn slowdown(is_relaxed: bool) -> u32 {
+    if is_relaxed { RELAXED_SLOWDOWN } else { 1 }
+}
+
+fn endpoint(address: &str) -> Result<Endpoint, CallError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| CallError::NotSent(format!("address \"{address}\": {error}")))?;
-    let slowdown = if is_relaxed { RELAXED_SLOWDOWN } else { 1 };
     Ok(endpoint
-        .http2_keep_alive_interval(PING_INTERVAL * slowdown)
-        .keep_alive_timeout(PING_TIMEOUT * slowdown)
-        .keep_alive_while_idle(!is_relaxed)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }

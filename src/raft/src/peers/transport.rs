@@ -21,6 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint};
 
+use super::read_ahead::ReadAhead;
 use super::{handshakes, plaintext, port};
 use crate::model::NodeId;
 use crate::observe::Metrics;
@@ -165,13 +166,13 @@ impl Dialer {
                 let counted = counted.clone();
                 async move {
                     let connection = connection.await?;
-                    Ok::<_, io::Error>(TokioIo::new(Connection {
+                    Ok::<_, io::Error>(TokioIo::new(ReadAhead::new(Connection {
                         live_guard: Some(LiveGuard {
                             counted,
                             has_begun: false,
                         }),
                         ..connection
-                    }))
+                    })))
                 }
             }));
         (channel, connections)

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use prost::Message as _;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -29,6 +30,7 @@ use crate::membership::bootstrap::HELLO_TIMEOUT;
 use crate::model::{NodeId, Outcome};
 use crate::observe::crash_point;
 use crate::pb::peer as pb;
+use crate::peers::large::SMALL_BYTES_MAX;
 use crate::peers::wire_outcome::read_propose_result;
 use crate::peers::{CallError, Peer, call};
 use crate::shared::Shared;
@@ -364,12 +366,16 @@ impl Shared {
             header: Some(self.identity.header(leader)),
             proposals: proposals.collect(),
         };
-        let mut client = peer.bulk();
-        let called = call(
-            deadline.saturating_duration_since(now),
-            client.propose(request),
-        )
-        .await;
+        let limit = deadline.saturating_duration_since(now);
+        let called = if request.encoded_len() > SMALL_BYTES_MAX {
+            peer.call_large(
+                limit,
+                |mut client| async move { client.propose(request).await },
+            )
+            .await
+        } else {
+            call(limit, peer.bulk().propose(request)).await
+        };
         crash_point("forward-answered");
         let error = match called {
             Ok(response) if response.results.len() == batch.len() => {

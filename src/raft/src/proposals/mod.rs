@@ -171,12 +171,7 @@ impl Shared {
             return Ok(());
         }
         let mut states = self.states.clone();
-        if let Some(&due) = self.first_level_due.get() {
-            // A new cluster gets its first level several round trips after its first leader.
-            let is_set = states.wait_for(|state| state.feature_level() > 0);
-            let is_set = self.stopping.run_until_cancelled(is_set);
-            let _ = tokio::time::timeout_at(deadline.min(due), is_set).await;
-        }
+        self.wait_for_first_level(deadline).await;
         let is_reached = states.wait_for(|state| state.feature_level() >= needed);
         // The wait ends on a timeout or when the node stops. The level is checked below in either
         // case.
@@ -189,6 +184,17 @@ impl Shared {
         match CommandBody::refusal(needed, present) {
             Some(reason) => Err(not_applied(NotAppliedKind::Unsupported, reason)),
             None => Ok(()),
+        }
+    }
+
+    /// Waits until a new cluster has a feature level, which comes several round trips after its
+    /// first leader.
+    pub(super) async fn wait_for_first_level(&self, deadline: Instant) {
+        if let Some(&due) = self.first_level_due.get() {
+            let mut states = self.states.clone();
+            let is_set = states.wait_for(|state| state.feature_level() > 0);
+            let is_set = self.stopping.run_until_cancelled(is_set);
+            let _ = tokio::time::timeout_at(deadline.min(due), is_set).await;
         }
     }
 

@@ -366,6 +366,9 @@ impl Peer for PeerService {
         let (request, sender) = split_request(request);
         self.shared.identity.check_numbered(None, sender)?;
         // A forwarded request names the joining node, not its sender.
+        if request.forwarded {
+            self.shared.identity.check_not_removed(sender)?;
+        }
         self.shared
             .identity
             .check_claim(Some(request.node_id).filter(|_| !request.forwarded), sender)?;
@@ -376,7 +379,8 @@ impl Peer for PeerService {
     }
 
     async fn join_ephemeral(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
-        let request = request.into_inner();
+        let (request, sender) = split_request(request);
+        self.shared.identity.check_not_removed(sender)?;
         let deadline = deadline_of(request.wait_ms);
         let admitted = self.shared.admit(request, true, deadline).await;
         Ok(Response::new(join::response(admitted)))
@@ -423,6 +427,7 @@ impl Peer for PeerService {
     async fn invite(&self, request: Request<pb::InviteRequest>) -> Reply<pb::InviteResponse> {
         let (request, sender) = split_request(request);
         self.shared.identity.check_numbered(None, sender)?;
+        self.shared.identity.check_not_removed(sender)?;
         Ok(Response::new(self.shared.accept_invitation(&request)))
     }
 
@@ -532,7 +537,7 @@ impl Peer for PeerService {
         let keys = Arc::clone(&sharing.keys);
         self.shared
             .blocking
-            .run(move || keys.add(&request.key))
+            .run(move || keys.add_generation(&request.key, request.generation))
             .await
             .map_err(disk_failed)?;
         Ok(Response::new(pb::ShareKeyResponse {}))

@@ -6,7 +6,7 @@ use tonic::{Status, Streaming};
 use super::{PeerService, core_failed, disk_failed};
 use crate::pb::peer as pb;
 use crate::pb::peer::snapshot_request::Part;
-use crate::peers::network::SNAPSHOT_CHUNK_TIMEOUT;
+use crate::peers::network::snapshots::SNAPSHOT_CHUNK_TIMEOUT;
 use crate::shared::Raft;
 use crate::store::{Snapshot, SnapshotFile, Vote};
 

@@ -548,3 +548,36 @@ async fn a_change_returns_only_once_the_called_node_reflects_it() {
     );
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_plans_no_change_before_its_first_commit() {
+    let cluster = Cluster::start(3).await;
+    let next = cluster.leader().await % 3 + 1;
+    let node = cluster.node(next);
+    let core = node.core();
+    let transfer = node.change_member(MemberChange::Lead(next), Instant::now() + SOON);
+    let plan = async {
+        let term = core
+            .wait(Some(SOON))
+            .current_leader(next, "it leads")
+            .await
+            .unwrap()
+            .current_term;
+        node.shared()
+            .settled(&core, Instant::now() + SOON)
+            .await
+            .unwrap();
+        assert_eq!(
+            node.shared()
+                .applied
+                .borrow()
+                .log_id
+                .unwrap()
+                .leader_id
+                .term,
+            term
+        );
+    };
+    tokio::join!(transfer, plan).0.unwrap();
+    cluster.stop().await;
+}

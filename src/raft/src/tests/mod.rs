@@ -4,6 +4,7 @@
 //! use real sockets and the real clock.
 
 mod addresses;
+mod bad_links;
 mod bootstrap;
 mod clocks;
 mod divergence;
@@ -15,6 +16,7 @@ mod links;
 mod members;
 mod network;
 mod old_disks;
+mod random_links;
 mod replication;
 mod secured;
 mod snapshots;

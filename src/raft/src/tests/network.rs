@@ -22,6 +22,12 @@ const SOCKET_BUFFER_BYTES: usize = 256 * 1024;
 pub(super) struct Link {
     pub(super) delay: Duration,
     pub(super) bytes_per_second: u32,
+    /// The time for which one connection can fill the queue of all.
+    pub(super) queue: Duration,
+    /// The size of a burst above which its connection carries nothing more, as with a wrong MTU.
+    pub(super) stalls_above: Option<usize>,
+    /// Whether the connections that are opened in this direction are reset.
+    pub(super) is_closed: bool,
 }
 
 impl Default for Link {
@@ -30,6 +36,9 @@ impl Default for Link {
             // Without any delay, a client that keeps writing would stop the clock.
             delay: Duration::from_millis(1),
             bytes_per_second: 100_000_000,
+            queue: Duration::from_millis(1),
+            stalls_above: None,
+            is_closed: false,
         }
     }
 }
@@ -41,6 +50,7 @@ struct Network {
     ports: BTreeMap<u16, (u64, mpsc::Sender<DuplexStream>)>,
     links: BTreeMap<(u64, u64), Link>,
     busy_until: BTreeMap<(u64, u64), Instant>,
+    byte_count: usize,
 }
 
 thread_local! {
@@ -53,6 +63,11 @@ pub(super) fn set_link(from: u64, to: u64, link: Link) {
 
 pub(super) fn link(from: u64, to: u64) -> Link {
     NETWORK.with_borrow(|network| network.links.get(&(from, to)).copied().unwrap_or_default())
+}
+
+/// Returns the number of bytes that all links have carried.
+pub(super) fn byte_count() -> usize {
+    NETWORK.with_borrow(|network| network.byte_count)
 }
 
 /// Returns an address that refuses connections until a machine listens on it.
@@ -85,17 +100,19 @@ pub(super) async fn connect(from: u64, address: &str) -> io::Result<DuplexStream
     sleep(link(from, to).delay + link(to, from).delay).await;
     let (client, near) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
     let (server, far) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
-    port.and_then(|(_, backlog)| backlog.try_send(server).ok())
+    port.filter(|_| !link(from, to).is_closed)
+        .and_then(|(_, backlog)| backlog.try_send(server).ok())
         .ok_or(io::ErrorKind::ConnectionRefused)?;
     let (from_client, to_client) = tokio::io::split(near);
     let (from_server, to_server) = tokio::io::split(far);
-    tokio::spawn(carry((from, to), from_client, to_server));
-    tokio::spawn(carry((to, from), from_server, to_client));
+    tokio::spawn(carry((from, to), (from, to), from_client, to_server));
+    tokio::spawn(carry((from, to), (to, from), from_server, to_client));
     Ok(client)
 }
 
 /// Carries one direction of a connection.
 async fn carry(
+    opened: (u64, u64),
     way: (u64, u64),
     mut source: ReadHalf<DuplexStream>,
     mut sink: WriteHalf<DuplexStream>,
@@ -103,6 +120,7 @@ async fn carry(
     let (wire, mut arriving) = mpsc::channel(256);
     let send = async move {
         let mut buffer = vec![0; SOCKET_BUFFER_BYTES];
+        let mut burst = 0;
         loop {
             // Connections take turns of 10 ms.
             let turn =
@@ -110,8 +128,16 @@ async fn carry(
             let Ok(count @ 1..) = source.read(&mut buffer[..turn]).await else {
                 return;
             };
+            if link(opened.0, opened.1).is_closed {
+                return;
+            }
             let link = link(way.0, way.1);
+            burst += count;
+            if link.stalls_above.is_some_and(|size| burst > size) {
+                return std::future::pending().await;
+            }
             let sent_at = NETWORK.with_borrow_mut(|network| {
+                network.byte_count += count;
                 let end = network.busy_until.entry(way).or_insert_with(Instant::now);
                 *end = Instant::now().max(*end)
                     + Duration::from_secs(count as u64) / link.bytes_per_second;
@@ -121,7 +147,9 @@ async fn carry(
                 .send((sent_at + link.delay, buffer[..count].to_vec()))
                 .await;
             if count == turn {
-                sleep_until(sent_at - Duration::from_millis(1)).await;
+                sleep_until(sent_at - link.queue).await;
+            } else {
+                burst = 0;
             }
         }
     };

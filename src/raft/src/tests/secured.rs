@@ -114,6 +114,7 @@ async fn a_sender_that_differs_from_its_certificate_is_refused_and_counted() {
         sender,
         receiver: 1,
         protocol: 1,
+        ..Default::default()
     };
     assert!(client.hello(hello(2)).await.is_err());
     client.hello(hello(3)).await.unwrap();
@@ -176,6 +177,7 @@ async fn idle_connections_do_not_lock_a_peer_out() {
             sender: 2,
             receiver: 1,
             protocol: 1,
+            ..Default::default()
         })
         .await
         .unwrap();

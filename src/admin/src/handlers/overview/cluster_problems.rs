@@ -67,6 +67,7 @@ fn of_trouble(trouble: Trouble) -> Alert {
         TroubleKind::DiskHung => (Rule::DiskHung, true),
         TroubleKind::PeerPortUnreachable => (Rule::PeerPortUnreachable, true),
         TroubleKind::WritesFailing => (Rule::WritesFailing, true),
+        TroubleKind::LargePacketsLost => (Rule::LargePacketsLost, true),
     };
     let alert = Alert {
         nodes: vec![trouble.node],

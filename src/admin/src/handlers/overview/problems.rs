@@ -28,6 +28,7 @@ pub(crate) enum Rule {
     ClockSkew,
     DiskHung,
     PeerPortUnreachable,
+    LargePacketsLost,
     WritesFailing,
     ConnectionsRefused,
     LogLinesLost,

@@ -2,7 +2,10 @@
 //!
 //! Entries and snapshots use raftgate's own timeouts. openraft sets an append's time to live to the
 //! heartbeat interval, which would cause a 4 MiB entry to be resent forever to a peer with a slow
-//! disk. Batches are truncated to a byte limit, and openraft resumes after the last accepted entry.
+//! disk. Batches are truncated to what the link carries in about a second, and openraft resumes after
+//! the last accepted entry.
+
+pub(crate) mod snapshots;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::errors::{
-    ErrorSource, NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
+    NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
 use openraft::network::stream_append_sequential;
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
@@ -20,14 +23,14 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{RaftTypeConfig, StorageError};
-use tokio::sync::{Semaphore, mpsc};
+use prost::Message as _;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::append_stream::AppendStream;
 use super::exclusions::{Exclusions, Standing};
-use super::identity::{Identity, PROTOCOL};
+use super::identity::Identity;
+use super::large::{SMALL_BYTES_MAX, time_for};
 use super::learner_link::LearnerLink;
 use super::wire::{self, WireError};
 use super::{CallError, Peer, Peers, call};
@@ -37,7 +40,6 @@ use crate::election::timing::Timing;
 use crate::health::reception::Reception;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
-use crate::pb::peer::snapshot_request::Part;
 use crate::store::delay::DELAY_MAX;
 use crate::store::{
     Blocking, Entry, Member, Snapshot, SnapshotFile, SnapshotTrigger, TypeConfig, Vote,
@@ -46,14 +48,12 @@ use crate::tiers::Tiers;
 
 /// The maximum total size of the entries in one append. A single larger entry is sent alone.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The timeout for an append that carries entries, covering the transfer, sync and response.
+/// The first limit on that size, before the link's speed is known.
+const APPEND_BYTES_START: usize = 256 * 1024;
+/// The duration above which appends become smaller, so that a failure wastes little.
+const APPEND_DURATION_GOAL: Duration = Duration::from_secs(1);
+/// The timeout for an append that carries entries, without the transfer of a large one.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The size of one snapshot chunk.
-const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
-/// The maximum time that a snapshot transfer may stall.
-pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for the receiver to install a fully transferred snapshot.
-const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The first delay between attempts to reach an unreachable peer. It doubles up to a maximum that
 /// is short, because a refused connection is cheap, and a restarted peer should not have to wait.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -61,11 +61,8 @@ const VOTER_RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 const LEARNER_RETRY_DELAY_MAX: Duration = Duration::from_millis(800);
 /// The maximum number of learners of one kind that receive a snapshot at the same time.
 pub(crate) const LEARNER_SNAPSHOTS_MAX: usize = 4;
-/// The time for a learner to show that it is alive, before it may wait for a snapshot.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type AppendResults<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
-type Source = <TypeConfig as RaftTypeConfig>::ErrorSource;
 
 /// Creates a [`Network`] for each peer.
 #[derive(Debug, Clone)]
@@ -96,6 +93,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             link: LearnerLink::default(),
             quiet_until: None,
             streams: Default::default(),
+            append_bytes: APPEND_BYTES_START,
         }
     }
 
@@ -119,6 +117,8 @@ pub(crate) struct Network {
     quiet_until: Option<Instant>,
     /// The streams on the connections for control and for entries.
     streams: [AppendStream; 2],
+    /// The current limit on the size of an append.
+    append_bytes: usize,
 }
 
 impl Network {
@@ -170,6 +170,50 @@ impl Network {
         }
     }
 
+    /// Sends an append on the connection that suits its size.
+    async fn send_append(
+        &mut self,
+        peer: &Arc<Peer>,
+        request: pb::AppendRequest,
+    ) -> Result<pb::AppendResponse, CallError> {
+        let timing = &self.node.timing;
+        if request.entries.is_empty() {
+            let limit = if self.is_learner() {
+                // A busy learner would otherwise miss a commit until its next heartbeat.
+                APPEND_TIMEOUT
+            } else {
+                // A response that is too late for the lease shows how long the lease must be.
+                timing.lease().max(DELAY_MAX)
+            };
+            let append = call(limit, self.streams[0].send(peer, peer.control(), request));
+            return if self.is_for_heartbeats {
+                timing.measure(self.target, append).await
+            } else {
+                append.await
+            };
+        }
+        let progress = &self.node.tiers.progress;
+        let limit = timing.for_commit(APPEND_TIMEOUT);
+        let byte_count = request.encoded_len();
+        if byte_count <= SMALL_BYTES_MAX {
+            let append = call(limit, self.streams[1].send(peer, peer.bulk(), request));
+            return progress.track(self.target, append).await;
+        }
+        let due = Instant::now() + timing.for_commit(APPEND_DURATION_GOAL);
+        let append = peer.call_large(
+            limit + time_for(byte_count as u64),
+            |mut client| async move { client.append(request).await },
+        );
+        let response = progress.track(self.target, append).await;
+        let next = if response.is_ok() && Instant::now() <= due {
+            self.append_bytes.max(byte_count * 2)
+        } else {
+            self.append_bytes / 2
+        };
+        self.append_bytes = next.clamp(2 * SMALL_BYTES_MAX, APPEND_BYTES_MAX);
+        response
+    }
+
     fn header(&self) -> pb::Header {
         self.node
             .identity
@@ -203,11 +247,11 @@ fn malformed(error: WireError) -> RPCError<TypeConfig> {
 }
 
 /// Returns how many entries fit into one append. The first entry is always included.
-fn count_fitting(entries: &[Entry]) -> usize {
+fn count_fitting(entries: &[Entry], limit: usize) -> usize {
     let mut bytes = 0;
     let count = entries.iter().take_while(|entry| {
         bytes += wire::entry_bytes(entry);
-        bytes <= APPEND_BYTES_MAX
+        bytes <= limit
     });
     count.count().max(1).min(entries.len())
 }
@@ -245,7 +289,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let count = match standing {
             // The same entries would be sent repeatedly.
             Standing::Ignored => 0,
-            _ => count_fitting(&rpc.entries),
+            _ => count_fitting(&rpc.entries, self.append_bytes),
         };
         // openraft sends the other entries again.
         rpc.entries.truncate(count);
@@ -256,13 +300,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         if lacks_quorum && self.quiet_until > Some(Instant::now()) {
             return Err(withheld("the voter's lease must expire"));
         }
-        let (client, limit) = match count {
-            // A busy learner would otherwise miss a commit until its next heartbeat.
-            0 if is_learner => (peer.control(), APPEND_TIMEOUT),
-            // A response that is too late for the lease shows how long the lease must be.
-            0 => (peer.control(), lease.max(DELAY_MAX)),
-            _ => (peer.bulk(), timing.for_commit(APPEND_TIMEOUT)),
-        };
+
         let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         if self.is_for_heartbeats {
@@ -279,13 +317,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             lacks_quorum,
             ..wire::append_request(self.header(), rpc)
         };
-        let stream = &mut self.streams[usize::from(count > 0)];
-        let append = call(limit, stream.send(&peer, client, request));
-        let response = if self.is_for_heartbeats {
-            timing.measure(self.target, append).await
-        } else {
-            append.await
-        };
+        let response = self.send_append(&peer, request).await;
         let response = response.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
         let needs_silence = lacks_quorum && self.is_for_heartbeats && !response.knows_lacks_quorum;
         self.quiet_until = needs_silence.then(|| Instant::now() + lease * 3);
@@ -358,7 +390,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_snapshot(vote, snapshot) => sent,
+            sent = self.node.tiers.progress.track(self.target, self.send_snapshot(vote, snapshot)) => sent,
         }
     }
 
@@ -392,124 +424,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 }
 
-impl Network {
-    async fn send_snapshot(
-        &self,
-        vote: Vote,
-        snapshot: Snapshot,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        self.check_standing()?;
-        let mut client = self.peer()?.bulk();
-        let permit = match self.is_learner() {
-            true => {
-                let probe = pb::HelloRequest {
-                    sender: self.node.identity.node_id(),
-                    receiver: self.target,
-                    protocol: PROTOCOL,
-                };
-                let probed = call(
-                    self.node.timing.for_call(PROBE_TIMEOUT),
-                    client.hello(probe),
-                )
-                .await;
-                probed.map_err(|error| self.rpc_error(RPCTypes::InstallSnapshot, error))?;
-                let kind = usize::from(self.node.tiers.is_ephemeral(self.target));
-                self.node.transfers[kind].acquire().await.ok()
-            }
-            false => None,
-        };
-        let file = snapshot.snapshot;
-        let crc32c = self.read_file(&file, |file| file.crc32c()).await?;
-        let head = pb::SnapshotHead {
-            header: Some(self.header()),
-            vote: Some(wire::vote(&vote)),
-            last_log_id: snapshot.meta.last_log_id.map(wire::log_id),
-            membership: Some(wire::stored_membership(&snapshot.meta.last_membership)),
-            byte_count: file.byte_count(),
-            crc32c,
-        };
-        let (parts, receiver) = mpsc::channel(2);
-        let transfer = client.snapshot(ReceiverStream::new(receiver));
-        tokio::pin!(transfer);
-        let early_response = tokio::select! {
-            biased;
-            early_response = &mut transfer => Some(early_response),
-            fed = self.feed(parts, head, &file) => {
-                fed?;
-                None
-            }
-        };
-        drop(permit);
-        let transfer = async {
-            match early_response {
-                Some(early_response) => early_response,
-                None => transfer.await,
-            }
-        };
-        let response = call(SNAPSHOT_INSTALL_TIMEOUT, transfer)
-            .await
-            .map_err(|error| {
-                StreamingError::from(self.rpc_error(RPCTypes::InstallSnapshot, error))
-            })?;
-        let theirs = wire::read_vote(response.vote.as_ref()).map_err(malformed)?;
-        if theirs != vote && self.node.tiers.is_ephemeral(self.target) {
-            return Err(withheld("ignoring the vote of an ephemeral node").into());
-        }
-        self.check_standing()?;
-        Ok(SnapshotResponse::new(theirs))
-    }
-
-    /// Sends the snapshot to the stream in chunks. Fails if the receiver accepts nothing for
-    /// [`SNAPSHOT_CHUNK_TIMEOUT`].
-    async fn feed(
-        &self,
-        parts: mpsc::Sender<pb::SnapshotRequest>,
-        head: pb::SnapshotHead,
-        file: &SnapshotFile,
-    ) -> Result<(), StreamingError<TypeConfig>> {
-        let mut offset = 0;
-        let mut part = Part::Head(head);
-        loop {
-            let message = pb::SnapshotRequest { part: Some(part) };
-            match parts.send_timeout(message, SNAPSHOT_CHUNK_TIMEOUT).await {
-                Ok(()) => {}
-                // The receiver closed the stream. The call's response contains the reason.
-                Err(mpsc::error::SendTimeoutError::Closed(_)) => return Ok(()),
-                Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
-                    let error = CallError::Timeout(SNAPSHOT_CHUNK_TIMEOUT);
-                    return Err(self.rpc_error(RPCTypes::InstallSnapshot, error).into());
-                }
-            }
-            let data = self
-                .read_file(file, move |file| {
-                    file.read_chunk(offset, SNAPSHOT_CHUNK_BYTES)
-                })
-                .await?;
-            if data.is_empty() {
-                return Ok(());
-            }
-            offset += data.len() as u64;
-            part = Part::Data(data);
-        }
-    }
-
-    /// Runs `read` on a snapshot file. Errors are reported as local storage errors.
-    async fn read_file<T: Send + 'static>(
-        &self,
-        file: &SnapshotFile,
-        read: impl FnOnce(&SnapshotFile) -> std::io::Result<T> + Send + 'static,
-    ) -> Result<T, StreamingError<TypeConfig>> {
-        let file = file.clone();
-        let result = self.node.blocking.run(move || read(&file)).await;
-        result.map_err(|error| {
-            StreamingError::StorageError(StorageError::read_snapshot(
-                None,
-                Source::from_error(&error),
-            ))
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -535,6 +449,7 @@ mod tests {
             )
         };
         let mib = 1024 * 1024;
+        let count_fitting = |entries: &[Entry]| count_fitting(entries, 4 * mib);
         assert_eq!(count_fitting(&[]), 0);
         assert_eq!(count_fitting(&[entry(1, 10), entry(2, 10)]), 2);
         assert_eq!(count_fitting(&[entry(1, 5 * mib), entry(2, 10)]), 1);

@@ -1,0 +1,150 @@
+//! Makes a leader step down if its replication makes no progress, and looks for the cause.
+//!
+//! Heartbeats are small, so they may pass while entries do not. A stalled leader therefore acts as
+//! if it had lost its quorum, which lets the others elect one of themselves ([`crate::election`]).
+//! Slow progress is progress, so leadership stays in place on narrow links.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, sleep};
+
+use super::troubles::{Trouble, TroubleKind};
+use crate::membership::MEMBER_POLL_TIMEOUT;
+use crate::model::NodeId;
+use crate::pb::peer::HelloRequest;
+use crate::peers::large::SMALL_BYTES_MAX;
+use crate::shared::{Raft, Shared};
+use crate::store::LogId;
+
+/// The time without progress after which a voter no longer counts.
+const STALL_MAX: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time after a stall during which a node lets the others campaign first.
+const RESTRAINT: Duration = Duration::from_secs(60);
+
+/// Each voter's last acknowledged entry, and the time since which it has owed the next one.
+type Acknowledgements = BTreeMap<NodeId, (Option<LogId>, Instant)>;
+
+/// Watches this node's replication until it stops.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    if let Some(raft) = shared.started().await {
+        let watches = join(shared.watch_progress(&raft), shared.probe_suspects());
+        shared.stopping.run_until_cancelled(watches).await;
+    }
+}
+
+impl Shared {
+    async fn watch_progress(&self, raft: &Raft) {
+        let mut seen = Acknowledgements::new();
+        let mut seen_in = None;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let term = raft.metrics().borrow_watched().current_term;
+            // A lost quorum is no stall, and a leader that regains it starts afresh.
+            let term = self.tiers.has_lease(&self.timing).then_some(term);
+            if std::mem::replace(&mut seen_in, term) != term {
+                seen.clear();
+            }
+            let is_stalled = term.is_some() && !self.advances(&mut seen);
+            let mut records = self.tiers.progress.records();
+            if is_stalled && !records.is_stalled {
+                tracing::warn!(
+                    "no majority stores this leader's entries, so the other voters may replace it"
+                );
+            }
+            records.is_stalled = is_stalled;
+            records.last_stall = is_stalled.then(Instant::now).or(records.last_stall);
+        }
+    }
+
+    /// Returns true if a majority of each set of voters has all entries, or is receiving them.
+    fn advances(&self, seen: &mut Acknowledgements) -> bool {
+        let limit = self.timing.for_commit(STALL_MAX);
+        let mut advancing = vec![self.node_id()];
+        for id in self.other_voters() {
+            let matched = self.tiers.matched(id);
+            let has_all =
+                matched.is_some_and(|matched| matched.index >= self.tiers.last_log_index());
+            let unchanged = seen
+                .get(&id)
+                .filter(|(before, _)| *before == matched && !has_all);
+            let since = unchanged.map_or_else(Instant::now, |(_, since)| *since);
+            seen.insert(id, (matched, since));
+            if since.elapsed() < limit || self.tiers.progress.is_flowing(id) {
+                advancing.push(id);
+            }
+        }
+        self.tiers.is_quorum(|id| advancing.contains(&id))
+    }
+
+    /// Returns true if this node would probably stall as the leader.
+    pub(crate) fn is_prone_to_stall(&self) -> bool {
+        let records = self.tiers.progress.records();
+        !records.blocked.is_empty()
+            || records
+                .last_stall
+                .is_some_and(|time| time.elapsed() < RESTRAINT)
+    }
+
+    /// Tests each link on which a transfer has failed, until it works.
+    async fn probe_suspects(&self) {
+        let progress = &self.tiers.progress;
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let mut members = self.other_members();
+            members.retain(|&id| !self.tiers.is_ephemeral(id));
+            progress.retain(&members);
+            let suspects = progress.records().suspects.clone();
+            let probe = |id| async move {
+                let responds = || async { self.poll(id, MEMBER_POLL_TIMEOUT).await.is_ok() };
+                if !self.is_reachable(id) || !responds().await {
+                    return None;
+                }
+                if self.passes_large_packets(id).await {
+                    progress.records().suspects.remove(&id);
+                    return None;
+                }
+                responds().await.then_some(id)
+            };
+            let blocked = join_all(suspects.into_iter().map(probe)).await;
+            progress.records().blocked = blocked.into_iter().flatten().collect();
+        }
+    }
+
+    /// Returns true if member `id` receives a message that is larger than a jumbo frame.
+    pub(crate) async fn passes_large_packets(&self, id: NodeId) -> bool {
+        let Ok(peer) = self.member(id) else {
+            return false;
+        };
+        let request = HelloRequest {
+            padding: vec![0; SMALL_BYTES_MAX].into(),
+            ..HelloRequest::default()
+        };
+        let limit = self.timing.for_commit(PROBE_TIMEOUT);
+        peer.call_large(
+            limit,
+            |mut client| async move { client.hello(request).await },
+        )
+        .await
+        .is_ok()
+    }
+
+    pub(super) fn packet_trouble(&self) -> Option<Trouble> {
+        let blocked = self.tiers.progress.records().blocked.clone();
+        let nodes = Vec::from_iter(blocked.iter().map(|id| format!("node {id}")));
+        (!nodes.is_empty()).then(|| {
+            let detail = format!(
+                "Its heartbeats reach {}, but larger messages do not. Check the MTU of its network \
+                 interface, and of any tunnel or firewall on the way.",
+                nodes.join(" and ")
+            );
+            Trouble::new(TroubleKind::LargePacketsLost, self.node_id(), detail)
+        })
+    }
+}

@@ -1,0 +1,134 @@
+//! Checks that the cluster can still write after a change of its voters.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
+
+use super::{MEMBER_POLL_TIMEOUT, no_member};
+use crate::error::{MemberError, NotAppliedKind};
+use crate::model::NodeId;
+use crate::shared::{Raft, Shared};
+
+/// The maximum lag, in entries, at which a learner counts as caught up. A lag this small may just
+/// be entries that are still in flight.
+const CAUGHT_UP_ENTRIES: u64 = 128;
+/// The time for the future voters to store a new entry.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Shared {
+    /// Appends an entry that changes nothing, and checks that a majority of `voters` stores it,
+    /// including any that is a learner so far.
+    pub(super) async fn check_voters(
+        self: &Arc<Self>,
+        voters: &[NodeId],
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
+        // The refusal must reach the caller before its deadline.
+        let time_left = deadline
+            .saturating_duration_since(Instant::now())
+            .mul_f64(0.9);
+        let deadline =
+            Instant::now() + time_left.min(self.timing.for_commit(ACKNOWLEDGEMENT_TIMEOUT));
+        let present = self.tiers.voters();
+        let newcomer = voters.iter().copied().find(|id| !present.contains(id));
+        if let Some(id) = newcomer
+            && tokio::time::timeout_at(deadline, self.passes_large_packets(id)).await != Ok(true)
+        {
+            return Err(MemberError::Conflict(format!(
+                "node {id} does not receive the leader's messages: check that its peer port is \
+                 open, and the MTU of the link"
+            )));
+        }
+        let before = self.tiers.last_log_index();
+        let level = self.states.borrow().feature_level();
+        // The acknowledgements decide, whatever the proposal's result.
+        let proposal = self.propose_feature_level(level, deadline);
+        // The stored reports of their disks may be a second old.
+        let polls = join_all(
+            voters
+                .iter()
+                .filter(|&&id| id != self.node_id())
+                .map(|&id| self.poll(id, MEMBER_POLL_TIMEOUT)),
+        );
+        let _ = join(proposal, polls).await;
+        let has_stored = |id| {
+            self.tiers
+                .matched(id)
+                .is_some_and(|matched| matched.index > before)
+                && !self.has_hung_disk(id)
+        };
+        loop {
+            if self.leader() != Some(self.node_id()) {
+                return Err(MemberError::not_applied(
+                    NotAppliedKind::NoLeader,
+                    "the leader has changed",
+                ));
+            }
+            let silent = Vec::from_iter(voters.iter().filter(|&&id| !has_stored(id)));
+            if silent.len() * 2 < voters.len() && newcomer.is_none_or(has_stored) {
+                return Ok(());
+            }
+            if !self.pause(deadline).await {
+                let names = Vec::from_iter(silent.iter().map(|id| format!("node {id}")));
+                return Err(MemberError::Conflict(format!(
+                    "{} did not store a new entry, so the voters {voters:?} could be left with no \
+                     majority: make sure that they can be reached and have a working disk",
+                    names.join(" and ")
+                )));
+            }
+        }
+    }
+
+    /// Waits until a learner is caught up.
+    pub(super) async fn wait_caught_up(
+        &self,
+        raft: &Raft,
+        id: NodeId,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
+        loop {
+            match self.check_caught_up(raft, id) {
+                Err(MemberError::Conflict(_)) if self.pause(deadline).await => {}
+                checked => return checked,
+            }
+        }
+    }
+
+    /// Checks that a node has caught up. Voters always pass.
+    fn check_caught_up(&self, raft: &Raft, id: NodeId) -> Result<(), MemberError> {
+        let behind = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let membership = &metrics.membership_config;
+            if membership.membership().get_node(&id).is_none() {
+                return Err(no_member(id));
+            }
+            if membership.voter_ids().any(|voter| voter == id) {
+                return Ok(());
+            }
+            let matched = metrics
+                .replication
+                .as_ref()
+                .and_then(|all| all.get(&id).copied().flatten());
+            metrics
+                .last_log_index
+                .unwrap_or(0)
+                .saturating_sub(matched.map_or(0, |id| id.index))
+        };
+        let reason = if !self.is_reachable(id) {
+            "does not respond".to_owned()
+        } else if self.has_hung_disk(id) {
+            "has a hung disk".to_owned()
+        } else if behind > CAUGHT_UP_ENTRIES {
+            format!("is {behind} entries behind")
+        } else {
+            return Ok(());
+        };
+        Err(MemberError::Conflict(format!(
+            "node {id} {reason}: a voter must be caught up"
+        )))
+    }
+}
