@@ -39,9 +39,6 @@ restore() { rm -r data1; raftgate restore "$@" --config node1.toml; start_node 1
 restore after.backup
 within 30 is_unchanged
 kill "${node_pids[1]}"; wait "${node_pids[1]}"
-restore before.backup
-within 30 prints 'cannot be decrypted' raftgate get certificate shop
-kill "${node_pids[1]}"; wait "${node_pids[1]}"
 restore before.backup --key-file old.key
 within 30 is_unchanged
 # The restored leader has the account too.
@@ -50,3 +47,12 @@ has_issued() { test "$(issued)" = 5; }
 within 30 has_issued
 test "$(orders)" = 5
 if grep 'now 2 accounts' pebble.out; then false; fi
+
+# Without the key, everything is ordered again.
+kill "${node_pids[1]}"; wait "${node_pids[1]}"
+prints 'need the key' raftgate check before.backup
+restore before.backup > restored.txt
+grep 'must be ordered again' restored.txt
+within 30 is_served shop.n1.test
+within 30 is_served app.n1.test
+test "$(orders)" = 7

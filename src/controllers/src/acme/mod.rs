@@ -18,6 +18,7 @@
 //! | `work` | records the start and the result of an attempt |
 //! | `timing` | computes back-offs and renewal times |
 //! | `limit` | finds out whom a rate limit affects |
+//! | `lost` | finds the certificates whose key is lost |
 //! | `job` | one attempt, from a new order to a verified certificate |
 //! | `account` | creates and opens accounts |
 //! | `order` | takes an order from its challenges to its certificate |
@@ -30,6 +31,7 @@ mod failure;
 mod http;
 mod job;
 mod limit;
+mod lost;
 mod order;
 mod plan;
 mod planner;
@@ -73,7 +75,8 @@ pub fn start(
     metrics: Metrics,
     config: watch::Receiver<AcmeConfig>,
 ) -> io::Result<ControllerThread> {
-    ControllerThread::start(node, || AcmeController {
+    ControllerThread::start(node.clone(), || AcmeController {
+        node,
         live,
         metrics,
         config,
@@ -81,6 +84,7 @@ pub fn start(
 }
 
 struct AcmeController {
+    node: Node,
     live: Arc<Live>,
     metrics: Metrics,
     config: watch::Receiver<AcmeConfig>,
@@ -97,7 +101,9 @@ impl Controller for AcmeController {
             config: self.config.clone(),
             turns: RefCell::default(),
         };
-        Planner::new(Rc::new(context)).run().await;
+        Planner::new(Rc::new(context), self.node.clone())
+            .run()
+            .await;
     }
 }
 

@@ -9,11 +9,12 @@ use tokio::task::{Id, JoinSet};
 use super::job::Job;
 use super::plan::{Arrivals, Pass};
 use super::work::{Changes, Work};
-use super::{Context, now};
+use super::{Context, Node, lost, now};
 use crate::controller::WriteError;
 use crate::model::Stored;
 use crate::model::acme::{Account, Issued, Order, SealedCopies};
 use crate::model::{Published, Revision, Status};
+
 use crate::table::acme::secret_location;
 
 /// The longest sleep, which bounds the effect of a jump of the wall clock.
@@ -28,6 +29,7 @@ const BATCH_MAX: usize = 100;
 const COPIES_MAX: usize = 3;
 
 pub(super) struct Planner {
+    node: Node,
     context: Rc<Context>,
     jobs: JoinSet<()>,
     running: BTreeMap<Id, Work>,
@@ -39,8 +41,9 @@ pub(super) struct Planner {
 }
 
 impl Planner {
-    pub(super) fn new(context: Rc<Context>) -> Planner {
+    pub(super) fn new(context: Rc<Context>, node: Node) -> Planner {
         Planner {
+            node,
             context,
             jobs: JoinSet::new(),
             running: BTreeMap::new(),
@@ -87,6 +90,15 @@ impl Planner {
         }
         if Some(table.revision) < self.fenced_at {
             return Ok(SLEEP_MAX);
+        }
+        let own_keys = Vec::from_iter(self.context.live.keyring().key_ids());
+        let is_lost = |id: &str, key: &str| {
+            self.running.values().all(|work| work.id != id) && self.node.key_census().is_lost(key)
+        };
+        for batch in
+            lost::make_due(&self.context.status(), &own_keys, is_lost, now()).chunks(BATCH_MAX)
+        {
+            self.context.write(batch.to_vec()).await?;
         }
         let started = Instant::now();
         let running: Vec<_> = self.running.values().collect();
