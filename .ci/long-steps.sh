@@ -114,6 +114,7 @@ step_verdict-seeds() {
 }
 
 step_outcome-seeds() { seeds OUTCOME_SEEDS=0..1000 proxy tests::outcomes; }
+step_link-seeds() { seeds LINK_SEEDS=0..200 raft random_links; }
 step_acme-seeds() { seeds ACME_SEEDS=0..200 controllers acme; }
 
 step_processes() {
@@ -300,6 +301,12 @@ step_slow-machines() {
     after build
     needs etcd strace
     check benches/slow_machines.py "$PROGRAM"
+}
+
+step_bad-links() {
+    after build
+    needs etcd
+    check benches/bad_links.py "$PROGRAM"
 }
 
 # ---- speed

@@ -100,14 +100,18 @@ impl Evidence<'_> {
                     findings.push(self.naming(node, alert, begin..window.healing, HUNG_DISK_NANOS));
                 }
             }
-            Fault::PeerPortRefused | Fault::PeerPortDropped => {
-                let alert = "RaftgatePeerPortUnreachable";
+            _ if fault.filters_leader() => {
+                let alert = if fault == Fault::WrongMtu {
+                    "RaftgateLargePacketsLost"
+                } else {
+                    "RaftgatePeerPortUnreachable"
+                };
                 let node = *self.broken.first()?;
                 findings.push(self.naming(node, alert, begin..window.healing, PROGRESS_NANOS));
             }
             _ => {}
         }
-        if fault == Fault::HungDiskLeader || fault.blocks_peer_port() {
+        if fault == Fault::HungDiskLeader || fault.filters_leader() {
             findings.push(self.handover(begin));
         }
         Some(findings)

@@ -133,6 +133,7 @@ fn script(node: u32, rules: &Rules) -> String {
             rule if rule.peer_port == Port::Dropped => {
                 format!("tcp dport {PEER_PORT} counter drop")
             }
+            rule if rule.has_wrong_mtu => "meta length > 1450 counter drop".to_owned(),
             rule if rule.loss_percent > 0 => {
                 format!("numgen random mod 100 < {} counter drop", rule.loss_percent)
             }

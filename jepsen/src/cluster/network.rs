@@ -36,6 +36,8 @@ pub(crate) struct Rule {
     pub(crate) half_open: bool,
     /// The state of the receiver's peer port. Proxies do not support this.
     pub(crate) peer_port: Port,
+    /// Whether packets above 1,450 bytes are dropped.
+    pub(crate) has_wrong_mtu: bool,
 }
 
 /// The treatment of packets to a port, in order of severity.
@@ -62,6 +64,7 @@ impl Rule {
         torn_percent: 0,
         half_open: false,
         peer_port: Port::Open,
+        has_wrong_mtu: false,
     };
 
     fn worst(self, other: Rule) -> Rule {
@@ -76,6 +79,7 @@ impl Rule {
             torn_percent: self.torn_percent.max(other.torn_percent),
             half_open: self.half_open || other.half_open,
             peer_port: self.peer_port.max(other.peer_port),
+            has_wrong_mtu: self.has_wrong_mtu || other.has_wrong_mtu,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Applies a single change that contains 10,000 routes.
+//! Applies single changes that contain many routes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -77,6 +77,29 @@ pub(super) async fn change(act: &mut Act<'_>) -> Result<(), FaultError> {
         took.as_millis()
     ));
     Ok(())
+}
+
+/// Submits `count` routes with paths of `path_bytes`. The outcome may stay unknown, because only the other
+/// clients' writes must succeed.
+pub(super) async fn submit(
+    cluster: &Cluster,
+    node: u32,
+    count: usize,
+    path_bytes: usize,
+) -> Result<(), FaultError> {
+    let operation = |n| {
+        let path = json!({"type": "Exact", "value": format!("/{n:0path_bytes$}")});
+        let spec = json!({"hostnames": ["large.test"], "rules": [{"matches": [{"path": path}]}]});
+        json!({"op": "put", "kind": "Route", "name": format!("huge-{n:05}"), "spec": spec})
+    };
+    let body = json!({"operations": Vec::from_iter((0..count).map(operation))});
+    match cluster
+        .call_within(node, Method::POST, "/v1/transactions", &body, CALL_TIMEOUT)
+        .await
+    {
+        Ok((400..500, problem)) => Err(FaultError::Missed(problem.to_string())),
+        _ => Ok(()),
+    }
 }
 
 /// Builds a transaction that puts or deletes all routes.

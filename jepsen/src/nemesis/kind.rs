@@ -136,6 +136,10 @@ faults! {
     PeerPortRefused = "peer-port-refused", 22000..=25000;
     /// Drops packets to the leader's peer port, while its own connections work.
     PeerPortDropped = "peer-port-dropped", 22000..=25000;
+    /// Drops the leader's large packets, and then writes ten routes.
+    WrongMtu = "wrong-mtu", 22000..=25000;
+    /// Limits all links to 4 Mbit/s, and then writes 1.5 MB of routes.
+    NarrowLink = "narrow-link", 22000..=25000;
     /// Reverts a follower's disk while a minority is down, and restarts all nodes, the leader last.
     OldDiskRestart = "old-disk-restart", 6000..=8000;
 }
@@ -181,6 +185,7 @@ impl Fault {
             self,
             Fault::Delay
                 | Fault::SlowLink
+                | Fault::NarrowLink
                 | Fault::CutMidFrame
                 | Fault::HalfOpen
                 | Fault::LastingDelay
@@ -197,18 +202,22 @@ impl Fault {
         matches!(self, Fault::LastingSync80 | Fault::LastingSync500)
     }
 
-    /// Returns true if the fault blocks only the connections to the leader.
-    pub(crate) fn blocks_peer_port(self) -> bool {
-        matches!(self, Fault::PeerPortRefused | Fault::PeerPortDropped)
+    /// Returns true if the fault filters only some packets of the leader's links.
+    pub(crate) fn filters_leader(self) -> bool {
+        matches!(
+            self,
+            Fault::PeerPortRefused | Fault::PeerPortDropped | Fault::WrongMtu
+        )
     }
 
     /// Returns true if the cluster must cope with the fault before it is healed (I16).
     pub(crate) fn requires_progress(self) -> bool {
         self.is_lasting()
-            || self.blocks_peer_port()
+            || self.filters_leader()
             || matches!(
                 self,
                 Fault::KillLeaderOnce
+                    | Fault::NarrowLink
                     | Fault::HungDiskFollower
                     | Fault::HungDiskLeader
                     | Fault::HungDiskMajority

@@ -66,8 +66,8 @@ pub(crate) fn refusal(fault: Fault, settings: &Settings, workload: Workload) -> 
         }
         fault if fault.slows_syncs() => (!shell::exists("cc"))
             .then(|| "cc is not installed (Debian: apt-get install gcc)".to_owned()),
-        fault if fault.blocks_peer_port() => (!namespaces)
-            .then(|| "a port can be blocked only in namespaces: run as root, with --isolation namespaces".to_owned()),
+        fault if fault.filters_leader() => (!namespaces)
+            .then(|| "packets can be filtered only in namespaces: run as root, with --isolation namespaces".to_owned()),
         Fault::CrashPoint => crash::refusal(&settings.binary),
         fault if fault.acts_on_connections() => namespaces
             .then(|| "this fault acts on TCP connections, not packets: run it alone, or with \
@@ -135,7 +135,9 @@ async fn play_one(context: &FaultContext, planned: Planned) -> anyhow::Result<()
         | Fault::HalfOpen
         | Fault::LastingDelay
         | Fault::PeerPortRefused
-        | Fault::PeerPortDropped => splits::split(act).await,
+        | Fault::PeerPortDropped
+        | Fault::WrongMtu
+        | Fault::NarrowLink => splits::split(act).await,
         Fault::PartitionFlapping => splits::flap(act).await,
         Fault::PowerCutOne | Fault::PowerCutMajority | Fault::PowerCutAll => {
             disks::power_cut(act).await

@@ -8,6 +8,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::act::{Act, FaultError};
+use super::huge;
 use super::kind::Fault;
 use crate::cluster::network::{Affected, Link, Port, Rule, Rules, Token, partition};
 use crate::cluster::{Cluster, wait_for};
@@ -29,27 +30,42 @@ pub(super) async fn split(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     let order = act.shuffled(Some(leader));
     let rules = rules(act.planned.fault, leader, &order, &mut act.rng);
-    act.nodes = if act.planned.fault.blocks_peer_port() {
+    act.nodes = if act.planned.fault.filters_leader() {
         vec![leader]
+    } else if act.planned.fault == Fault::NarrowLink {
+        // Writes must continue at every node.
+        Vec::new()
     } else {
         nodes_of(&rules)
     };
     act.begin(describe(&rules));
     let network = &act.cluster().network;
     let token = network.disturb(rules.clone()).await?;
-    let met = effect(act, &rules).await;
-    let mut total = Affected::default();
-    if let Ok(met) = &met {
-        act.took_effect(format!("{}; affected {met} so far", describe(&rules)));
-        act.hold().await;
-        total = network.met(rules.keys().copied()).await?;
-        act.heal();
-    }
+    let cluster = act.cluster();
+    let fault = act.planned.fault;
+    let large_write = async {
+        match fault {
+            Fault::WrongMtu => huge::submit(cluster, leader, 10, 200).await,
+            Fault::NarrowLink => huge::submit(cluster, leader, 1_300, 1_000).await,
+            _ => Ok(()),
+        }
+    };
+    let (written, held) = tokio::join!(large_write, hold(act, &rules));
     network.restore(token).await?;
-    met?;
+    written?;
     // The count is reset whenever another fault changes the rules.
-    act.healed(format!("affected {total} in total"));
+    act.healed(format!("affected {} in total", held?));
     Ok(())
+}
+
+/// Keeps `rules` in force for the fault's duration, and returns the traffic that they have affected.
+async fn hold(act: &mut Act<'_>, rules: &Rules) -> Result<Affected, FaultError> {
+    let met = effect(act, rules).await?;
+    act.took_effect(format!("{}; affected {met} so far", describe(rules)));
+    act.hold().await;
+    let total = act.cluster().network.met(rules.keys().copied()).await?;
+    act.heal();
+    Ok(total)
 }
 
 /// Creates a different partition every few hundred milliseconds.
@@ -113,6 +129,7 @@ fn describe(rules: &Rules) -> String {
         rule if rule.loss_percent > 0 => format!("{from}>{to} loses {} %", rule.loss_percent),
         rule if rule.torn_percent > 0 => format!("{from}>{to} cuts {} %", rule.torn_percent),
         rule if rule.peer_port != Port::Open => format!("{from}>{to} peer port"),
+        rule if rule.has_wrong_mtu => format!("{from}>{to} drops large packets"),
         rule if rule.half_open => format!("{from}>{to} half-open"),
         Rule {
             bytes_per_second: Some(rate),
@@ -186,6 +203,20 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
         }
         Fault::PeerPortRefused => to_leader(Port::Refused),
         Fault::PeerPortDropped => to_leader(Port::Dropped),
+        Fault::WrongMtu => {
+            let rule = Rule {
+                has_wrong_mtu: true,
+                ..Rule::SOUND
+            };
+            others
+                .iter()
+                .map(|&other| ((leader, other), rule))
+                .collect()
+        }
+        Fault::NarrowLink => everywhere(Rule {
+            bytes_per_second: Some(500_000),
+            ..Rule::SOUND
+        }),
         Fault::LastingDelay => everywhere(Rule {
             delay: LASTING_ROUND_TRIP / 2,
             ..Rule::SOUND
