@@ -328,6 +328,7 @@ impl Api {
         });
         let (phase, phase_receiver) = watch::channel(Phase::Serving);
         let metrics = Metrics::new();
+        let start = tokio::time::Instant::now();
         let audit_file = NamedTempFile::new().expect("a file");
         let audit_log = AuditLog::open(Some(audit_file.path()), metrics.audit_log_dropped.clone());
         let state = AdminState {
@@ -351,7 +352,9 @@ impl Api {
             phase: phase_receiver,
         };
         let options = ServingOptions {
-            audit_file: Some(AuditFile::Entries(audit_log.expect("a log").0)),
+            // A paused clock would jump while a write waits for the file's thread.
+            audit_file: (!start.elapsed().is_zero())
+                .then(|| AuditFile::Entries(audit_log.expect("a log").0)),
             has_console: true,
             ..ServingOptions::default()
         };

@@ -212,7 +212,7 @@ mod tests {
         ] {
             assert_eq!(read(text.as_bytes()).unwrap(), id, "{text}");
         }
-        let long = format!("{base64}{}", " ".repeat(300));
+        let long = format!("{base64}{}", " ".repeat(FILE_BYTES_MAX as usize));
         for text in [
             "",
             "AAAA",
