@@ -46,6 +46,9 @@ impl Advertised {
         let own = bound.admin;
         let admin = match known.and_then(|address| address.rsplit_once(':')) {
             Some((host, _)) if own.ip().is_unspecified() => format!("{host}:{}", own.port()),
+            None if own.ip().is_unspecified() => {
+                SocketAddr::new(bound.peer.ip(), own.port()).to_string()
+            }
             _ => own.to_string(),
         };
         let admin = config.admin.advertise.clone().unwrap_or(admin);

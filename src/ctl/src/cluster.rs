@@ -23,8 +23,8 @@ const UNFIT_ALERTS: [&str; 4] = [
     "RaftgateFurtherWrites",
     "RaftgateOldDisk",
 ];
-const REMOVAL_NOTE: &str = "that machine still has the configuration, the encryption key, and so every secret, and any \
-     token in its node's file. Erase its disk, or replace the key, the secrets and those tokens";
+const REMOVAL_NOTE: &str = "that machine still has the configuration, the encryption key, all secrets and any \
+     tokens in its node's file. Erase its disk, or replace the key, the secrets and those tokens";
 
 /// Runs a `cluster` subcommand.
 pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Result<()> {

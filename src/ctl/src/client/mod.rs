@@ -356,10 +356,11 @@ impl Client {
     }
 
     async fn attempt(&self, server: &str, call: &Call<'_>) -> Result<Attempt, CallError> {
+        let timeout = timeout_for(self.timeout, call.body.as_ref().map_or(0, Bytes::len));
         // The node enforces the timeout itself. The extra two seconds allow for the round trip.
-        let time_max = self.timeout + call.extra_time + Duration::from_secs(2);
+        let time_max = timeout + call.extra_time + Duration::from_secs(2);
         let mut request = self
-            .request(call.method, server, call.path, self.timeout)
+            .request(call.method, server, call.path, timeout)
             .timeout(time_max);
         if let Some(key) = &call.key {
             request = request.header("idempotency-key", key);
@@ -530,4 +531,14 @@ fn root_cause(error: &reqwest::Error) -> String {
         Some(advice) => format!("{cause}; {advice}"),
         None => cause.to_string(),
     }
+}
+
+/// Extends the default timeout by the time that `bytes` need to reach the other nodes on a narrow link.
+fn timeout_for(timeout: Duration, bytes: usize) -> Duration {
+    const DEFAULT: Duration = Duration::from_secs(5);
+    const BYTES_PER_SECOND: u64 = 64 * 1024;
+    if timeout != DEFAULT {
+        return timeout;
+    }
+    (timeout + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND)).min(Duration::from_secs(30))
 }

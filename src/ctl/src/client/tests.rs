@@ -245,3 +245,18 @@ async fn an_unavailable_server_is_skipped_and_an_unknown_outcome_is_kept() {
         assert!(shown.contains(expected), "{shown}");
     }
 }
+
+#[test]
+fn only_the_default_timeout_grows_with_the_body() {
+    for (given, bytes, expected) in [
+        (5, 1_000, 5),
+        (5, 1_500_000, 27),
+        (5, 4_000_000, 30),
+        (2, 1_500_000, 2),
+    ] {
+        assert_eq!(
+            super::timeout_for(Duration::from_secs(given), bytes).as_secs(),
+            expected
+        );
+    }
+}
