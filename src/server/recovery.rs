@@ -286,7 +286,7 @@ fn lost_keys(backup: &Backup, keyring: &Keyring) -> impl Iterator<Item = String>
     let ids = secrets.filter_map(|(holder, id)| matches!(holder, Holder::Status(_)).then_some(id));
     BTreeSet::from_iter(ids).into_iter().map(|id| {
         format!(
-            "the key {id} is missing, so automatic certificates must be ordered again; \
+            "the key {id} is missing, so the cluster will order its certificates again; \
              to keep them, empty the data directory and restore with --key-file"
         )
     })

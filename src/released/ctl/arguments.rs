@@ -238,7 +238,7 @@ pub enum SecretsCommand {
         /// Output file; must not exist
         file: PathBuf,
     },
-    /// Write the cluster's automatically generated key to a file, so that backups can be restored
+    /// Write the node's encryption keys to a file, so that backups can be restored
     Export {
         /// The node whose data directory contains the key; any member can be used
         #[command(flatten)]

@@ -52,7 +52,7 @@ if grep 'now 2 accounts' pebble.out; then false; fi
 kill "${node_pids[1]}"; wait "${node_pids[1]}"
 prints 'need the key' raftgate check before.backup
 restore before.backup > restored.txt
-grep 'must be ordered again' restored.txt
+grep 'will order its certificates again' restored.txt
 within 30 is_served shop.n1.test
 within 30 is_served app.n1.test
 test "$(orders)" = 7
