@@ -181,6 +181,7 @@ impl Shared {
     /// Requests one member's status and stores the report. `limit` is stretched if necessary.
     pub(crate) async fn poll(&self, id: NodeId, limit: Duration) -> Result<Arc<Report>, CallError> {
         let request = pb::StatusRequest {
+            polls_voters: false,
             header: Some(self.identity.header(id)),
             stray_address: self.stray_address(),
         };

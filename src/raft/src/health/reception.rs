@@ -197,7 +197,7 @@ impl Shared {
     }
 
     /// Returns this node's address if the membership has another one, or else an empty text.
-    pub(super) fn stray_address(&self) -> String {
+    pub(crate) fn stray_address(&self) -> String {
         let has_moved = || {
             self.registered_address(self.node_id())
                 .is_some_and(|it| it != self.peer_address)

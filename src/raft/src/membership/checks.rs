@@ -10,13 +10,15 @@ use tokio::time::Instant;
 use super::{MEMBER_POLL_TIMEOUT, no_member};
 use crate::error::{MemberError, NotAppliedKind};
 use crate::model::NodeId;
+use crate::pb::peer::StatusRequest;
+use crate::peers::call;
 use crate::shared::{Raft, Shared};
 
 /// The maximum lag, in entries, at which a learner counts as caught up. A lag this small may just
 /// be entries that are still in flight.
 const CAUGHT_UP_ENTRIES: u64 = 128;
 /// The time for the future voters to store a new entry.
-const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Shared {
     /// Appends an entry that changes nothing, and checks that a majority of `voters` stores it,
@@ -41,6 +43,9 @@ impl Shared {
                 "node {id} does not receive the leader's messages: check that its peer port is \
                  open, and the MTU of the link"
             )));
+        }
+        for &id in voters.iter().filter(|id| !present.contains(id)) {
+            self.check_way_back(id, voters, deadline).await?;
         }
         let before = self.tiers.last_log_index();
         let level = self.states.borrow().feature_level();
@@ -80,6 +85,58 @@ impl Shared {
                 )));
             }
         }
+    }
+
+    /// Checks that the learner `id` can open connections to a majority of `voters`.
+    async fn check_way_back(
+        &self,
+        id: NodeId,
+        voters: &[NodeId],
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
+        let request = StatusRequest {
+            header: Some(self.identity.header(id)),
+            stray_address: self.stray_address(),
+            polls_voters: true,
+        };
+        let status = async {
+            call(
+                deadline.saturating_duration_since(Instant::now()),
+                self.member(id)?.control().status(request),
+            )
+            .await
+        };
+        let status = status.await.map_err(|error| {
+            MemberError::Conflict(format!("node {id} has not reported its status: {error}"))
+        })?;
+        if status
+            .unreached
+            .iter()
+            .filter(|id| voters.contains(id))
+            .count()
+            * 2
+            < voters.len()
+        {
+            return Ok(());
+        }
+        Err(MemberError::Conflict(format!(
+            "node {id} cannot connect to enough voters: open their peer ports to it"
+        )))
+    }
+
+    /// Calls the other voters, and returns those that do not respond.
+    pub(crate) async fn unreached_voters(&self) -> Vec<NodeId> {
+        let poll = |id| async move {
+            self.poll(id, 2 * MEMBER_POLL_TIMEOUT)
+                .await
+                .err()
+                .map(|_| id)
+        };
+        join_all(self.other_voters().into_iter().map(poll))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Waits until a learner is caught up.

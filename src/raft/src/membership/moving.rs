@@ -138,6 +138,7 @@ impl Shared {
             )));
         }
         let request = pb::StatusRequest {
+            polls_voters: false,
             header: Some(self.identity.header(id)),
             stray_address: String::new(),
         };

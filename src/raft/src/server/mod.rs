@@ -450,10 +450,12 @@ impl Peer for PeerService {
         let (request, sender) = split_request(request);
         let raft = self.admit(request.header.as_ref(), sender)?;
         (self.shared).note_stray(sender_of(request.header.as_ref()), &request.stray_address);
-        Ok(Response::new(pb::StatusResponse {
-            learners: self.shared.relay(&self.shared.member_reports.attached()),
-            ..self.shared.own_status(&raft)
-        }))
+        let mut status = self.shared.own_status(&raft);
+        status.learners = self.shared.relay(&self.shared.member_reports.attached());
+        if request.polls_voters {
+            status.unreached = self.shared.unreached_voters().await;
+        }
+        Ok(Response::new(status))
     }
 
     async fn await_published(

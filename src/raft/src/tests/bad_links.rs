@@ -141,6 +141,16 @@ async fn a_learner_that_cannot_receive_is_not_promoted() {
         put_bytes(&node, 1, 1).await.unwrap();
     }
     set_link(1, 2, Link::default());
+    set_link(
+        2,
+        1,
+        Link {
+            is_closed: true,
+            ..Link::default()
+        },
+    );
+    promote().await.unwrap_err();
+    set_link(2, 1, Link::default());
     promote().await.unwrap();
     cluster.stop().await;
 }

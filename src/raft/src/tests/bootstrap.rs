@@ -14,6 +14,7 @@ async fn a_node_without_a_cluster_says_that_it_is_starting() {
     });
     let refused = client
         .status(pb::StatusRequest {
+            polls_voters: false,
             stray_address: String::new(),
             header,
         })

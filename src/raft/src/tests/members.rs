@@ -178,6 +178,7 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
     let mut client = cluster.client();
     let refused = client
         .status(pb::StatusRequest {
+            polls_voters: false,
             stray_address: String::new(),
             header: Some(cluster.strange_header(4)),
         })

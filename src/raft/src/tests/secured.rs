@@ -90,6 +90,7 @@ async fn a_sender_that_differs_from_its_certificate_is_refused_and_counted() {
     let mut client = client(&cluster, &pki, 3).await;
     let refused = client
         .status(pb::StatusRequest {
+            polls_voters: false,
             stray_address: String::new(),
             header: Some(header(2)),
         })
@@ -105,6 +106,7 @@ async fn a_sender_that_differs_from_its_certificate_is_refused_and_counted() {
     assert_eq!(refusals(), 1);
     client
         .status(pb::StatusRequest {
+            polls_voters: false,
             stray_address: String::new(),
             header: Some(header(3)),
         })

@@ -71,6 +71,7 @@ async fn invalid_peers_are_refused_and_counted() {
         let before = count();
         let refused = client
             .status(pb::StatusRequest {
+                polls_voters: false,
                 stray_address: String::new(),
                 header,
             })
@@ -84,6 +85,7 @@ async fn invalid_peers_are_refused_and_counted() {
     }
     client
         .status(pb::StatusRequest {
+            polls_voters: false,
             stray_address: String::new(),
             header: Some(good.clone()),
         })
