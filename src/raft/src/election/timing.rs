@@ -11,7 +11,7 @@
 //! A node that is cut off receives no responses and wins no pre-vote, so it stretches nothing.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::Instant as _;
@@ -28,6 +28,8 @@ pub(crate) const STRETCH_MAX: u32 = 20;
 /// The number of delays that a timeout allows for. Heartbeats are sent one at a time, so the latest
 /// acknowledged one can be over two round trips old.
 const MARGIN: u32 = 3;
+/// The round trip that is assumed while a large message may fill the queue of a link.
+const CONGESTED_ROUND_TRIP: Duration = Duration::from_millis(330);
 
 /// A node's longer timeouts, and their cause.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -51,6 +53,8 @@ struct Delays {
     /// The links to the other voters.
     links: BTreeMap<NodeId, Link>,
     scheduler: Delay,
+    /// A token of which each large transfer has a clone.
+    transfers: Arc<()>,
     leader_allowance: Peak,
     election_allowance: Peak,
     /// The time of the last heartbeat whose lease has expired.
@@ -74,7 +78,8 @@ impl Delays {
         let mut round_trips = Vec::from_iter(working.map(|link| link.round_trip.at(now)));
         round_trips.sort_unstable();
         round_trips.truncate(self.links.len().div_ceil(2));
-        round_trips.pop().unwrap_or_default()
+        let assumed = (Arc::strong_count(&self.transfers) > 1).then_some(CONGESTED_ROUND_TRIP);
+        round_trips.pop().max(assumed).unwrap_or_default()
     }
 }
 
@@ -89,6 +94,11 @@ impl Timing {
 
     fn delays(&self) -> MutexGuard<'_, Delays> {
         self.delays.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stretches the timeouts until the result is dropped. Congestion begins faster than it is measured.
+    pub(crate) fn expect_congestion(&self) -> impl Sized + use<> {
+        Arc::clone(&self.delays().transfers)
     }
 
     /// Sets the other voters, whose round trips are measured.

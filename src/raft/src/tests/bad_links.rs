@@ -224,3 +224,28 @@ async fn the_first_read_of_a_new_cluster_has_its_feature_level() {
     assert!(state.feature_level() > 0);
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sudden_delay_during_a_large_write_causes_no_election() {
+    let cluster = start().await;
+    let node = cluster.node(1);
+    let term = node.status().term;
+    let congestion = async {
+        for milliseconds in [1, 700, 1] {
+            let link = Link {
+                delay: Duration::from_millis(milliseconds),
+                bytes_per_second: 250_000,
+                ..Link::default()
+            };
+            set_link(1, 2, link);
+            set_link(1, 3, link);
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let command = put(&[("large", spec(&"x".repeat(1_000_000)))], None);
+    tokio::join!(congestion, node.propose(command, Instant::now() + SOON))
+        .1
+        .unwrap();
+    assert_eq!(node.status().term, term);
+    cluster.stop().await;
+}

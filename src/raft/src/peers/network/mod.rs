@@ -199,6 +199,7 @@ impl Network {
             let append = call(limit, self.streams[1].send(peer, peer.bulk(), request));
             return progress.track(self.target, append).await;
         }
+        let _congestion = (byte_count > 8 * SMALL_BYTES_MAX).then(|| timing.expect_congestion());
         let due = Instant::now() + timing.for_commit(APPEND_DURATION_GOAL);
         let append = peer.call_large(
             limit + time_for(byte_count as u64),
