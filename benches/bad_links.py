@@ -12,6 +12,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -50,11 +51,12 @@ async def write_large(case: Case, node: int, kilobytes: int) -> None:
         else:
             specs = ({"rules": [{"matches": [{"path": {"type": "Exact", "value": f"/{index:0900}"}}]}]} for index in range(kilobytes))
             operations = [{"op": "put", "kind": "Route", "name": f"r{index}", "spec": spec} for index, spec in enumerate(specs)]
-            await case.clients[node].call("POST", "/v1/transactions", {"operations": operations})
+            # This is the timeout of `raftgate apply`.
+            await case.clients[node].send("POST", "/v1/transactions", {"operations": operations}, f"Raftgate-Timeout: {5 + kilobytes // 64}s\r\n")
 
 
 async def measure(case: Case, kilobytes: int) -> tuple[float, int]:
-    """Returns the seconds from the large write until a small one succeeds at a follower, and the number of elections."""
+    """Returns the longest wait for a small write at a follower after the large one, in seconds, and the number of elections."""
     case.work.mkdir()
     with ExitStack() as cleanup:
         for node in NODES:
@@ -69,9 +71,13 @@ async def measure(case: Case, kilobytes: int) -> tuple[float, int]:
         break_links(case.fault, leader)
         cleanup.callback(shell, "nft delete table ip links; tc qdisc delete dev lo root")
         cleanup.callback(asyncio.create_task(write_large(case, leader, kilobytes)).cancel)
-        # The large write must be first in the log.
-        await asyncio.sleep(2)
-        outage = 2 + await case.time_to_write([node for node in NODES if node != leader])
+        end = time.monotonic() + OUTAGE_MAX
+        outage = 0.0
+        while time.monotonic() < end:
+            outage = max(outage, await case.time_to_write([node for node in NODES if node != leader]))
+        if isinstance(case, Raftgate) and case.fault == NARROW:
+            # A refused write would have measured nothing.
+            await case.clients[leader].call("GET", "/v1/routes/r0")
         last_term, *_ = await case.latest()
         return outage, last_term - first_term
 
