@@ -55,6 +55,7 @@ mod tests;
 pub mod trial;
 pub mod typography;
 pub mod units;
+pub mod upkeep;
 pub mod usage;
 pub mod zones;
 

@@ -51,11 +51,15 @@ use std::time::Duration;
 /// | 40 | a service's `fallback`, `retryBuffer`, `credentials`, `grpcWeb` and zones; `apiKey.headers` and `resourceMetadata`; sessions that wrap a backend's own |
 /// | 41 | a policy's `quota` |
 /// | 42 | Eureka; `mergeSlashes`, `respond.hidesNothing` and `jwt.withoutIssuer` |
+/// | 43 | a goal for the number of voters; invitations; the rotation of the CA |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    43
+    44
 } else {
-    42
+    43
 };
+
+/// The feature level required for the documents of [`crate::upkeep`].
+pub const UPKEEP_LEVEL: u32 = 43;
 
 /// The feature level required for quotas, and for the entries that change their totals.
 pub const QUOTA_LEVEL: u32 = 41;

@@ -44,6 +44,7 @@ pub fn masked(message: &str) -> Cow<'_, str> {
         let forms = [
             r"rgt_[0-9a-fA-F_]{24,}",
             r"rg_[A-Za-z0-9_-]{43,}",
+            r"rgi_[A-Za-z0-9_-]{16,}",
             r"eyJ[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]*",
             r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/= \r\n]|\\[rn]){40,}",
             r"(?<scheme>://)[^/@ :]*:[^/@ ]+(?<at>@)",
