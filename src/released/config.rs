@@ -135,6 +135,8 @@ impl NodeConfig {
             ("kubernetes", !local.kubernetes.is_empty()),
             ("admin.oidc.console", local.console_login.is_some()),
             ("shapes", !config.shapes),
+            ("backup", local.backup.is_some()),
+            ("cluster.tls.ca_key", config.renewal.is_some()),
             ("cache.memory", local.cache_memory.is_some()),
         ];
         let mut all = of_listeners.chain(others.map(|(key, is_set)| (key.to_owned(), is_set)));
@@ -176,6 +178,7 @@ impl NodeConfig {
             local: internal::LocalConfig::default(),
             listener_resources: None,
             shapes: true,
+            renewal: None,
         })
     }
 }

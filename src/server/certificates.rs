@@ -10,12 +10,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use raftgate_base::config::RenewalConfig;
 use raftgate_base::config::{AdminTlsConfig, NodeConfig, PeerTlsConfig};
 use raftgate_base::observe::{Gauge, Metrics};
+use raftgate_base::tls::Signer;
 use raftgate_base::tls::{
     ANY_EPHEMERAL, AdminFiles, AdminTls, FileError, PeerFiles, PeerTls, Validity,
 };
 use raftgate_model::NodeId;
+use raftgate_model::pem;
 use tokio::task;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
@@ -47,8 +50,14 @@ impl Certificates {
         let peer = config.cluster.tls.clone();
         let admin = config.admin.tls.clone();
         let cluster = config.cluster.name.clone();
+        let renewal = config.renewal.clone();
         let read = task::spawn_blocking(move || {
-            let peer = peer.map(|files| read_peer(files, &cluster)).transpose();
+            if renewal.is_some() {
+                check_client_ca(peer.as_ref(), admin.as_ref())?;
+            }
+            let peer = peer
+                .map(|files| read_peer(files, renewal, &cluster))
+                .transpose();
             let peer = peer.map_err(|source| ServerError::Certificates {
                 section: PEER,
                 source,
@@ -70,6 +79,20 @@ impl Certificates {
         };
         certificates.report_expiry();
         Ok(certificates)
+    }
+
+    /// Signs a new certificate, if this node does that itself.
+    pub(super) async fn sign(&self) {
+        let own = self.clone();
+        let signed = task::spawn_blocking(move || {
+            if let Some(signer) = own.peer.as_ref().and_then(|peer| peer.signer()) {
+                signer.refresh(SystemTime::now(), true);
+                own.renew();
+            }
+        });
+        if let Err(error) = signed.await {
+            error!(%error, "cannot sign this node's certificate");
+        }
     }
 
     /// Returns this node's ID from the configuration, falling back to the ID in the certificate.
@@ -114,7 +137,12 @@ impl Certificates {
                 }
             }
         }
-        if renewed {
+        // The Raft node may have loaded the peers' files already.
+        if renewed
+            || self.peer.as_ref().is_some_and(|peer| {
+                peer.validity().ends_at != self.metrics.peer_certificate_expiry.get()
+            })
+        {
             self.report_expiry();
         }
     }
@@ -126,7 +154,11 @@ impl Certificates {
         }
         let mut reported_at = Instant::now();
         loop {
-            sleep(POLL_INTERVAL).await;
+            // A rotation changes files that the admin API uses too.
+            match &self.peer {
+                Some(peer) => drop(tokio::time::timeout(POLL_INTERVAL, peer.renewed()).await),
+                None => sleep(POLL_INTERVAL).await,
+            }
             let certificates = self.clone();
             if let Err(error) = task::spawn_blocking(move || certificates.renew()).await {
                 error!(%error, "cannot check the certificates for changes");
@@ -151,9 +183,19 @@ impl Certificates {
                 &self.metrics.admin_certificate_expiry,
             )
         });
-        peer.into_iter()
-            .chain(admin)
-            .for_each(|(section, validity, gauge)| report_validity(section, validity, gauge));
+        // A failed renewal is a problem of its own.
+        let renewed = self
+            .peer
+            .as_ref()
+            .filter(|peer| peer.signer().is_some())
+            .map(|peer| peer.validity());
+        for (section, validity, gauge) in peer.into_iter().chain(admin) {
+            if Some(validity) == renewed {
+                gauge.set(validity.ends_at);
+            } else {
+                report_validity(section, validity, gauge);
+            }
+        }
     }
 }
 
@@ -167,10 +209,34 @@ fn report_validity(section: &'static str, validity: Validity, gauge: &Gauge) {
 
 fn read_peer(
     PeerTlsConfig { ca, cert, key }: PeerTlsConfig,
+    renewal: Option<RenewalConfig>,
     cluster: &str,
 ) -> Result<Arc<PeerTls>, FileError> {
     warn_if_world_readable(PEER, &key);
-    PeerTls::load(PeerFiles { ca, cert, key }, cluster).map(Arc::new)
+    let files = PeerFiles { ca, cert, key };
+    let signer = renewal
+        .map(|renewal| Signer::open(files.clone(), renewal))
+        .transpose()?;
+    Ok(Arc::new(PeerTls::load(files, cluster)?.signed_by(signer)))
+}
+
+/// Refuses a copy of the cluster's CA as `client_ca`, which would stay trusted after a rotation.
+fn check_client_ca(
+    peer: Option<&PeerTlsConfig>,
+    admin: Option<&AdminTlsConfig>,
+) -> Result<(), ServerError> {
+    let read =
+        |path| pem::certificates(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+    if let Some((peer, client_ca)) = peer.zip(admin.and_then(|admin| admin.client_ca.as_ref()))
+        && peer.ca != *client_ca
+        && read(client_ca).iter().any(|ca| read(&peer.ca).contains(ca))
+    {
+        let problem = "it has a copy of the cluster's CA, which a rotation would not replace; use the path in `cluster.tls.ca`";
+        return Err(system("configuration key `admin.tls.client_ca`")(
+            std::io::Error::other(problem),
+        ));
+    }
+    Ok(())
 }
 
 fn read_admin(

@@ -161,6 +161,7 @@ fn every_configuration_key_has_its_line() {
     let mut keys = BTreeSet::new();
     for file in [
         "src/base/src/config/file.rs",
+        "src/base/src/config/upkeep.rs",
         "src/base/src/config/listener_tls.rs",
     ] {
         let source = syn::parse_file(&read(file)).unwrap();

@@ -28,6 +28,7 @@ pub(super) fn of(old: &NodeConfig, new: &NodeConfig) -> Vec<&'static str> {
         shapes: _,
         acme: _,
         local: _,
+        renewal,
         listener_resources: _,
     } = old;
     let own = [
@@ -50,6 +51,10 @@ pub(super) fn of(old: &NodeConfig, new: &NodeConfig) -> Vec<&'static str> {
             *on_storage_failure == new.on_storage_failure,
         ),
         ("log", *log == new.log),
+        (
+            "cluster.tls",
+            *renewal == new.renewal || cluster.tls != new.cluster.tls,
+        ),
     ];
     let all = own
         .into_iter()

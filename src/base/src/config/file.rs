@@ -42,6 +42,7 @@ pub(super) struct NodeFile {
     pub(super) files: FilesFile,
     #[serde(default)]
     pub(super) cache: CacheFile,
+    pub(super) backup: Option<super::upkeep::BackupFile>,
     #[serde(default)]
     pub(super) kubernetes: BTreeMap<String, KubernetesFile>,
     pub(super) on_storage_failure: Option<StorageFailureChoice>,
@@ -82,6 +83,8 @@ pub(super) struct PeerTlsFile {
     pub(super) ca: PathBuf,
     pub(super) cert: PathBuf,
     pub(super) key: PathBuf,
+    pub(super) ca_key: Option<PathBuf>,
+    pub(super) lifetime: Option<Span>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -51,6 +51,8 @@ pub struct LocalConfig {
     pub cache_memory: Option<u64>,
     /// The key `zone`.
     pub zone: Option<String>,
+    /// The schedule of backups, if there is one.
+    pub backup: Option<super::BackupConfig>,
 }
 
 impl LocalConfig {
@@ -197,6 +199,19 @@ fn private_paths<'a>(
             "`admin.tls.key`",
             node.admin.tls.as_ref().map(|it| it.key.as_path()),
         ),
+        (
+            "`cluster.tls.ca_key`",
+            node.renewal
+                .as_ref()
+                .map(|renewal| renewal.ca_key.as_path()),
+        ),
+        (
+            "`backup.dir`",
+            node.local
+                .backup
+                .as_ref()
+                .map(|backup| backup.dir.as_path()),
+        ),
         ("the configuration file", own_file),
         ("/proc", Some(Path::new("/proc"))),
     ]
@@ -210,7 +225,7 @@ fn private_paths<'a>(
 }
 
 /// Returns an absolute path without links. Its last parts need not exist yet.
-fn real(path: &Path) -> PathBuf {
+pub(super) fn real(path: &Path) -> PathBuf {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| PathBuf::from("/"));
     let mut real = PathBuf::new();
     for part in absolute.components() {

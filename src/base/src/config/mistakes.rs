@@ -9,7 +9,8 @@ use crate::model::spelling::suggestion;
 use crate::model::typography;
 
 /// The top-level sections.
-pub(super) const SECTIONS: [&str; 8] = [
+pub(super) const SECTIONS: [&str; 9] = [
+    "backup",
     "cluster",
     "admin",
     "listener",

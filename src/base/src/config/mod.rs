@@ -28,6 +28,7 @@ mod service_links;
 mod source;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod validate;
 mod value;
 
@@ -46,6 +47,7 @@ pub use kubernetes::KubernetesConnection;
 pub use listener_resources::ListenerResources;
 pub use local::{ConsoleLogin, LocalConfig, LocalSettings};
 pub use source::{Overrides, gives_key};
+pub use upkeep::{BackupConfig, RenewalConfig};
 
 pub use crate::model::path::EscapedSlashes;
 use crate::model::redirect::HttpsRedirect;
@@ -96,6 +98,8 @@ pub struct NodeConfig {
     pub acme: AcmeConfig,
     /// The settings that the running parts of a node read through [`LocalSettings`].
     pub local: LocalConfig,
+    /// The renewal of this node's certificate, if it is automatic.
+    pub renewal: Option<RenewalConfig>,
     /// The `listener_resources` section.
     pub listener_resources: Option<ListenerResources>,
 }
@@ -109,6 +113,11 @@ impl NodeConfig {
     /// or is out of range.
     pub fn load(path: Option<&Path>, overrides: Overrides) -> Result<NodeConfig, ConfigError> {
         source::load(path, source::environment(), overrides)
+    }
+
+    /// Parses the future content of the file at `path`, without the environment.
+    pub fn parse(text: &str, path: &Path) -> Result<NodeConfig, ConfigError> {
+        source::parse(text, path)
     }
 
     /// Returns a message for each setting that is valid but probably not intended.
@@ -138,6 +147,12 @@ impl NodeConfig {
         Some(format!(
             "`shutdown_delay` is shortened to `listener[{index}].drain_timeout`; raise that too"
         ))
+    }
+
+    /// Returns true if the admin API accepts the certificates of the cluster's CA.
+    pub fn shares_cluster_ca(&self) -> bool {
+        let both = self.cluster.tls.as_ref().zip(self.admin.tls.as_ref());
+        both.is_some_and(|(peer, admin)| admin.client_ca.as_ref() == Some(&peer.ca))
     }
 
     /// Returns a warning if the audit lines are written nowhere.

@@ -211,10 +211,23 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
         let message = "the file is in another encoding; save it as UTF-8";
         unreadable(io::Error::new(io::ErrorKind::InvalidData, message))
     })?;
+    table_of(&text, path)
+}
+
+pub(super) fn parse(text: &str, path: &Path) -> Result<NodeConfig, ConfigError> {
+    merge(
+        table_of(text, path)?,
+        Some(path),
+        BTreeMap::new(),
+        Overrides::default(),
+    )
+}
+
+fn table_of(text: &str, path: &Path) -> Result<Table, ConfigError> {
     let root: Table = text.parse().map_err(|mut source: toml::de::Error| {
         // The error message quotes the offending line, which may contain a token.
-        source.set_input(Some(&without_values(&text)));
-        if let Some(advice) = mistakes::explain_syntax(&text, &source) {
+        source.set_input(Some(&without_values(text)));
+        if let Some(advice) = mistakes::explain_syntax(text, &source) {
             source = toml::de::Error::custom(format!("{source}{advice}"));
         }
         ConfigError::Syntax {

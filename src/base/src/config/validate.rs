@@ -15,6 +15,7 @@ use super::file::{
     StorageFailureChoice, TracingFile,
 };
 use super::local::{self, ConsoleLogin, LocalConfig};
+use super::upkeep;
 use super::{
     AccessLogConfig, AuditLogConfig, ClusterConfig, ConfigError, EscapedSlashes, ListenerConfig,
     NodeConfig, OnStorageFailure, PeerTlsConfig, SecretsConfig, TracingConfig,
@@ -58,11 +59,16 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
         .and_then(|oidc| oidc.console.take());
     let mut config = NodeConfig {
         acme: acme::resolve(file.acme)?,
+        renewal: upkeep::renewal(&file.cluster)?,
         local: LocalConfig {
             kubernetes: kubernetes::resolve(file.kubernetes)?,
             console_login: console_login.map(ConsoleLogin::of),
             cache_memory: local::cache_memory(&file.cache)?,
             zone: file.zone.filter(|zone| !zone.is_empty()),
+            backup: file
+                .backup
+                .map(|backup| upkeep::backup(backup, &file.data_dir, file.cluster.ephemeral))
+                .transpose()?,
             ..LocalConfig::default()
         },
         listener_resources: resources.map(listener_resources::resolve).transpose()?,
@@ -268,7 +274,7 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
         election_timeout_max,
         tls: file
             .tls
-            .map(|PeerTlsFile { ca, cert, key }| PeerTlsConfig { ca, cert, key }),
+            .map(|PeerTlsFile { ca, cert, key, .. }| PeerTlsConfig { ca, cert, key }),
     })
 }
 
@@ -501,7 +507,7 @@ fn networks(key: &str, texts: &[String]) -> Checked<Vec<IpNet>> {
     texts.iter().enumerate().map(check).collect()
 }
 
-fn within(key: &str, value: usize, min: usize, max: usize) -> Checked<()> {
+pub(super) fn within(key: &str, value: usize, min: usize, max: usize) -> Checked<()> {
     if (min..=max).contains(&value) {
         Ok(())
     } else {

@@ -5,9 +5,8 @@
 //! so losing a disk cannot lose the only copy.
 
 use std::cmp::Reverse;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,6 +19,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 use super::file::{KeyBytes, KeyFileError, derive, read_key_bytes, write_keys};
 use super::key::{KEY_BYTES, Key};
 use super::keyring::Keyring;
+use crate::durable;
 
 /// The name of the key file in the data directory.
 const FILE_NAME: &str = "cluster-keys.json";
@@ -295,19 +295,7 @@ impl ClusterKeys {
             keys: keys.iter().map(|(_, stored)| stored.clone()).collect(),
         };
         let text = Zeroizing::new(serde_json::to_vec_pretty(&stored)?);
-        let partial = self.path.with_extension("tmp");
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&partial)?;
-        file.write_all(&text)?;
-        file.sync_all()?;
-        fs::rename(&partial, &self.path)?;
-        self.path
-            .parent()
-            .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+        durable::replace(&self.path, text, durable::PRIVATE)
     }
 
     /// Writes all keys to a new file, like [`create_key_file`](super::create_key_file), and

@@ -17,6 +17,7 @@
 
 mod cluster_keys;
 mod cookie_key;
+pub mod exports;
 mod file;
 mod key;
 mod keyring;

@@ -5,12 +5,12 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
-    SanType,
+    PublicKeyData, SanType, SubjectPublicKeyInfo,
 };
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
@@ -25,6 +25,8 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The maximum certificate lifetime. A century keeps the expiry date within the range of the usual
 /// date format.
 const DAYS_MAX: u32 = 36_500;
+/// The start of automatic certificates, in 2020, so that a clock that ran ahead does not delay them.
+const EARLY_START: Duration = Duration::from_secs(1_577_836_800);
 
 /// The reason why a certificate could not be created.
 #[derive(Debug, Error)]
@@ -60,6 +62,28 @@ pub struct Issued {
     pub key: Zeroizing<String>,
     /// The certificate's validity period.
     pub validity: Validity,
+}
+
+/// A node's own key, which never leaves its machine.
+pub struct NodeKey {
+    /// The private key in PEM.
+    pub private: Zeroizing<String>,
+    /// The `SubjectPublicKeyInfo` in DER.
+    pub public: Vec<u8>,
+}
+
+impl NodeKey {
+    /// Parses a key that an earlier call has generated, or generates one.
+    pub fn new(earlier: Option<&str>) -> Result<NodeKey, AuthorityError> {
+        let key = earlier.map_or_else(
+            || KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256),
+            KeyPair::from_pem,
+        )?;
+        Ok(NodeKey {
+            private: Zeroizing::new(key.serialize_pem()),
+            public: key.subject_public_key_info(),
+        })
+    }
 }
 
 impl fmt::Debug for Issued {
@@ -111,12 +135,7 @@ impl Authority {
     /// Fails if the key or certificate cannot be generated.
     pub fn create(days: u32) -> Result<Issued, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut params = valid_for(days);
-        // A random suffix distinguishes a cluster's old and new CAs during rotation.
-        let number = uuid::Uuid::new_v4().simple().to_string();
-        params.distinguished_name = common_name(&format!("raftgate CA {}", &number[..8]));
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let params = of_authority(valid_for(days), 0);
         let certificate = params.self_signed(&key)?;
         issued(&certificate, &key)
     }
@@ -152,7 +171,50 @@ impl Authority {
     ///
     /// Fails if one of the subject's names cannot be used in a certificate.
     pub fn issue(&self, subject: Subject<'_>, days: u32) -> Result<Issued, AuthorityError> {
-        let mut params = valid_for(days);
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        issued(&self.sign(subject, valid_for(days), &key)?, &key)
+    }
+
+    /// Creates a CA that lasts for a century. With a `predecessor`, a second certificate follows the CA's
+    /// own, through which those who still trust only the predecessor accept it.
+    #[doc(hidden)]
+    pub fn create_lasting(predecessor: Option<&Authority>) -> Result<Issued, AuthorityError> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let mut params = of_authority(valid_until(UNIX_EPOCH + EARLY_START + DAY * DAYS_MAX), 1);
+        let mut created = issued(&params.self_signed(&key)?, &key)?;
+        if let Some(predecessor) = predecessor {
+            params.use_authority_key_identifier_extension = true;
+            created.certificate += &params.signed_by(&key, &predecessor.issuer)?.pem();
+        }
+        Ok(created)
+    }
+
+    /// Returns a certificate in PEM for `public_key`, which is a `SubjectPublicKeyInfo` in DER.
+    #[doc(hidden)]
+    pub fn certify(
+        &self,
+        subject: Subject<'_>,
+        public_key: &[u8],
+        end: SystemTime,
+    ) -> Result<String, AuthorityError> {
+        let mut params = valid_until(end);
+        // The default depends only on the key, which a renewal keeps. Firefox refuses a repeated number.
+        params.serial_number = Some(uuid::Uuid::new_v4().as_bytes().to_vec().into());
+        Ok(self
+            .sign(
+                subject,
+                params,
+                &SubjectPublicKeyInfo::from_der(public_key)?,
+            )?
+            .pem())
+    }
+
+    fn sign(
+        &self,
+        subject: Subject<'_>,
+        mut params: CertificateParams,
+        key: &impl PublicKeyData,
+    ) -> Result<Certificate, AuthorityError> {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
@@ -176,9 +238,7 @@ impl Authority {
                 params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             }
         }
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate = params.signed_by(&key, &self.issuer)?;
-        issued(&certificate, &key)
+        Ok(params.signed_by(key, &self.issuer)?)
     }
 
     /// Issues a certificate with a new key and the identity of `old`, which is in PEM format.
@@ -238,6 +298,22 @@ fn valid_for(days: u32) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = (now - HOUR).into();
     params.not_after = (now + DAY * days.min(DAYS_MAX)).into();
+    params
+}
+
+fn valid_until(end: SystemTime) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.not_before = (UNIX_EPOCH + EARLY_START).into();
+    params.not_after = end.into();
+    params
+}
+
+fn of_authority(mut params: CertificateParams, path_length: u8) -> CertificateParams {
+    // A random suffix distinguishes a cluster's old and new CAs during rotation.
+    let number = uuid::Uuid::new_v4().simple().to_string();
+    params.distinguished_name = common_name(&format!("raftgate CA {}", &number[..8]));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 

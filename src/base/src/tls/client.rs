@@ -30,6 +30,16 @@ pub struct ClientFiles {
 pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
     let provider = provider();
     let roots = match &files.ca {
+        // `token create --env` puts the certificates themselves into the variable.
+        Some(text) if text.to_string_lossy().starts_with("-----BEGIN") => {
+            let reader = Reader::new("ca", "RAFTGATE_CA".as_ref());
+            let certificates = crate::model::pem::certificates(text.as_os_str().as_encoded_bytes());
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(
+                certificates.map_err(|error| reader.error(Problem::Pem(error)))?,
+            );
+            Arc::new(roots)
+        }
         Some(path) => Reader::new("ca", path).roots()?,
         None if !files.system => Arc::new(RootCertStore::empty()),
         None => {

@@ -77,7 +77,7 @@ impl Reader {
         }
     }
 
-    fn bytes(&self) -> Result<Zeroizing<Vec<u8>>, FileError> {
+    pub(super) fn bytes(&self) -> Result<Zeroizing<Vec<u8>>, FileError> {
         let mut bytes = Zeroizing::new(Vec::new());
         let file = File::open(&self.path).map_err(|error| self.error(Problem::Read(error)))?;
         file.take(FILE_BYTES_MAX + 1)

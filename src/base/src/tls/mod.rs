@@ -24,6 +24,8 @@
 //! | `names` | reads names and validity periods from certificates |
 //! | `acme` | creates keys, signing requests and challenge certificates |
 //! | `authority` | creates certificates, for `raftgate certs` and for tests |
+//! | `signer` | renews a node's own certificate, and replaces its CA |
+//! | `ticket`, `enrolment` | the text of an invitation, and the dialogue that redeems it |
 //!
 //! All code explicitly uses aws-lc-rs as its cryptography provider, so nothing depends on a
 //! process-wide default. Revocation lists are deliberately omitted, because short validity periods
@@ -34,6 +36,7 @@ pub mod acme;
 mod admin;
 mod authority;
 mod client;
+pub mod enrolment;
 mod failure;
 mod files;
 mod handshake_limit;
@@ -43,8 +46,10 @@ mod peer_verifier;
 #[cfg(any(test, feature = "testing"))]
 pub mod pki;
 mod renewal;
+mod signer;
 #[cfg(test)]
 mod tests;
+mod ticket;
 
 use std::sync::Arc;
 
@@ -55,13 +60,15 @@ use rustls::server::danger::ClientCertVerifier;
 
 pub use self::handshake_limit::{HandshakeLimit, HandshakePermit};
 pub use admin::{AdminFiles, AdminTls};
-pub use authority::{Authority, AuthorityError, Issued, Subject};
+pub use authority::{Authority, AuthorityError, Issued, NodeKey, Subject};
 pub use client::{ClientFiles, client_config};
 pub use failure::{HandshakeError, advice};
 pub use files::FileError;
 pub use names::{ANY_EPHEMERAL, node_of};
 pub use names::{CallerName, Validity};
-pub use peer::{PeerFiles, PeerTls};
+pub use peer::{Accepted, PeerFiles, PeerTls};
+pub use signer::{Signer, SigningKey, to_pem};
+pub use ticket::{Ticket, TicketError};
 
 /// Returns the cryptography provider.
 fn provider() -> Arc<CryptoProvider> {

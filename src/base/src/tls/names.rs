@@ -35,7 +35,9 @@ pub(super) fn proxy_uri(cluster: &str) -> String {
     format!("{SCHEME}{cluster}/proxy")
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, String> {
+pub(super) fn parse<'a>(
+    certificate: &'a CertificateDer<'_>,
+) -> Result<X509Certificate<'a>, String> {
     X509Certificate::from_der(certificate)
         .map(|(_, parsed)| parsed)
         .map_err(|error| format!("is not an X.509 certificate: {error}"))
@@ -140,6 +142,12 @@ impl Identity {
         if certificate.is_ca() || certificate.issuer() != parse(ca).ok()?.subject() {
             return None;
         }
+        Identity::claimed_by(der)
+    }
+
+    /// Reads the identity, whichever CA has signed it.
+    pub(super) fn claimed_by(der: &CertificateDer<'_>) -> Option<Identity> {
+        let certificate = parse(der).ok()?;
         let names = alternative_names(&certificate);
         let cluster = names.iter().find_map(|name| match name {
             GeneralName::URI(uri) => Some(uri.strip_prefix(SCHEME)?.split_once('/')?.0),

@@ -9,7 +9,7 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -29,6 +29,7 @@ use super::names::{ANY_EPHEMERAL, Validity, node_of};
 use super::peer_verifier::PeerVerifier;
 use super::provider;
 use super::renewal::Renewing;
+use super::{Signer, enrolment};
 use crate::model::{EPHEMERAL_IDS, NodeId};
 
 /// The application protocol that peers negotiate.
@@ -48,6 +49,7 @@ pub struct PeerFiles {
 /// The settings built from the current files.
 struct Current {
     server: Arc<ServerConfig>,
+    enrolment: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     trust: Arc<dyn ClientCertVerifier>,
     node_id: NodeId,
@@ -58,6 +60,16 @@ struct Current {
 pub struct PeerTls {
     renewing: Renewing<Current>,
     cluster: Arc<str>,
+    signer: Option<Signer>,
+}
+
+/// An incoming connection after its handshake.
+#[derive(Debug)]
+pub struct Accepted {
+    /// The connection.
+    pub stream: server::TlsStream<TcpStream>,
+    /// The node in the client's certificate, or `None` for an [enrolment](super::enrolment).
+    pub node: Option<NodeId>,
 }
 
 impl fmt::Debug for PeerTls {
@@ -94,6 +106,106 @@ impl PeerTls {
         Ok(PeerTls {
             renewing: Renewing::load(paths, build)?,
             cluster,
+            signer: None,
+        })
+    }
+
+    /// Lets [`PeerTls::renew`] sign the certificate too, and enables enrolment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn signed_by(self, signer: Option<Signer>) -> PeerTls {
+        PeerTls { signer, ..self }
+    }
+
+    /// Completes once other files than the present ones are in use.
+    #[doc(hidden)]
+    pub fn renewed(&self) -> impl Future<Output = ()> + use<> {
+        let present = self.renewing.current();
+        self.renewing
+            .until(move |current| !std::ptr::eq(current, &*present))
+    }
+
+    /// Returns the signer, if the node has `cluster.tls.ca_key`.
+    #[doc(hidden)]
+    pub fn signer(&self) -> Option<&Signer> {
+        self.signer.as_ref()
+    }
+
+    /// Accepts a peer, or a machine that wants to enrol.
+    #[doc(hidden)]
+    pub async fn accept_any(
+        &self,
+        stream: TcpStream,
+        limit: Duration,
+    ) -> Result<Accepted, HandshakeError> {
+        if self.signer.is_none() {
+            let (stream, node) = self.accept(stream, limit).await?;
+            return Ok(Accepted {
+                stream,
+                node: Some(node),
+            });
+        }
+        let handshake = async {
+            let start = tokio_rustls::LazyConfigAcceptor::new(Default::default(), stream).await?;
+            let enrols = start
+                .client_hello()
+                .alpn()
+                .is_some_and(|names| names.eq([enrolment::ALPN]));
+            let current = self.renewing.current();
+            let config = if enrols {
+                &current.enrolment
+            } else {
+                &current.server
+            };
+            Ok((start.into_stream(Arc::clone(config)).await?, enrols))
+        };
+        let finished = timeout(limit, handshake)
+            .await
+            .map_err(|_| HandshakeError::Deadline(limit))?;
+        let (stream, enrols) = finished.map_err(HandshakeError::of)?;
+        let node = (!enrols)
+            .then(|| self.node_of(stream.get_ref().1.peer_certificates()))
+            .transpose()?;
+        let leaf = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first)
+            .filter(|_| node != Some(ANY_EPHEMERAL));
+        if leaf
+            .zip(self.signer().and_then(Signer::key))
+            .is_some_and(|(leaf, key)| key.retires(leaf))
+        {
+            return Err(HandshakeError::Certificate(
+                "is from the CA that is being replaced".to_owned(),
+            ));
+        }
+        Ok(Accepted { stream, node })
+    }
+
+    /// Completes once the client `node` is distrusted. That happens at the start of a rotation, because
+    /// the old CA's key can forge any member. Ephemeral nodes have time until its end.
+    #[doc(hidden)]
+    pub fn client_distrusted(
+        &self,
+        session: &CommonState,
+        node: NodeId,
+    ) -> impl Future<Output = ()> + use<> {
+        let distrusted = self.distrusted(session);
+        let leaf = session
+            .peer_certificates()
+            .and_then(<[_]>::first)
+            .filter(|_| node != ANY_EPHEMERAL);
+        let retired = self
+            .signer()
+            .zip(leaf)
+            .map(|(signer, leaf)| signer.retired(leaf.clone()));
+        // A task that has used up its budget must not read on.
+        tokio::task::coop::unconstrained(async move {
+            match retired {
+                Some(retired) => tokio::select! { () = distrusted => {}, () = retired => {} },
+                None => distrusted.await,
+            }
         })
     }
 
@@ -115,6 +227,9 @@ impl PeerTls {
     ///
     /// Fails if the changed files cannot be used. The previous settings then stay in effect.
     pub fn renew(&self) -> Result<bool, FileError> {
+        if let Some(signer) = &self.signer {
+            signer.refresh(SystemTime::now(), false);
+        }
         self.renewing.renew()
     }
 
@@ -221,8 +336,9 @@ impl Current {
         let unsuitable =
             |problem| cert.error(Problem::Unsuitable(format!("its certificate {problem}")));
         let node_id = node_of(leaf, cluster).map_err(unsuitable)?;
-        let validity = Validity::of_chain(&[identity.cert.clone(), ca.certificates()?].concat())
-            .map_err(unsuitable)?;
+        let mut with_authority = rustls::sign::CertifiedKey::clone(&identity);
+        with_authority.cert.extend(ca.certificates()?);
+        let validity = Validity::of_chain(&with_authority.cert).map_err(unsuitable)?;
         let resolver = Arc::new(SingleCertAndKey::from(identity));
         let failed = |error: rustls::Error| cert.error(Problem::Unsuitable(error.to_string()));
 
@@ -233,6 +349,12 @@ impl Current {
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(failed)?;
+        let mut enrolment = server
+            .clone()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(with_authority)));
+        enrolment.alpn_protocols = vec![enrolment::ALPN.to_vec()];
+        enrolment.send_tls13_tickets = 0;
         let mut server = server
             .with_client_cert_verifier(Arc::clone(&trust))
             .with_cert_resolver(resolver.clone());
@@ -257,6 +379,7 @@ impl Current {
         client.resumption = Resumption::disabled();
         Ok(Current {
             server: Arc::new(server),
+            enrolment: Arc::new(enrolment),
             client: Arc::new(client),
             trust,
             node_id,

@@ -1,0 +1,39 @@
+//! Replaces a file so that a crash leaves either its old or its new content.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+
+/// The mode of a file with a secret.
+pub const PRIVATE: u32 = 0o600;
+/// The mode of a file that anyone may read.
+pub const PUBLIC: u32 = 0o644;
+
+/// Replaces the file at `path`, and syncs it and its directory.
+pub fn replace(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+    replace_with(path, mode, |file, _| file.write_all(bytes.as_ref()))
+}
+
+/// Replaces the file at `path` if `fill` succeeds, which receives the temporary file and its path.
+pub fn replace_with(
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File, &Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let temporary = path.with_added_extension("new");
+    // An interrupted call may have left a file with other permissions.
+    let _ = fs::remove_file(&temporary);
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(&temporary)?;
+    // The umask may have removed bits. Some network file systems have no modes.
+    let _ = file.set_permissions(fs::Permissions::from_mode(mode));
+    let written = fill(&mut file, &temporary)
+        .and_then(|()| file.sync_all())
+        .and_then(|()| fs::rename(&temporary, path));
+    written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    File::open(path.with_file_name("."))?.sync_all()
+}
