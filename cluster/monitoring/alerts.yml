@@ -99,6 +99,41 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found a node that other voters cannot connect to"
           remedy: docs/operate/failures.md#slow-and-failing-machines
+      - alert: RaftgateBackupFailing
+        expr: raftgate_member_problems{kind="backup_failing"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a node cannot write its scheduled backup"
+          remedy: docs/operate/backups.md
+      - alert: RaftgateKeyNotExported
+        expr: raftgate_member_problems{kind="key_not_exported"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: scheduled backups need a key that exists only on the nodes"
+          remedy: docs/operate/backups.md
+      - alert: RaftgateRenewalFailing
+        expr: raftgate_member_problems{kind="renewal_failing"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a node cannot sign its own certificate"
+          remedy: docs/operate/node-tls.md
+      - alert: RaftgatePromotionFailing
+        expr: raftgate_member_problems{kind="promotion_failing"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a spare cannot be promoted"
+          remedy: docs/operate/members.md#automatic-voters
+      - alert: RaftgateRotationUnfinished
+        expr: raftgate_member_problems{kind="rotation_unfinished"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a rotation of the CA has not been finished"
+          remedy: docs/operate/node-tls.md
       - alert: RaftgateLargePacketsLost
         expr: raftgate_member_problems{kind="large_packets_lost"} > 0
         labels: {severity: critical}

@@ -16,6 +16,7 @@
 //! | `election` | the election timer and the pre-vote; timeouts that adapt to slow machines |
 //! | `membership` | bootstrap, joining, promotion, moves and removal; old disks; leader transfer; feature level |
 //! | `ephemeral` | nodes that come and go: their admission and removal, and joining again |
+//! | `upkeep` | invitations, automatic voters, and the CA's key and its rotation |
 //! | `health` | member status and troubles, clocks, digest comparison, snapshots and log compaction |
 //! | `peers` | TLS, plaintext or simulated connections; identity checks; messages (`wire`) |
 //!
@@ -51,6 +52,7 @@ mod supervision;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tiers;
+mod upkeep;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_base::{backoff, clock, descriptors, limits, observe, pb, secrets, tls};
@@ -69,6 +71,7 @@ pub use options::{NodeOptions, RaftSettings};
 pub use reports::DISCOVERY_CONTROLLER;
 pub use reports::RegistryStatus;
 pub use status::{ClusterStatus, MemberLive, MemberStatus, Role};
+pub use upkeep::{Event, Host, RotationProgress, RotationStep};
 
 /// The prefix of the error that the admin API returns for a call intended for the peer address.
 pub const NOT_A_PEER_ADDRESS: &str = "this is an admin address";

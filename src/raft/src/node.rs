@@ -11,8 +11,8 @@ use super::ephemeral::Ephemeral;
 use super::error::{MemberError, ProposeError, ReadError, StartError};
 use super::health::troubles::Trouble;
 use super::health::writes;
+use super::membership::MemberChange;
 use super::membership::cluster_keys::KeySharing;
-use super::membership::{MemberChange, readmission};
 use super::options::NodeOptions;
 use super::proposals::reads;
 use super::proposals::wait_live::Awaited;
@@ -22,6 +22,7 @@ use super::reports::{DISCOVERY_CONTROLLER, RegistryStatus};
 use super::shared::Shared;
 use super::start::{Kind, start};
 use super::status::{ClusterStatus, MemberLive};
+use super::upkeep::{authority, rotation, voters};
 use crate::controller::Reports;
 use crate::limits::Limits;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
@@ -53,7 +54,11 @@ impl Node {
         let shared = Box::pin(start(options, Kind::Numbered)).await?;
         let node = Node::of(&shared, None);
         shared.spawn(replica::run_leases(node.clone()));
-        shared.spawn(readmission::run(node.clone()));
+        shared.spawn(voters::run(node.clone()));
+        if shared.signer().is_some() {
+            shared.spawn(authority::run(Arc::clone(&shared)));
+            shared.spawn(rotation::run(node.clone()));
+        }
         shared.spawn(writes::run(node.clone()));
         Ok(node)
     }

@@ -62,6 +62,11 @@ const NO_QUORUM: &str = "the leader did not hear from a quorum";
 pub(super) struct Shared {
     pub(super) identity: Arc<Identity>,
     pub(super) peers: Arc<Peers>,
+    pub(super) started_at: Instant,
+    /// The time and the reason of the last failure of an automatic change of voters.
+    pub(super) failed_promotion: watch::Sender<Option<(Instant, String)>>,
+    pub(super) tls: Option<Arc<crate::tls::PeerTls>>,
+    pub(super) host: OnceLock<Box<dyn crate::upkeep::Host>>,
     pub(super) tiers: Tiers,
     pub(super) cluster_name: Arc<str>,
     pub(super) initial_members: BTreeMap<NodeId, String>,

@@ -320,7 +320,8 @@ families! {
     guard_findings: Gauge = "raftgate_guard_findings";
     /// Members with a problem that `raftgate status` describes. `kind` is clock_skew, not_receiving,
     /// old_disk, further_writes, second_address, other_cluster, disk_hung, peer_port_unreachable,
-    /// large_packets_lost or writes_failing.
+    /// large_packets_lost, backup_failing, key_not_exported, renewal_failing, rotation_unfinished,
+    /// promotion_failing or writes_failing.
     member_problems: GaugeVec = "raftgate_member_problems" ["kind"];
     /// 1 if the routing table was found to differ from the configuration and was rebuilt.
     table_diverged: Gauge = "raftgate_table_diverged";

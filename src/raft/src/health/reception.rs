@@ -117,7 +117,7 @@ impl Shared {
         self.leads_with_quorum() || (first_commit.is_some() && applied >= first_commit)
     }
 
-    pub(super) fn registered_address(&self, id: NodeId) -> Option<String> {
+    pub(crate) fn registered_address(&self, id: NodeId) -> Option<String> {
         Some(self.tiers.membership().get_node(&id)?.peer_address.clone())
     }
 

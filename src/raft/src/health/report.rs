@@ -116,6 +116,14 @@ impl Report {
         &self.message.unreached
     }
 
+    pub(crate) fn zone(&self) -> &str {
+        &self.message.zone
+    }
+
+    pub(crate) fn signing(&self) -> Option<&pb::Signing> {
+        self.message.signing.as_ref()
+    }
+
     pub(super) fn strays(&self) -> &HashMap<NodeId, String> {
         &self.message.strays
     }
@@ -187,6 +195,8 @@ impl Shared {
             wall_ms: self.wall_clock.read().0,
             troubles: self.told_troubles(),
             strays: self.strays(),
+            zone: self.zone(),
+            signing: self.signing_of(self.node_id()),
             unreached: self
                 .other_voters()
                 .into_iter()

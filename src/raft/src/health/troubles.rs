@@ -32,10 +32,21 @@ pub enum TroubleKind {
     WritesFailing,
     /// The member's small messages reach another member, but its large ones do not.
     LargePacketsLost,
+    /// A scheduled backup cannot be written.
+    BackupFailing,
+    /// Scheduled backups need a key that exists only on the nodes.
+    KeyNotExported,
+    /// The node cannot sign its own certificate.
+    RenewalFailing,
+    /// The CA is being replaced.
+    RotationUnfinished,
+    /// The leader cannot make a spare a voter.
+    PromotionFailing,
 }
 
 impl TroubleKind {
-    const ALL: [TroubleKind; 10] = [
+    const ALL: [TroubleKind; 15] = [
+        TroubleKind::PromotionFailing,
         TroubleKind::FurtherWrites,
         TroubleKind::OldDisk,
         TroubleKind::OtherCluster,
@@ -46,6 +57,10 @@ impl TroubleKind {
         TroubleKind::PeerPortUnreachable,
         TroubleKind::WritesFailing,
         TroubleKind::LargePacketsLost,
+        TroubleKind::BackupFailing,
+        TroubleKind::KeyNotExported,
+        TroubleKind::RenewalFailing,
+        TroubleKind::RotationUnfinished,
     ];
 
     /// Returns the name in metrics and peer messages.
@@ -61,6 +76,11 @@ impl TroubleKind {
             TroubleKind::PeerPortUnreachable => "peer_port_unreachable",
             TroubleKind::WritesFailing => "writes_failing",
             TroubleKind::LargePacketsLost => "large_packets_lost",
+            TroubleKind::BackupFailing => "backup_failing",
+            TroubleKind::KeyNotExported => "key_not_exported",
+            TroubleKind::RenewalFailing => "renewal_failing",
+            TroubleKind::RotationUnfinished => "rotation_unfinished",
+            TroubleKind::PromotionFailing => "promotion_failing",
         }
     }
 }
@@ -108,9 +128,28 @@ impl Trouble {
             TroubleKind::PeerPortUnreachable => {
                 format!("The peer port of node {node} is unreachable")
             }
+            TroubleKind::PromotionFailing => "The leader cannot promote a spare".to_owned(),
             TroubleKind::WritesFailing => format!("Writes at node {node} fail"),
             TroubleKind::LargePacketsLost => format!("Large packets from node {node} are lost"),
+            TroubleKind::BackupFailing => format!("The backups of node {node} fail"),
+            TroubleKind::KeyNotExported => "The encryption key has not been exported".to_owned(),
+            TroubleKind::RenewalFailing => format!("Node {node} cannot renew its certificate"),
+            TroubleKind::RotationUnfinished => "The rotation of the CA is not finished".to_owned(),
         }
+    }
+
+    /// Identifies the problem. All nodes report the same missing export.
+    fn subject(&self) -> (TroubleKind, Option<NodeId>) {
+        (
+            self.kind,
+            (self.kind != TroubleKind::KeyNotExported).then_some(self.node),
+        )
+    }
+
+    /// Returns true if the member stores no changes because of this problem.
+    pub fn is_disabling(&self) -> bool {
+        use TroubleKind::{DiskHung, FurtherWrites, NotReceiving, OldDisk};
+        !self.is_over && matches!(self.kind, DiskHung | FurtherWrites | NotReceiving | OldDisk)
     }
 }
 
@@ -132,8 +171,15 @@ impl Shared {
             self.peer_port_trouble(),
             self.writes_trouble(),
             self.packet_trouble(),
+            self.renewal_trouble(),
+            self.promotion_trouble(),
         ];
-        troubles.into_iter().flatten().collect()
+        let of_host = self.host.get().into_iter().flat_map(|host| host.troubles());
+        troubles
+            .into_iter()
+            .flatten()
+            .chain(of_host.map(|(kind, detail)| Trouble::new(kind, self.node_id(), detail)))
+            .collect()
     }
 
     /// Returns the reasons why this node's control plane is not ready, beyond its status.
@@ -145,6 +191,10 @@ impl Shared {
             }
             // This node may be the only one at which writes work.
             TroubleKind::PeerPortUnreachable | TroubleKind::LargePacketsLost => false,
+            TroubleKind::BackupFailing
+            | TroubleKind::KeyNotExported
+            | TroubleKind::RenewalFailing
+            | TroubleKind::PromotionFailing => false,
             _ => true,
         };
         let reason = |trouble: Trouble| {
@@ -184,8 +234,9 @@ impl Shared {
         troubles.extend(self.old_disk_troubles());
         troubles.extend(self.stray_troubles());
         troubles.extend(self.clock_troubles());
+        troubles.extend(self.rotation_trouble());
         troubles.sort_by_key(|trouble| (trouble.kind, trouble.node));
-        troubles.dedup_by_key(|trouble| (trouble.kind, trouble.node));
+        troubles.dedup_by_key(|trouble| trouble.subject());
         troubles
     }
 
@@ -204,7 +255,7 @@ impl Shared {
             gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
         }
         let lacks = |list: &[Trouble], wanted: &Trouble| {
-            let is_same = |other: &Trouble| (other.kind, other.node) == (wanted.kind, wanted.node);
+            let is_same = |other: &Trouble| other.subject() == wanted.subject();
             !wanted.is_over && !list.iter().any(|other| is_same(other) && !other.is_over)
         };
         for begun in troubles.iter().filter(|trouble| lacks(before, trouble)) {

@@ -23,7 +23,7 @@ const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 impl Shared {
     /// Appends an entry that changes nothing, and checks that a majority of `voters` stores it,
     /// including any that is a learner so far.
-    pub(super) async fn check_voters(
+    pub(crate) async fn check_voters(
         self: &Arc<Self>,
         voters: &[NodeId],
         deadline: Instant,
@@ -35,14 +35,14 @@ impl Shared {
         let deadline =
             Instant::now() + time_left.min(self.timing.for_commit(ACKNOWLEDGEMENT_TIMEOUT));
         let present = self.tiers.voters();
-        let newcomer = voters.iter().copied().find(|id| !present.contains(id));
-        if let Some(id) = newcomer
-            && tokio::time::timeout_at(deadline, self.passes_large_packets(id)).await != Ok(true)
-        {
-            return Err(MemberError::Conflict(format!(
-                "node {id} does not receive the leader's messages: check that its peer port is \
+        let newcomers = Vec::from_iter(voters.iter().copied().filter(|id| !present.contains(id)));
+        for &id in &newcomers {
+            if tokio::time::timeout_at(deadline, self.passes_large_packets(id)).await != Ok(true) {
+                return Err(MemberError::Conflict(format!(
+                    "node {id} does not receive the leader's messages: check that its peer port is \
                  open, and the MTU of the link"
-            )));
+                )));
+            }
         }
         for &id in voters.iter().filter(|id| !present.contains(id)) {
             self.check_way_back(id, voters, deadline).await?;
@@ -73,7 +73,7 @@ impl Shared {
                 ));
             }
             let silent = Vec::from_iter(voters.iter().filter(|&&id| !has_stored(id)));
-            if silent.len() * 2 < voters.len() && newcomer.is_none_or(has_stored) {
+            if silent.len() * 2 < voters.len() && newcomers.iter().copied().all(has_stored) {
                 return Ok(());
             }
             if !self.pause(deadline).await {

@@ -24,6 +24,7 @@ use super::{Proposed, describe};
 use crate::ephemeral::roster::Change;
 use crate::error::{MemberError, NotAppliedKind};
 use crate::model::limits::{CLOCK_LEVEL, SCALE_LEVEL};
+use crate::model::upkeep::Enrolment;
 use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::pb::peer as pb;
 use crate::peers::identity::PROTOCOL;
@@ -260,7 +261,9 @@ impl Shared {
                 &candidate,
                 &members,
                 |id| state.removed_member(id).is_some(),
-                state.last_removed_member(),
+                state
+                    .last_removed_member()
+                    .max(Enrolment::by_node(state).map(|(id, _)| id).max()),
             )?
         };
         let id = match decision {
@@ -273,6 +276,7 @@ impl Shared {
                 EPHEMERAL_IDS.start
             )));
         }
+        self.check_invited(id)?;
         self.verify_address(&candidate).await?;
         let changes = ChangeMembers::AddNodes(BTreeMap::from([(id, candidate.member)]));
         let proposed = Proposed {
@@ -284,6 +288,9 @@ impl Shared {
             .propose_members(&raft, turn, proposed, deadline)
             .await?;
         tracing::info!(id, before = %describe(&seen), %after, "a node has joined as a learner");
+        if Enrolment::by_node(&self.state()).any(|(enrolled, _)| enrolled == id) {
+            self.audit("join", [id]);
+        }
         Ok(id)
     }
 

@@ -106,7 +106,7 @@ impl KeyCensus {
 }
 
 impl Shared {
-    fn key_census(&self) -> KeyCensus {
+    pub(crate) fn key_census(&self) -> KeyCensus {
         let told = |usage: Option<KeyUse>| usage.map_or(Keys::Untold, Keys::Told);
         let others = self.other_members().into_iter().map(|id| {
             (

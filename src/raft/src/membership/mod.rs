@@ -86,6 +86,15 @@ impl Shared {
         change: MemberChange,
         deadline: Instant,
     ) -> Result<u64, MemberError> {
+        self.change_for(false, change, deadline).await
+    }
+
+    async fn change_for(
+        self: &Arc<Self>,
+        is_operator: bool,
+        change: MemberChange,
+        deadline: Instant,
+    ) -> Result<u64, MemberError> {
         let raft = self.raft_to_propose()?;
         if let MemberChange::Promote(id) | MemberChange::Lead(id) = change
             && self.tiers.is_ephemeral(id)
@@ -102,7 +111,11 @@ impl Shared {
         }
         let turn = self.turn(deadline).await?;
         let seen = self.settled(&raft, deadline).await?;
-        match self.plan(change, &seen, deadline).await? {
+        let plan = self.plan(change, &seen, deadline).await?;
+        if is_operator && !matches!(plan, Plan::HandOver(_)) {
+            self.mark_role(change, deadline).await?;
+        }
+        match plan {
             Plan::Done => Ok(seen.log_id().map_or(0, |id| id.index)),
             Plan::Propose(proposed) => {
                 let after = self

@@ -11,19 +11,17 @@ use tokio::time::Instant;
 
 use super::MemberChange;
 use crate::clock;
-use crate::controller::{self, Controller, Leadership, WriteError};
+use crate::controller::{Leadership, WriteError};
 use crate::error::MemberError;
 use crate::health::troubles::{Trouble, TroubleKind};
 use crate::model::NodeId;
 use crate::model::Stored as _;
 use crate::model::limits::ACME_LEVEL;
-use crate::node::Node;
+use crate::model::upkeep::Demoted;
 use crate::peers::exclusions::{Excluded, Reversion, Standing};
 use crate::shared::Shared;
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// The milliseconds for which a healed member is reported.
 const REPORTED_FOR: u64 = 3_600_000;
 
@@ -36,49 +34,31 @@ enum StepError {
     Member(#[from] MemberError),
 }
 
-/// Readmits members while `node` is the leader, until it stops.
-pub(crate) async fn run(node: Node) {
-    let shared = node.shared();
-    let readmission = Readmission(Arc::clone(&shared));
-    let runner = controller::run(node, &readmission);
-    shared.stopping.run_until_cancelled(runner).await;
-}
+/// The part of the voters' controller that handles old disks.
+pub(crate) struct Readmission<'a>(pub(crate) &'a Arc<Shared>);
 
-struct Readmission(Arc<Shared>);
-
-impl Controller for Readmission {
-    const NAME: &'static str = "readmission";
-
-    async fn run(&self, leader: Leadership) {
-        let mut members = self.0.exclusions.members.subscribe();
-        loop {
-            // This node's election shows that it has caught up. The log reports its own failure.
-            if self.0.exclusions.is_own_excluded() {
-                let _ = self.0.closer.save_floor(None).await;
-            }
-            if self.0.exclusions.is_recorded(self.0.node_id()) {
-                let healed = Reversion::Healed { at: clock::now() };
-                let _ = self.record(&leader, self.0.node_id(), healed).await;
-            }
-            let excluded = members.borrow_and_update().clone();
-            for (&id, &member) in &excluded {
-                if let Err(error) = self.step(&leader, id, member).await {
-                    tracing::debug!(id, %error, "could not readmit a member yet");
-                }
-            }
-            let pause = match excluded.is_empty() {
-                true => CLEANUP_INTERVAL,
-                false => RETRY_INTERVAL,
-            };
-            let _ = tokio::time::timeout(pause, members.changed()).await;
-            if let Err(error) = self.remove_old_documents(&leader).await {
-                tracing::debug!(%error, "could not remove the records of old disks");
+impl Readmission<'_> {
+    /// Takes the next step for each excluded member.
+    pub(crate) async fn advance(&self, leader: &Leadership) {
+        // This node's election shows that it has caught up. The log reports its own failure.
+        if self.0.exclusions.is_own_excluded() {
+            let _ = self.0.closer.save_floor(None).await;
+        }
+        if self.0.exclusions.is_recorded(self.0.node_id()) {
+            let healed = Reversion::Healed { at: clock::now() };
+            let _ = self.record(leader, self.0.node_id(), healed).await;
+        }
+        let excluded = self.0.exclusions.members.borrow().clone();
+        for (id, member) in excluded {
+            if let Err(error) = self.step(leader, id, member).await {
+                tracing::debug!(id, %error, "could not readmit a member yet");
             }
         }
+        if let Err(error) = self.remove_old_documents(leader).await {
+            tracing::debug!(%error, "could not remove the records of old disks");
+        }
     }
-}
 
-impl Readmission {
     async fn step(
         &self,
         leader: &Leadership,
@@ -99,7 +79,10 @@ impl Readmission {
             }
             return Ok(());
         }
-        if is_member && member.was_voter {
+        if is_member
+            && member.was_voter
+            && Demoted::read(shared.state().status(), &id.to_string()).is_none()
+        {
             shared
                 .change_here(MemberChange::Promote(id), deadline)
                 .await?;

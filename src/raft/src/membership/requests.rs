@@ -69,15 +69,16 @@ impl Shared {
             Change::Remove => MemberChange::Remove(id),
             Change::Lead => MemberChange::Lead(id),
             Change::Move => return self.move_here(id, &request.peer_address, deadline).await,
+            Change::Enrol => return self.enrol_here(request, deadline).await,
             Change::Unspecified => {
                 let reason = "the leader's version does not support this membership change";
                 return Err(MemberError::Refused(reason.to_owned()));
             }
         };
-        self.change_here(change, deadline).await
+        self.change_for(true, change, deadline).await
     }
 
-    async fn request_change(
+    pub(crate) async fn request_change(
         self: &Arc<Self>,
         request: &ChangeMemberRequest,
         deadline: Instant,

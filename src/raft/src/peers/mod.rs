@@ -16,7 +16,7 @@ pub(super) mod large;
 pub(super) mod learner_link;
 pub(super) mod network;
 pub(super) mod plaintext;
-mod port;
+pub(super) mod port;
 pub(super) mod progress;
 mod read_ahead;
 pub(super) mod rejected_peers;

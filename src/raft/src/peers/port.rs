@@ -21,6 +21,7 @@ use super::rejected_peers::RejectedPeers;
 use super::transport::Connection;
 use crate::descriptors;
 use crate::observe::{Counter, Metrics};
+use crate::tls::Accepted;
 use crate::tls::{HandshakeError, HandshakeLimit, PeerTls};
 
 /// The maximum number of established connections that can be queued for the server.
@@ -28,7 +29,11 @@ const QUEUE_MAX: usize = 16;
 /// The delay after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// The queue of connections that want to enrol.
+pub(crate) type Applicants = mpsc::Sender<Accepted>;
+
 struct Port {
+    applicants: Option<Applicants>,
     tls: Option<Arc<PeerTls>>,
     rejected_peers: Arc<RejectedPeers>,
     refused: Counter,
@@ -45,9 +50,11 @@ pub(super) fn incoming(
     listener: TcpListener,
     tls: Option<Arc<PeerTls>>,
     metrics: &Metrics,
+    applicants: Option<Applicants>,
 ) -> BoxStream<'static, io::Result<Connection>> {
     let (established, connections) = mpsc::channel(QUEUE_MAX);
     let port = Arc::new(Port {
+        applicants,
         tls,
         rejected_peers: Arc::new(RejectedPeers::new("peer_in", metrics)),
         refused: metrics
@@ -95,7 +102,10 @@ impl Port {
             tasks.spawn(async move {
                 match slot.hold(port.establish(stream, address)).await {
                     // Sending fails only if the node is stopping.
-                    Ok(connection) => drop(port.established.send(connection.holding(permit)).await),
+                    Ok(Some(connection)) => {
+                        drop(port.established.send(connection.holding(permit)).await)
+                    }
+                    Ok(None) => {}
                     Err(error) => {
                         port.refused
                             .inc_by(matches!(error, HandshakeError::Crowded).into());
@@ -121,21 +131,30 @@ impl Port {
         &self,
         stream: TcpStream,
         address: SocketAddr,
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<Option<Connection>, HandshakeError> {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "failed to set TCP_NODELAY; small messages to a peer may be delayed");
         }
         if let Some(tls) = &self.tls {
-            let (stream, node) = tls.accept(stream, HANDSHAKE_TIMEOUT).await?;
-            let distrusted = tls.distrusted(stream.get_ref().1);
-            return Ok(Connection::of(node, stream).until(distrusted));
+            let accepted = tls.accept_any(stream, HANDSHAKE_TIMEOUT).await?;
+            let Some(node) = accepted.node else {
+                let queued = self
+                    .applicants
+                    .as_ref()
+                    .and_then(|queue| queue.try_send(accepted).ok());
+                return queued.map(|()| None).ok_or(HandshakeError::Crowded);
+            };
+            let distrusted = tls.client_distrusted(accepted.stream.get_ref().1, node);
+            return Ok(Some(
+                Connection::of(node, accepted.stream).until(distrusted),
+            ));
         }
         // After an error, the server's first read ends the connection.
         let _ = stream.peek(&mut [0]).await;
-        Ok(plaintext::checked(
+        Ok(Some(plaintext::checked(
             stream,
             address.to_string(),
             Arc::clone(&self.rejected_peers),
-        ))
+        )))
     }
 }

@@ -21,6 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint};
 
+use super::port::Applicants;
 use super::read_ahead::ReadAhead;
 use super::{handshakes, plaintext, port};
 use crate::model::NodeId;
@@ -83,12 +84,23 @@ impl Transport {
         }
     }
 
-    /// Returns the stream of incoming peer connections.
-    pub(crate) fn incoming(self, metrics: &Metrics) -> BoxStream<'static, io::Result<Connection>> {
+    pub(crate) fn tls(&self) -> Option<Arc<PeerTls>> {
         match self {
-            Transport::Tcp(listener) => port::incoming(listener, None, metrics),
+            Transport::Tls { identity, .. } => Some(Arc::clone(identity)),
+            Transport::Tcp(_) | Transport::Custom { .. } => None,
+        }
+    }
+
+    /// Returns the stream of incoming peer connections.
+    pub(crate) fn incoming(
+        self,
+        metrics: &Metrics,
+        applicants: Option<Applicants>,
+    ) -> BoxStream<'static, io::Result<Connection>> {
+        match self {
+            Transport::Tcp(listener) => port::incoming(listener, None, metrics, applicants),
             Transport::Tls { listener, identity } => {
-                port::incoming(listener, Some(identity), metrics)
+                port::incoming(listener, Some(identity), metrics, applicants)
             }
             Transport::Custom { incoming, .. } => incoming,
         }

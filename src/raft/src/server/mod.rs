@@ -33,6 +33,7 @@ use crate::pb::peer as pb;
 use crate::pb::peer::peer_server::{Peer, PeerServer};
 use crate::pb::peer::snapshot_request::Part;
 use crate::store::{Snapshot, TypeConfig};
+use crate::upkeep::enrolment;
 
 /// The maximum number of concurrent calls on one connection.
 const STREAMS_MAX: u32 = 8192;
@@ -64,7 +65,7 @@ pub(super) async fn run(transport: Transport, shared: Arc<Shared>) {
         tokio::time::sleep(STOP_GRACE).await;
     };
     tokio::select! {
-        served = serve(transport.incoming(&shared.metrics), &shared) => if let Err(error) = served {
+        served = serve(transport.incoming(&shared.metrics, enrolment::start(&shared)), &shared) => if let Err(error) = served {
             tracing::error!(address = shared.peer_address, %error, "the peer server has stopped");
         },
         () = grace => {}
@@ -523,6 +524,19 @@ impl Peer for PeerService {
             .ok_or_else(|| refused("this node is not counting rate limits yet"))?;
         let sender = sender_of(request.header.as_ref());
         Ok(Response::new(sharing.take(sender, &request)))
+    }
+
+    async fn share_authority(
+        &self,
+        request: Request<pb::ShareAuthorityRequest>,
+    ) -> Reply<pb::ShareKeyResponse> {
+        let (request, sender) = split_request(request);
+        self.admit(request.header.as_ref(), sender)?;
+        self.shared
+            .receive_authority(request)
+            .await
+            .map_err(disk_failed)?;
+        Ok(Response::new(pb::ShareKeyResponse {}))
     }
 
     async fn share_key(

@@ -131,6 +131,20 @@ impl Backup {
         &self.state
     }
 
+    /// Returns the backup of a cluster that has stored nothing.
+    #[doc(hidden)]
+    pub fn empty() -> Backup {
+        Backup {
+            state: State::default(),
+        }
+    }
+
+    /// Applies a command before the restore.
+    #[doc(hidden)]
+    pub fn apply(&mut self, command: &Command) {
+        self.state.apply(command);
+    }
+
     /// Gives the first admin account a token, because a backup contains none. Returns the account's
     /// name, or `None` if the backup has no accounts.
     pub fn add_admin_token(&mut self, token: Token) -> Option<Name> {
@@ -215,7 +229,7 @@ fn check_unused(dir: &Path) -> Result<(), BackupError> {
     let failed = |source| PathError::of("data directory", dir)(source);
     for entry in fs::read_dir(dir).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
-        if ![LOCK, "lost+found"]
+        if ![LOCK, "lost+found", "tls"]
             .into_iter()
             .chain(LEFTOVERS)
             .any(|known| name == known)

@@ -35,6 +35,7 @@ mod recovery;
 mod replacement;
 mod runtime;
 mod samples;
+mod shelf;
 mod sidecar;
 mod snapshot;
 mod snapshot_trigger;
@@ -43,6 +44,7 @@ mod state_machine;
 mod tests;
 mod types;
 
+pub use self::shelf::BackupShelf;
 pub use self::snapshot_trigger::{Advice, SnapshotTrigger};
 pub use backup::{Backup, BackupError, write_backup};
 pub use blocking::Blocking;

@@ -309,7 +309,7 @@ async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
         refused!(only, { header: Some(header.clone()) }:
             append AppendRequest, vote VoteRequest, pre_vote VoteRequest, transfer_leader TransferLeaderRequest,
             propose ProposeRequest, change_member ChangeMemberRequest, status StatusRequest,
-            await_published AwaitPublishedRequest, share_key ShareKeyRequest,
+            await_published AwaitPublishedRequest, share_key ShareKeyRequest, share_authority ShareAuthorityRequest,
             renew_endpoints RenewEndpointsRequest, inspect InspectRequest);
         let append = pb::AppendRequest {
             header: Some(header.clone()),

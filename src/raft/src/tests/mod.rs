@@ -21,6 +21,7 @@ mod replication;
 mod secured;
 mod snapshots;
 mod strangers;
+mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -262,7 +263,7 @@ impl Cluster {
         let transport = match self.resolution {
             Some(delay) => Transport::Custom {
                 dialer: transport.dialer(&metrics).delayed(delay),
-                incoming: transport.incoming(&metrics),
+                incoming: transport.incoming(&metrics, None),
             },
             None => transport,
         };

@@ -68,6 +68,13 @@ fn of_trouble(trouble: Trouble) -> Alert {
         TroubleKind::PeerPortUnreachable => (Rule::PeerPortUnreachable, true),
         TroubleKind::WritesFailing => (Rule::WritesFailing, true),
         TroubleKind::LargePacketsLost => (Rule::LargePacketsLost, true),
+        TroubleKind::BackupFailing => (Rule::BackupFailing, false),
+        TroubleKind::RenewalFailing => (Rule::RenewalFailing, false),
+        TroubleKind::PromotionFailing => (Rule::PromotionFailing, false),
+        TroubleKind::RotationUnfinished => (Rule::RotationUnfinished, false),
+        TroubleKind::KeyNotExported => {
+            return Rule::KeyNotExported.notice(trouble.summary(), trouble.detail);
+        }
     };
     let alert = Alert {
         nodes: vec![trouble.node],

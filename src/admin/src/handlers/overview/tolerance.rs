@@ -3,7 +3,7 @@
 use super::problems::{Rule, node_list};
 use crate::api::Alert;
 use crate::model::NodeId;
-use crate::raft::{ClusterStatus, MemberStatus, Role, Trouble, TroubleKind};
+use crate::raft::{ClusterStatus, MemberStatus, Role, Trouble};
 
 /// The number of voters up to which a promotion is suggested. Further learners are likely intended.
 const SUGGESTED_VOTERS_MAX: usize = 5;
@@ -13,26 +13,18 @@ pub(super) struct Tolerance {
     has_quorum: bool,
     voter_count: usize,
     working_voter_count: usize,
-    working_learners: Vec<NodeId>,
+    pub(super) working_learners: Vec<NodeId>,
 }
 
 impl Tolerance {
     pub(super) fn of(status: &ClusterStatus, troubles: &[Trouble]) -> Tolerance {
-        let is_disabling = |trouble: &&Trouble| {
-            use TroubleKind::{DiskHung, FurtherWrites, NotReceiving, OldDisk};
-            !trouble.is_over
-                && matches!(
-                    trouble.kind,
-                    DiskHung | FurtherWrites | NotReceiving | OldDisk
-                )
-        };
         let works = |member: &&MemberStatus| {
             member.reachable
                 && member.diverged.is_none()
                 && !member.is_ephemeral()
                 && troubles
                     .iter()
-                    .filter(is_disabling)
+                    .filter(|trouble| trouble.is_disabling())
                     .all(|trouble| trouble.node != member.id)
         };
         let with_role = |role| {

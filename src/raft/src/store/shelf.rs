@@ -1,0 +1,238 @@
+//! A directory of scheduled backups. A file's name has its cluster and its position in the log.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raftgate_base::config::BackupConfig;
+use raftgate_base::durable;
+
+use super::{Backup, write_backup};
+use crate::model::State;
+use crate::secrets::rotation::unreadable;
+
+/// The space that a backup leaves free on the log's disk, plus its own size for a snapshot.
+const RESERVED_BYTES: u64 = 256 << 20;
+
+/// The scheduled backups of one cluster.
+#[derive(Debug)]
+pub struct BackupShelf {
+    /// The directory and the schedule.
+    pub config: BackupConfig,
+    /// The cluster's ID. Files of other clusters are left alone.
+    pub cluster: String,
+    /// The directory of the log, whose disk must not fill.
+    pub data_dir: PathBuf,
+    /// The IDs of the keys that would survive the loss of all nodes.
+    pub exported_keys: Vec<String>,
+}
+
+impl BackupShelf {
+    /// Stores the `state` at the log's `index`, unless the newest file is recent or has the same content.
+    /// Returns the age of a recent file, and otherwise zero. Blocks on the disk.
+    pub fn update(&self, state: &State, index: u64) -> io::Result<Duration> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.config.dir)?;
+        self.files(".backup.new")?
+            .values()
+            .try_for_each(fs::remove_file)?;
+        let state = state.clone().succeeding(&self.cluster).backup();
+        let newest = self.files(".backup")?.pop_last().and_then(|(_, path)| {
+            let is_same = has_same_content(Backup::read(&path).ok()?.state(), &state);
+            // Restarts must not push the older files out.
+            age_of(&path)
+                .filter(|age| *age < self.config.every)
+                .or(is_same.then_some(Duration::ZERO))
+        });
+        if newest.is_none() {
+            self.write(&state, index)?;
+        }
+        self.prune()?;
+        Ok(newest.unwrap_or_default())
+    }
+
+    fn files(&self, suffix: &str) -> io::Result<BTreeMap<u64, PathBuf>> {
+        let index_of = |name: &str| {
+            name.strip_prefix(&self.cluster)?
+                .strip_prefix('-')?
+                .strip_suffix(suffix)?
+                .parse()
+                .ok()
+        };
+        let mut files = BTreeMap::new();
+        for entry in fs::read_dir(&self.config.dir)? {
+            let entry = entry?;
+            files.extend(
+                entry
+                    .file_name()
+                    .to_str()
+                    .and_then(index_of)
+                    .map(|index| (index, entry.path())),
+            );
+        }
+        Ok(files)
+    }
+
+    fn write(&self, state: &State, index: u64) -> io::Result<()> {
+        let dir = &self.config.dir;
+        let room = if fs::metadata(dir)?.dev() == fs::metadata(&self.data_dir)?.dev() {
+            let disk = rustix::fs::statvfs(dir)?;
+            disk.f_bavail
+                .saturating_mul(disk.f_frsize)
+                .saturating_sub(RESERVED_BYTES)
+                / 2
+        } else {
+            u64::MAX
+        };
+        let path = dir.join(format!("{}-{index:012}.backup", self.cluster));
+        durable::replace_with(&path, durable::PRIVATE, |file, temporary| {
+            write_backup(state, BufWriter::new(Limited { file, room }))?;
+            Backup::read(temporary).map(drop).map_err(io::Error::other)
+        })
+    }
+
+    fn prune(&self) -> io::Result<()> {
+        let files = Vec::from_iter(self.files(".backup")?.into_values().rev());
+        let Some(old @ [_, ..]) = files.get(self.config.keep..) else {
+            return Ok(());
+        };
+        let opens = |path: &&PathBuf| {
+            Backup::read(path)
+                .is_ok_and(|backup| unreadable(backup.state(), &self.exported_keys).is_empty())
+        };
+        let last_resort = files.iter().find(opens);
+        old.iter()
+            .filter(|&path| Some(path) != last_resort)
+            .try_for_each(fs::remove_file)
+    }
+}
+
+/// Returns `None` for a file from the future.
+fn age_of(path: &Path) -> Option<Duration> {
+    path.metadata().ok()?.modified().ok()?.elapsed().ok()
+}
+
+/// Ignores the version of the status, which the record of each backup raises.
+fn has_same_content(old: &State, new: &State) -> bool {
+    old.revision() == new.revision()
+        && old.feature_level() == new.feature_level()
+        && old.status().under("").eq(new.status().under(""))
+        && old
+            .access()
+            .accounts_after(None)
+            .eq(new.access().accounts_after(None))
+}
+
+struct Limited<'a> {
+    file: &'a mut File,
+    room: u64,
+}
+
+impl Write for Limited<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let rest = self.room.checked_sub(bytes.len() as u64);
+        self.room = rest.ok_or_else(|| {
+            io::Error::other("the disk is nearly full, and the Raft log needs the rest")
+        })?;
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+    use crate::model::login::{KEY_ID, LoginKey};
+    use crate::model::{Command, CommandBody, StatusChanges, Stored as _, Timestamp};
+
+    fn shelf(dir: &Path) -> BackupShelf {
+        BackupShelf {
+            config: BackupConfig {
+                dir: dir.into(),
+                every: Duration::ZERO,
+                keep: 2,
+            },
+            cluster: "ours".into(),
+            data_dir: "/proc".into(),
+            exported_keys: Vec::new(),
+        }
+    }
+
+    fn store(state: &mut State, document: (String, Option<bytes::Bytes>)) {
+        let body = CommandBody::ChangeStatus(StatusChanges {
+            term: None,
+            documents: vec![document],
+        });
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: String::new(),
+            body,
+        });
+    }
+
+    /// Changes the document `key`, and returns the indexes of the files after a backup.
+    fn update(shelf: &BackupShelf, state: &mut State, key: &str, index: u64) -> Vec<u64> {
+        store(state, (key.into(), Some(index.to_string().into())));
+        shelf.update(state, index).unwrap();
+        shelf.files(".backup").unwrap().into_keys().collect()
+    }
+
+    #[test]
+    fn only_changes_are_stored_and_only_own_files_are_deleted_by_position() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut shelf = shelf(dir.path());
+        let state = &mut State::default();
+        for name in ["theirs-1.backup", "ours-copy.backup", "ours-1.backup.new"] {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
+        assert_eq!(update(&shelf, state, "a", 1), [1]);
+        assert_eq!(update(&shelf, state, "transient/a", 2), [1]);
+        shelf.config.every = Duration::from_secs(86_400);
+        assert_eq!(update(&shelf, state, "a", 3), [1], "a restart");
+        let path = |index| shelf.files(".backup").unwrap()[&index].clone();
+        File::open(path(1))
+            .unwrap()
+            .set_modified(SystemTime::now() + shelf.config.every)
+            .unwrap();
+        assert_eq!(update(&shelf, state, "a", 4), [1, 4]);
+        fs::write(path(4), "damaged").unwrap();
+        assert_eq!(update(&shelf, state, "transient/a", 5), [4, 5]);
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 4);
+    }
+
+    #[test]
+    fn the_newest_file_that_an_exported_key_opens_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut shelf = shelf(dir.path());
+        let state = &mut State::default();
+        update(&shelf, state, "a", 1);
+        let file = dir.path().join("key");
+        let id = crate::secrets::create_key_file(&file).unwrap();
+        let keyring = crate::secrets::Keyring::load(Some(&file), &[]).unwrap();
+        let location = crate::secrets::SecretLocation {
+            kind: crate::model::Kind::Policy,
+            name: &crate::model::Name::new("a").unwrap(),
+            field: "",
+        };
+        let (_, document) = LoginKey {
+            copies: vec![keyring.seal(location, "secret", None).unwrap()],
+        }
+        .put(KEY_ID);
+        store(state, ("sealed".into(), document));
+        update(&shelf, state, "a", 2);
+        update(&shelf, state, "a", 3);
+        assert_eq!(update(&shelf, state, "a", 4), [1, 3, 4]);
+        shelf.exported_keys.push(id);
+        assert_eq!(update(&shelf, state, "a", 5), [4, 5]);
+    }
+}

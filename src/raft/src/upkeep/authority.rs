@@ -1,0 +1,205 @@
+//! Spreads the CA's key among the permanent members, and follows a rotation on this node.
+//!
+//! The key travels only on connections that the sender opens to a member's recorded address, and only
+//! to a member that has `cluster.tls.ca_key`. No call fetches it.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use crate::health::troubles::{Trouble, TroubleKind};
+use crate::model::upkeep::{NewAuthority, Rotation, SoleAuthority};
+use crate::model::{NodeId, Stored as _};
+use crate::node::Node;
+use crate::pb::peer as pb;
+use crate::peers::{CallError, call};
+use crate::shared::Shared;
+use crate::tls::{FileError, Signer, SigningKey};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let work = async {
+        let throttle = crate::observe::LogThrottle::default();
+        loop {
+            if let Err(error) = shared.follow_rotation().await
+                && throttle.note((), std::time::Instant::now()).is_some()
+            {
+                tracing::error!(%error, "this node cannot follow the rotation of the CA");
+            }
+            if let Some(key) = shared.signing_key() {
+                let others = shared
+                    .permanent_members()
+                    .into_iter()
+                    .filter(|&id| id != shared.node_id());
+                // The next round repeats a failed call, and `status` names the member.
+                join_all(others.map(|id| shared.offer_authority(id, &key))).await;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    shared.stopping.run_until_cancelled(work).await;
+}
+
+impl Node {
+    /// Returns the CA with which this node signs.
+    #[doc(hidden)]
+    pub fn signing_key(&self) -> Option<Arc<SigningKey>> {
+        self.shared().signing_key()
+    }
+
+    /// Returns the permanent members that are known to lack `cluster.tls.ca_key`.
+    #[doc(hidden)]
+    pub fn members_without_signer(&self) -> Vec<NodeId> {
+        let shared = self.shared();
+        let mut members = shared.permanent_members();
+        members.retain(|&id| {
+            shared.signing_of(id).is_none()
+                && (id == shared.node_id() || shared.member_reports.report(id).is_some())
+        });
+        members
+    }
+}
+
+impl Shared {
+    pub(crate) fn signer(&self) -> Option<&Signer> {
+        self.tls.as_ref()?.signer()
+    }
+
+    pub(super) fn signing_key(&self) -> Option<Arc<SigningKey>> {
+        self.signer()?.key()
+    }
+
+    /// Returns the CA of member `id`, as it last reported it.
+    pub(crate) fn signing_of(&self, id: NodeId) -> Option<pb::Signing> {
+        if id != self.node_id() {
+            return self.member_reports.report(id)?.signing().cloned();
+        }
+        let describe = |key: Arc<SigningKey>| pb::Signing {
+            authority: Bytes::copy_from_slice(&key.id.0),
+            is_rotating: key.is_rotating(),
+        };
+        Some(self.signer()?.key().map(describe).unwrap_or_default())
+    }
+
+    /// Changes the signer's files, and uses the result for new connections.
+    pub(super) async fn change_signer<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&Signer) -> Result<T, FileError> + Send + 'static,
+    ) -> io::Result<T> {
+        let tls = self.tls.clone();
+        self.blocking
+            .run(move || {
+                let found = tls.as_ref().and_then(|tls| Some((tls, tls.signer()?)));
+                let (tls, signer) = found
+                    .ok_or_else(|| io::Error::other("this node has no `cluster.tls.ca_key`"))?;
+                let result = change(signer).map_err(io::Error::other)?;
+                tls.renew().map_err(io::Error::other)?;
+                Ok(result)
+            })
+            .await
+    }
+
+    async fn follow_rotation(&self) -> io::Result<()> {
+        let state = self.state();
+        let Some(NewAuthority { id, .. }) = NewAuthority::read(state.status(), "") else {
+            return Ok(());
+        };
+        match self.signing_key().filter(|key| key.id == id) {
+            None => {
+                self.change_signer(move |signer| signer.adopt_staged(id))
+                    .await
+            }
+            Some(key)
+                if key.is_rotating()
+                    && SoleAuthority::read(state.status(), "") == Some(SoleAuthority(id)) =>
+            {
+                self.change_signer(move |signer| signer.finish(id)).await
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Returns true if the operator has confirmed member `id` at its address for the rotation.
+    pub(super) fn is_confirmed(&self, id: NodeId) -> bool {
+        let confirmed = Rotation::read(self.state().status(), "")
+            .and_then(|mut rotation| rotation.members.remove(&id));
+        self.tiers
+            .membership()
+            .get_node(&id)
+            .is_some_and(|member| Some(&member.peer_address) == confirmed.as_ref())
+    }
+
+    async fn offer_authority(&self, id: NodeId, key: &SigningKey) -> Result<(), CallError> {
+        if key.is_rotating() || Rotation::read(self.state().status(), "").is_some() {
+            if !self.is_confirmed(id) {
+                return Ok(());
+            }
+            // A learner with an old certificate cannot deliver its status.
+            self.poll(id, CALL_TIMEOUT).await?;
+        }
+        let lacks_it = |signing: pb::Signing| {
+            signing.authority.is_empty() || (key.is_rotating() && signing.authority[..] != key.id.0)
+        };
+        if self.is_reachable(id) && self.signing_of(id).is_some_and(lacks_it) {
+            self.send_authority(id, &key.text, false).await?;
+            self.audit("send the CA's key", [id]);
+            self.poll(id, CALL_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn send_authority(
+        &self,
+        id: NodeId,
+        key: &str,
+        is_staged: bool,
+    ) -> Result<(), CallError> {
+        let request = pb::ShareAuthorityRequest {
+            header: Some(self.identity.header(id)),
+            key: key.to_owned(),
+            is_staged,
+        };
+        let mut client = self.member(id)?.bulk();
+        call(
+            self.timing.for_commit(CALL_TIMEOUT),
+            client.share_authority(request),
+        )
+        .await
+        .map(drop)
+    }
+
+    pub(crate) async fn receive_authority(
+        &self,
+        request: pb::ShareAuthorityRequest,
+    ) -> io::Result<()> {
+        self.change_signer(move |signer| {
+            if request.is_staged {
+                signer.stage(&request.key).map(drop)
+            } else {
+                signer.adopt(&request.key)
+            }
+        })
+        .await
+    }
+
+    pub(crate) fn renewal_trouble(&self) -> Option<Trouble> {
+        let signer = self.signer()?;
+        let detail = match signer.problem() {
+            Some(problem) => format!("The {problem}. The node needs a directory that it can write for the files of `cluster.tls`."),
+            None if signer.key().is_none() && self.started_at.elapsed() > self.timing.for_commit(5 * CALL_TIMEOUT) => {
+                "The file `cluster.tls.ca_key` is missing, and no member has delivered it. Copy it there, and check that the node can write to that directory.".to_owned()
+            }
+            None => return None,
+        };
+        Some(Trouble::new(
+            TroubleKind::RenewalFailing,
+            self.node_id(),
+            detail,
+        ))
+    }
+}

@@ -1,0 +1,281 @@
+//! The leader's part in replacing the CA, and then the keys that the old CA gave access to.
+//!
+//! Each step follows from the documents and the members' reports, so any leader can take the next.
+//! A majority stores the new CA's key before the log names it, so no single failure can lose it.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use crate::controller::{self, Controller, Leadership};
+use crate::health::troubles::{Trouble, TroubleKind};
+use crate::model::login::{KEY_ID, LoginKey};
+use crate::model::spec::SESSION_KEY;
+use crate::model::upkeep::{ExposedKeys, NewAuthority, Rotation, SoleAuthority};
+use crate::model::{Digest, NodeId, Stored as _};
+use crate::node::Node;
+use crate::pb::peer as pb;
+use crate::secrets::random_bytes;
+use crate::shared::Shared;
+use crate::tls::Authority;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// A step of a rotation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RotationStep {
+    /// The members receive the new CA.
+    Spreading,
+    /// All members sign with the CA that has this hash. An operator must finish the rotation.
+    Ready(Digest),
+    /// The members stop trusting the old CA.
+    Distrusting,
+    /// The cluster replaces its own keys.
+    Rekeying,
+}
+
+/// The state of an unfinished rotation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RotationProgress {
+    /// The current step.
+    pub step: RotationStep,
+    /// The members that have not completed it.
+    pub waiting: Vec<NodeId>,
+}
+
+pub(crate) async fn run(node: Node) {
+    let shared = node.shared();
+    shared
+        .stopping
+        .run_until_cancelled(controller::run(node, &Rotator(Arc::clone(&shared))))
+        .await;
+}
+
+impl Node {
+    /// Returns the state of the rotation, if one is unfinished.
+    #[doc(hidden)]
+    pub fn rotation(&self) -> Option<RotationProgress> {
+        self.shared().rotation()
+    }
+}
+
+impl Shared {
+    pub(super) fn rotation(&self) -> Option<RotationProgress> {
+        let state = self.state();
+        // `recover` keeps the files, but may lose the documents.
+        if Rotation::read(state.status(), "").is_none() && !self.signing_key()?.is_rotating() {
+            return None;
+        }
+        let mut waiting = self.permanent_members();
+        let Some(NewAuthority { id: new, .. }) = NewAuthority::read(state.status(), "") else {
+            return Some(RotationProgress {
+                step: RotationStep::Spreading,
+                waiting,
+            });
+        };
+        let is_finishing = SoleAuthority::read(state.status(), "") == Some(SoleAuthority(new));
+        let is_done = |signing: pb::Signing| {
+            signing.authority[..] == new.0 && !(is_finishing && signing.is_rotating)
+        };
+        waiting.retain(|&id| !(self.is_confirmed(id) && self.signing_of(id).is_some_and(is_done)));
+        let step = match (is_finishing, waiting.is_empty()) {
+            (false, false) => RotationStep::Spreading,
+            (false, true) => RotationStep::Ready(new),
+            (true, false) => RotationStep::Distrusting,
+            (true, true) => {
+                waiting = self.permanent_members();
+                waiting.retain(|&id| id != self.node_id() && !self.is_reachable(id));
+                RotationStep::Rekeying
+            }
+        };
+        Some(RotationProgress { step, waiting })
+    }
+
+    pub(crate) fn rotation_trouble(&self) -> Option<Trouble> {
+        self.signer()?;
+        let RotationProgress { step, waiting } = self.rotation()?;
+        let detail = match step {
+            RotationStep::Ready(_) => "The old CA is still trusted. Give clients and ephemeral nodes the new one, and run `raftgate cluster rotate --finish`.".to_owned(),
+            _ if waiting.is_empty() => "The cluster is replacing its encryption key and the keys of its cookies.".to_owned(),
+            _ => format!("It waits for {}. Start or remove each, and run `raftgate cluster rotate` again.", Vec::from_iter(waiting.iter().map(|id| format!("node {id}"))).join(" and ")),
+        };
+        Some(Trouble::new(
+            TroubleKind::RotationUnfinished,
+            self.node_id(),
+            detail,
+        ))
+    }
+}
+
+struct Rotator(Arc<Shared>);
+
+impl Controller for Rotator {
+    const NAME: &'static str = "rotation";
+
+    async fn run(&self, leader: Leadership) {
+        let mut candidate = None;
+        loop {
+            if let Err(error) = self.advance(&leader, &mut candidate).await {
+                tracing::warn!(%error, "the rotation of the CA cannot continue yet");
+                tokio::time::sleep(WRITE_TIMEOUT).await;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+impl Rotator {
+    /// Takes one step. `candidate` keeps a new CA between attempts to store it on a majority.
+    async fn advance(
+        &self,
+        leader: &Leadership,
+        candidate: &mut Option<String>,
+    ) -> Result<(), Failure> {
+        let state = self.0.state();
+        let Some(mut rotation) = Rotation::read(state.status(), "") else {
+            return Ok(());
+        };
+        if state.status().term() != leader.term() {
+            // This applies the steps of earlier leaders, and fences those leaders off.
+            leader.write_status(Vec::new(), WRITE_TIMEOUT).await?;
+        } else if NewAuthority::read(state.status(), "").is_none() {
+            let new = self.stage(candidate).await?;
+            leader
+                .write_status(vec![new.put("")], WRITE_TIMEOUT)
+                .await?;
+            self.0.audit("create a new CA", []);
+        } else {
+            *candidate = None;
+            if self
+                .0
+                .rotation()
+                .is_some_and(|progress| progress.step == RotationStep::Rekeying)
+                && self.replace_encryption_key(leader).await?
+            {
+                // If others may have the new CA's key, the next rotation begins.
+                let confirmed_count = rotation.members.len();
+                rotation.members.retain(|&id, _| self.0.is_confirmed(id));
+                let is_exposed = rotation.members.len() < confirmed_count
+                    || NewAuthority::read(state.status(), "").is_some_and(|new| new.is_inherited);
+                let documents = vec![
+                    // Its controller creates another.
+                    LoginKey::remove(KEY_ID),
+                    (
+                        SESSION_KEY.to_owned(),
+                        Some(Bytes::copy_from_slice(&random_bytes::<16>()?)),
+                    ),
+                    if is_exposed {
+                        rotation.put("")
+                    } else {
+                        Rotation::remove("")
+                    },
+                    NewAuthority::remove(""),
+                    SoleAuthority::remove(""),
+                    ExposedKeys::remove(""),
+                ];
+                leader.write_status(documents, WRITE_TIMEOUT).await?;
+                self.0.audit("finish the rotation", []);
+            }
+        }
+        Ok(())
+    }
+
+    async fn stage(&self, candidate: &mut Option<String>) -> Result<NewAuthority, Failure> {
+        let shared = &self.0;
+        let own = shared
+            .signing_key()
+            .ok_or("the leader lacks the CA's key")?;
+        if own.is_rotating() {
+            return Ok(NewAuthority {
+                id: own.id,
+                is_inherited: true,
+            });
+        }
+        let text = &*match candidate {
+            Some(text) => text,
+            None => {
+                let new = Authority::create_lasting(Some(&own.authority))?;
+                candidate.insert([new.key.as_str(), &new.certificate].concat())
+            }
+        };
+        let copy = text.clone();
+        let new = shared
+            .change_signer(move |signer| signer.stage(&copy))
+            .await?;
+        let others = shared
+            .other_voters()
+            .into_iter()
+            .filter(|&id| shared.is_confirmed(id));
+        let stored = join_all(
+            others
+                .map(|id| async move { shared.send_authority(id, text, true).await.map(|()| id) }),
+        )
+        .await;
+        if shared
+            .tiers
+            .is_quorum(|id| id == shared.node_id() || stored.contains(&Ok(id)))
+        {
+            Ok(NewAuthority {
+                id: new,
+                is_inherited: false,
+            })
+        } else {
+            Err(format!("no majority has stored the new CA: {stored:?}").into())
+        }
+    }
+
+    /// Returns true once no member seals with a key that a holder of the old CA could have received.
+    async fn replace_encryption_key(&self, leader: &Leadership) -> Result<bool, Failure> {
+        let shared = &self.0;
+        // Only the operator can replace a `secrets.key_file`.
+        let Some(keys) = shared
+            .key_sharing
+            .get()
+            .map(|sharing| Arc::clone(&sharing.keys))
+            .filter(|keys| !keys.is_configured())
+        else {
+            return Ok(true);
+        };
+        let state = shared.state();
+        let members = shared.permanent_members();
+        let own = BTreeSet::from_iter(keys.keys().into_iter().map(|key| key.id));
+        let Some(ExposedKeys(exposed)) = ExposedKeys::read(state.status(), "") else {
+            let mut reports = members
+                .iter()
+                .filter_map(|&id| shared.member_reports.report(id));
+            if reports.all(|report| report.keys.keys.iter().all(|key| own.contains(key))) {
+                leader
+                    .write_status(vec![ExposedKeys(own).put("")], WRITE_TIMEOUT)
+                    .await?;
+            }
+            return Ok(false);
+        };
+        if own == exposed {
+            shared.blocking.run(move || keys.create()).await?;
+            return Ok(false);
+        }
+        let Some(new) = keys
+            .keyring()
+            .sealing_id()
+            .filter(|key| !exposed.contains(key))
+        else {
+            return Ok(false);
+        };
+        // Its controller encrypts the old key of logins again, which would undo an earlier removal.
+        let is_login_settled = LoginKey::read(state.status(), KEY_ID)
+            .is_none_or(|key| key.copies.iter().any(|copy| copy.key_id == new));
+        Ok(is_login_settled
+            && shared
+                .key_census()
+                .not_sealing_with(&new)
+                .iter()
+                .all(|id| !members.contains(id)))
+    }
+}
