@@ -14,6 +14,7 @@
 //! | `access` | authentication, roles and scopes, the audit log |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `responder` | this node's reports for the queries of members |
+//! | `upkeep` | invitations, the goal of voters, rotations and scheduled backups |
 //! | `handlers` | one module per group of calls |
 //! | `judge` | the real effect of each revision on requests |
 //! | `impact` | the predicted effect of a change on requests |
@@ -42,6 +43,7 @@ mod protocol;
 mod responder;
 mod server;
 mod trials;
+mod upkeep;
 mod write;
 mod zones;
 
@@ -152,6 +154,10 @@ struct Shared {
     last_backup: Sender<Option<Timestamp>>,
     /// The credential and limit checks that `/v1/explain` uses.
     checks: Checks,
+    schedule: Sender<upkeep::backups::Outcome>,
+    data_dir: Option<std::path::PathBuf>,
+    shares_cluster_ca: bool,
+    certificate_lifetime: Option<std::time::Duration>,
     machine: observe::Machine,
     /// One permit per watch.
     watches: Arc<Budget>,
@@ -183,6 +189,10 @@ pub struct ServingOptions {
     pub has_restarted: bool,
     /// Whether the peer port has no TLS.
     pub lacks_peer_tls: bool,
+    /// Whether `admin.tls.client_ca` is `cluster.tls.ca`.
+    pub shares_cluster_ca: bool,
+    /// The lifetime of the certificates that the node signs for itself.
+    pub certificate_lifetime: Option<std::time::Duration>,
     /// The warnings about the node's configuration that `/v1/status` shows.
     pub warnings: Vec<String>,
     /// The data directory, whose free space `/v1/status` shows.
@@ -230,11 +240,16 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         overlaps: Overlaps::default(),
         lacks_peer_tls: options.lacks_peer_tls,
         warnings: options.warnings,
+        schedule: Sender::default(),
+        data_dir: options.data_dir.clone(),
+        shares_cluster_ca: options.shares_cluster_ca,
+        certificate_lifetime: options.certificate_lifetime,
         machine: observe::Machine::new(options.data_dir),
     });
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(judge::run(Arc::downgrade(&shared)));
         runtime.spawn(zones::run(Arc::downgrade(&shared)));
+        upkeep::start(&shared, &runtime);
         runtime.spawn(trials::controller::run(Arc::downgrade(&shared)));
         runtime.spawn(impact::guards::run(Arc::downgrade(&shared)));
         runtime.spawn(handlers::overview::keys::check_start(Arc::downgrade(

@@ -36,6 +36,7 @@ mod search;
 #[cfg(test)]
 mod tests;
 mod trials;
+mod upkeep;
 mod usage;
 mod writes;
 
@@ -65,6 +66,7 @@ pub use self::revisions::*;
 pub use self::route_path::*;
 pub use self::search::*;
 pub use self::trials::*;
+pub use self::upkeep::*;
 pub use self::usage::*;
 pub use self::writes::*;
 use crate::model::Kind;

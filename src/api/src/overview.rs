@@ -30,6 +30,10 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// The number of further voters that can fail without stopping writes. Older nodes omit it.
     pub failures_tolerated: Option<usize>,
+    /// The number of voters that the leader maintains, if it does.
+    pub voter_goal: Option<usize>,
+    /// The working learners that the leader may promote.
+    pub spares: Vec<NodeId>,
     /// The latest revision that the responding node has applied.
     pub revision: Revision,
     /// The number of resources of each kind that the client may read.
@@ -61,6 +65,9 @@ pub struct NodeStatus {
     /// The member's address, role and progress.
     #[serde(flatten)]
     pub member: Member,
+    /// The time at which the node last wrote or confirmed its scheduled backup.
+    #[schemars(extend("format" = "date-time"))]
+    pub last_backup: Option<String>,
     /// The traffic of the last 30 to 40 seconds, or null if the member did not report it.
     pub traffic: Option<Figures>,
     /// The member's use of its machine, or null if it did not report it.

@@ -249,6 +249,13 @@ impl Trail {
         self.facts().entry.resources.push(format!("Trial/{id}"));
     }
 
+    pub(crate) fn invitation(&self, id: &str) {
+        self.facts()
+            .entry
+            .resources
+            .push(format!("Invitation/{id}"));
+    }
+
     /// Records the resources of a command that is about to be proposed.
     pub(crate) fn proposal(&self, body: &CommandBody) {
         let mut facts = self.facts();

@@ -158,6 +158,13 @@ impl Callers {
         self.certificates_need_account
     }
 
+    /// Returns true if the node's file has an admin's token with this [fingerprint](Proof::fingerprint).
+    pub(crate) fn has_admin_token(&self, fingerprint: Digest) -> bool {
+        self.tokens().iter().any(|owner| {
+            owner.role == Role::Admin && owner.proof.fingerprint() == Some(fingerprint)
+        })
+    }
+
     /// Returns true if the node itself requires no credentials.
     pub(super) fn is_open(&self) -> bool {
         self.tokens().is_empty() && !self.by_certificate

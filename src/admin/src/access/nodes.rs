@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::Principal;
 use crate::Shared;
+use crate::model::upkeep::Enrolment;
 use crate::model::{NodeId, State};
 use crate::protocol::problem::Problem;
 use crate::tls::node_of;
@@ -17,7 +18,7 @@ pub(crate) struct ClientCertificate(Arc<(Vec<u8>, OnceLock<Option<ClientNode>>)>
 /// The node whose certificate a client uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ClientNode {
-    id: NodeId,
+    pub(crate) id: NodeId,
     is_own: bool,
 }
 
@@ -42,9 +43,39 @@ impl ClientCertificate {
             Some(node) if node.is_own && shared.admin.cluster.status().removed.is_some() => {
                 Err(node.refusal())
             }
+            Some(ClientNode { id, is_own: false }) if is_only_invited(shared, id) => {
+                Err(Problem::unauthorized(format!(
+                    "the certificate belongs to node {id}, which is no member"
+                )))
+            }
             node => Ok(node),
         }
     }
+}
+
+/// Refuses a certificate of the old CA during a rotation, because a removed node can forge one.
+pub(crate) fn check_authority(
+    shared: &Shared,
+    client: &Principal,
+    certificate: Option<&ClientCertificate>,
+) -> Result<(), Problem> {
+    let key = shared
+        .admin
+        .cluster
+        .node()
+        .and_then(|node| node.signing_key());
+    let is_retired = |(key, certificate): (Arc<crate::tls::SigningKey>, &ClientCertificate)| {
+        key.retires(&certificate.0.0)
+    };
+    if shared.shares_cluster_ca
+        && matches!(client.proof, super::Proof::Certificate(_))
+        && key.zip(certificate).is_some_and(is_retired)
+    {
+        return Err(Problem::forbidden(
+            "the certificate's CA is being replaced, so it cannot change members, accounts or invitations; use a token, or run the command on a node",
+        ));
+    }
+    Ok(())
 }
 
 impl ClientNode {
@@ -69,4 +100,14 @@ impl Principal {
     pub(crate) fn is_other_node(&self) -> bool {
         self.node.is_some_and(|node| !node.is_own)
     }
+}
+
+fn is_only_invited(shared: &Shared, id: NodeId) -> bool {
+    let cluster = &shared.admin.cluster;
+    Enrolment::by_node(&cluster.state()).any(|(enrolled, _)| enrolled == id)
+        && cluster
+            .status()
+            .members
+            .iter()
+            .all(|member| member.id != id)
 }

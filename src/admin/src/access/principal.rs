@@ -53,6 +53,14 @@ pub(crate) enum Proof {
 }
 
 impl Proof {
+    /// Identifies a token of the node's file, with too few bits to confirm a guess of a weak one.
+    pub(crate) fn fingerprint(&self) -> Option<Digest> {
+        match self {
+            Proof::FileToken(hash) => Some(Digest::of_parts([&hash.0[..2]])),
+            _ => None,
+        }
+    }
+
     /// Describes the proof of the client `name` without any secret, as in `token:0123456789abcdef`.
     pub(crate) fn name(&self, name: &str) -> String {
         match self {

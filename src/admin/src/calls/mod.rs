@@ -11,6 +11,7 @@ mod overview;
 mod parameters;
 mod table;
 mod trials;
+mod upkeep;
 mod usage;
 
 use std::sync::{Arc, LazyLock};

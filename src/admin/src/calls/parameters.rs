@@ -4,7 +4,11 @@ use crate::api::openapi::{Location, Parameter, Values};
 use crate::handlers::reads::PAGE_ITEMS_MAX;
 use crate::table::PUBLICATIONS_MAX;
 
-const fn path(name: &'static str, values: Values, description: &'static str) -> Parameter {
+pub(super) const fn path(
+    name: &'static str,
+    values: Values,
+    description: &'static str,
+) -> Parameter {
     Parameter {
         location: Location::Path,
         name,

@@ -30,6 +30,7 @@ pub(super) fn entries() -> Vec<Entry> {
         invalidations::entries,
         super::advice::entries,
         super::usage::entries,
+        super::upkeep::entries,
         super::trials::entries,
         overview::entries,
         access::entries,

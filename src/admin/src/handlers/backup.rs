@@ -25,7 +25,7 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::is_current;
 use crate::model::limits::ACME_LEVEL;
-use crate::model::{Command, CommandBody, StatusChanges, Stored, Timestamp};
+use crate::model::{Stored, Timestamp};
 use crate::protocol::call::Call;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
@@ -62,11 +62,13 @@ pub(crate) fn last(shared: &Shared) -> Option<Timestamp> {
     let stored = LastBackup::read(shared.admin.cluster.state().status(), "");
     stored
         .map(|backup| backup.at)
+        // A clock that has since been corrected may have written it.
+        .filter(|at| *at < now().plus_millis(60_000))
         .max(*shared.last_backup.borrow())
 }
 
 /// Records a complete backup on this node and, if this node can write, in the cluster.
-async fn record(shared: &Shared) {
+pub(crate) async fn record(shared: &Shared) {
     let at = now();
     shared.last_backup.send_replace(Some(at));
     let cluster = &shared.admin.cluster;
@@ -76,17 +78,8 @@ async fn record(shared: &Shared) {
     {
         return;
     }
-    let command = Command {
-        proposed_at: at,
-        actor: "raftgate".to_owned(),
-        body: CommandBody::ChangeStatus(StatusChanges {
-            term: None,
-            documents: vec![LastBackup { at }.put("")],
-        }),
-    };
-    if let Err(error) = cluster
-        .propose(command, Instant::now() + RECORD_TIMEOUT)
-        .await
+    if let Err(error) =
+        crate::write::write_own(shared, vec![LastBackup { at }.put("")], RECORD_TIMEOUT).await
     {
         tracing::warn!(%error, "other members may not learn the time of this backup");
     }

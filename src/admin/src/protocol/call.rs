@@ -146,6 +146,13 @@ pub(crate) async fn admit(
     if let Err(problem) = principal.check(right, request.uri().path()) {
         return problem.into_response();
     }
+    if right == Right::Administer
+        && is_write(&request)
+        && let Err(problem) =
+            crate::access::nodes::check_authority(&shared, &principal, request.extensions().get())
+    {
+        return problem.into_response();
+    }
     if is_write(&request) && shared.admin.cluster.is_ephemeral() {
         return ephemeral_refusal(&shared).into_response();
     }

@@ -318,6 +318,11 @@ impl Api {
     }
 
     fn on(callers: Callers, live: Live) -> Api {
+        Api::on_node(callers, live, None)
+    }
+
+    /// Creates the API, on a real node if one is given.
+    pub(super) fn on_node(callers: Callers, live: Live, node: Option<Arc<dyn Cluster>>) -> Api {
         let live = Arc::new(live);
         let cluster = Arc::new(FakeCluster {
             state: Mutex::default(),
@@ -332,7 +337,7 @@ impl Api {
         let audit_file = NamedTempFile::new().expect("a file");
         let audit_log = AuditLog::open(Some(audit_file.path()), metrics.audit_log_dropped.clone());
         let state = AdminState {
-            cluster: Arc::clone(&cluster) as Arc<dyn Cluster>,
+            cluster: node.unwrap_or_else(|| Arc::clone(&cluster) as _),
             live: Arc::clone(&live),
             metrics: metrics.clone(),
             endpoints: Arc::default(),

@@ -23,6 +23,7 @@ mod routes;
 mod search;
 mod secured;
 mod trials;
+mod upkeep;
 mod waiting;
 mod writes;
 

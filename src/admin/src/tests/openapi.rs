@@ -194,6 +194,16 @@ async fn every_described_response_of_every_call_occurs() {
     }
     let with_accounts = teams.api.seen.lock().unwrap().clone();
     api.seen.lock().unwrap().extend(with_accounts);
+    let of_upkeep = super::upkeep::make_each_call()
+        .await
+        .seen
+        .lock()
+        .unwrap()
+        .clone();
+    api.seen
+        .lock()
+        .unwrap()
+        .extend(of_upkeep.into_iter().filter(|(_, status)| *status < 400));
 
     let mut described = BTreeSet::new();
     for call in descriptions() {

@@ -49,6 +49,7 @@ pub(crate) struct NodeReport {
     /// The highest feature level that the node supports, unless it is too old to say.
     pub(super) feature_level_max: Option<u32>,
     pub(super) zone: Option<String>,
+    pub(crate) last_backup: Option<Timestamp>,
 }
 
 /// An endpoint that a node does not use.
@@ -102,6 +103,7 @@ impl NodeReport {
                 .into_iter()
                 .chain(crate::zones::own_warning(shared))
                 .collect(),
+            last_backup: shared.schedule.borrow().succeeded_at,
             zone: shared.admin.settings.get().zone.clone(),
             origins: shared.admin.metrics.error_origins(Instant::now()),
             lost_guards: guards::losses(shared),
@@ -174,7 +176,12 @@ fn node_problems(shared: &Shared) -> Vec<Alert> {
         ("admin", &metrics.admin_certificate_expiry),
     ] {
         let expiry = Timestamp::of_seconds(gauge.get());
-        if gauge.get() > 0 && is_near(expiry, CERTIFICATE_WARNING_DAYS) {
+        // A short certificate that the node renews in time is always near its end.
+        let is_renewed = gauge.get() == metrics.peer_certificate_expiry.get()
+            && shared.certificate_lifetime.is_some_and(|lifetime| {
+                expiry > Timestamp::of(std::time::SystemTime::now() + lifetime / 4)
+            });
+        if gauge.get() > 0 && !is_renewed && is_near(expiry, CERTIFICATE_WARNING_DAYS) {
             let phrase = expiry_phrase(expiry);
             let text = format!("The {purpose} certificate of node {id} {phrase}");
             let detail = "This is the earliest expiry in its chain, including the CA. Replace its files; the node reloads them.";

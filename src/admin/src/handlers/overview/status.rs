@@ -21,7 +21,9 @@ use crate::handlers::reads::member;
 use crate::judge::harm::Harm;
 use crate::judge::{self, Hearing};
 use crate::members::{Query, Reports};
+use crate::model::Stored as _;
 use crate::model::access::Role;
+use crate::model::upkeep::{Demoted, VoterGoal};
 use crate::model::{Kind, NodeId, Revision, Selection, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
@@ -80,7 +82,11 @@ fn status(
     let state = shared.admin.cluster.state();
     let mut problems = problems(shared, client, &cluster, &state, &reports, harms);
     let tolerance = Tolerance::of(&cluster, &shared.admin.cluster.troubles());
-    problems.extend(tolerance.notice());
+    let voter_goal = VoterGoal::read(state.status(), "").map(|goal| goal.count);
+    problems.extend(tolerance.notice().filter(|_| voter_goal.is_none()));
+    let is_spare = |id: &NodeId| {
+        voter_goal.is_some() && Demoted::read(state.status(), &id.to_string()).is_none()
+    };
     if client.role == Role::Admin {
         problems.extend(cluster_problems::of_tokens(&state));
     }
@@ -113,6 +119,7 @@ fn status(
             }),
             process: report.and_then(|(_, report)| report.process.clone()),
             stretch: report.and_then(|(_, report)| report.stretch.clone()),
+            last_backup: report.and_then(|(_, report)| report.last_backup).map(time),
             member: member(status),
         }
     };
@@ -146,6 +153,12 @@ fn status(
         node_id: cluster.node_id,
         leader: cluster.leader,
         failures_tolerated: Some(tolerance.failures()),
+        voter_goal,
+        spares: tolerance
+            .working_learners
+            .into_iter()
+            .filter(is_spare)
+            .collect(),
         revision,
         counts: shared.counts.counts(&state, &selection),
         nodes: cluster.members.into_iter().map(node).collect(),

@@ -2,12 +2,13 @@
 
 import { poll, status } from '../core/calls.js';
 import { h } from '../core/dom.js';
-import { count, counted, duration, period, rate, size } from '../core/format.js';
+import { ago, count, counted, duration, period, rate, size } from '../core/format.js';
 import { href } from '../core/place.js';
 import { badge, card, errorShare, facts, pageHeader, table } from '../parts/basics.js';
 import { icon, mark } from '../parts/icons.js';
 import { problemList } from '../parts/problems.js';
 import { loaded, partial } from '../parts/states.js';
+import { invitationCard } from './invitation.js';
 
 /** @import { Api } from '../core/api.js' */
 
@@ -29,6 +30,7 @@ export function nodeMark(node, status) {
  */
 export function nodeRole(node, status) {
   if (!node.reachable) return badge('bad', 'unreachable');
+  if (status.spares?.includes(node.id)) return badge('neutral', 'spare');
   return node.id === status.leader ? badge('accent', 'leader') : badge('neutral', node.id >= FIRST_EPHEMERAL_ID && node.id < 2 * FIRST_EPHEMERAL_ID ? 'ephemeral' : node.role);
 }
 
@@ -52,6 +54,7 @@ const members = (status) => [
     { heading: 'Lag', class: 'number wide', cell: (node) => count(node.lagEntries) },
     { heading: 'Admin address', class: 'code muted wide', cell: (node) => node.adminAddress },
     { heading: 'Peer address', class: 'code muted wide', cell: (node) => node.peerAddress },
+    { heading: 'Backup', class: 'muted', cell: (node) => (node.lastBackup ? ago(node.lastBackup) : '–') },
     { heading: 'Version', class: 'muted wide', cell: (node) => node.version },
   ]),
 ];
@@ -82,6 +85,7 @@ const details = (cluster) =>
   facts([
     ['Name', cluster.clusterName],
     ['ID', h('code', cluster.clusterId ?? 'none yet')],
+    ['Voters', status().data?.voterGoal ? `automatic, with a goal of ${status().data?.voterGoal}` : 'manual'],
     ['Feature level', cluster.featureLevel],
     ['Raft term', count(cluster.term)],
     ['Applied entries', `${count(cluster.appliedIndex)} of ${count(cluster.committedIndex)}`],
@@ -97,5 +101,6 @@ export function nodesView() {
     card({ title: 'Members', aside: data && quorumBadge(data) }, loaded(status(), members)),
     card({ title: 'Load', aside: 'A CPU of 100% is one core' }, loaded(status(), load)),
     card({ title: 'Cluster' }, loaded(poll('cluster'), details)),
+    invitationCard(),
   ];
 }

@@ -1,0 +1,163 @@
+//! `/v1/cluster/invitations`.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State as Shares};
+use axum::response::Response;
+use http::StatusCode;
+
+use super::{Documents, checked_state, duration, signing_node, write};
+use crate::handlers::invalidations::read;
+use crate::handlers::target::Segments;
+use crate::model::upkeep::Invitation;
+use crate::model::{NodeId, State, Stored as _};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::json_at;
+use crate::protocol::render::{now, time};
+use crate::tls::Ticket;
+use crate::{Shared, api};
+
+const OPEN_MAX: usize = 100;
+const ADDRESSES_MAX: usize = 3;
+const WEEK_SECONDS: u64 = 7 * 86_400;
+
+pub(crate) async fn list(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let state = checked_state(&shared, &call).await?;
+    Ok(json_at(StatusCode::OK, state.revision(), &open(&state)))
+}
+
+pub(crate) async fn create(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let api::NewInvitation {
+        expires_in,
+        replaces,
+    } = read(&shared, &call, request).await?;
+    let lifetime = duration(expires_in.as_deref(), "/expiresIn", 1..=WEEK_SECONDS)?
+        .unwrap_or(Invitation::LIFETIME);
+    let state = checked_state(&shared, &call).await?;
+    let (node, key) = signing_node(&shared)?;
+    if node.rotation().is_some() {
+        return Err(Problem::conflict(
+            "the CA is being replaced; run `raftgate cluster rotate --finish` first".to_owned(),
+        ));
+    }
+    if open(&state).items.len() >= OPEN_MAX {
+        return Err(Problem::conflict(format!(
+            "{OPEN_MAX} invitations are open; revoke one first"
+        )));
+    }
+    let mut members = node.status().members;
+    members.retain(|member| !member.is_ephemeral());
+    if let Some(id) = replaces.filter(|&id| members.iter().all(|member| member.id != id)) {
+        return Err(Problem::invalid_at(
+            "/replaces",
+            format!("node {id} is no permanent member; see `raftgate cluster status`"),
+        ));
+    }
+    let unable = node.members_without_signer();
+    members.retain(|member| member.reachable && !unable.contains(&member.id));
+    members.sort_by_key(|member| Some(member.id) == replaces);
+    let addresses = members
+        .into_iter()
+        .take(ADDRESSES_MAX)
+        .map(|member| member.peer_address)
+        .collect();
+    let ticket =
+        Ticket::new(key.id, addresses).map_err(|error| Problem::internal(error.to_string()))?;
+    let (id, hash) = Ticket::identify(&ticket.secret);
+    let author = &call.principal;
+    let file_token = author.proof.fingerprint();
+    let end = now().plus_millis(lifetime.as_secs() * 1000);
+    let invitation = Invitation {
+        hash,
+        authority: key.id,
+        expires_at: author.expires_at.map_or(end, |own| own.min(end)),
+        uses: 1,
+        replaces,
+        author: author.actor(),
+        credential: author.credential.clone(),
+        node: author
+            .node
+            .map(|node| node.id)
+            .or(file_token.map(|_| node.node_id()))
+            // Its removal must not revoke the invitation of its own successor.
+            .filter(|&id| Some(id) != replaces),
+        file_token,
+    };
+    // For a week, a refusal can still say that an invitation has expired.
+    let mut documents = removals(&state, |old| {
+        old.expires_at.plus_millis(WEEK_SECONDS * 1000) < now()
+    });
+    documents.push(invitation.put(&id));
+    call.trail.invitation(&id);
+    write(&shared, &call, documents).await?;
+    let body = api::Invitation {
+        text: Some(ticket.text()),
+        ..describe(&state, &id, invitation)
+    };
+    Ok(json_at(StatusCode::CREATED, state.revision(), &body))
+}
+
+pub(crate) async fn revoke(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments(id): Segments<String>,
+) -> Result<Response, Problem> {
+    let state = checked_state(&shared, &call).await?;
+    if Invitation::read(state.status(), &id).is_none() {
+        return Err(Problem::not_found(
+            "no invitation has this ID; see `raftgate cluster invite --list`",
+        ));
+    }
+    call.trail.invitation(&id);
+    write(&shared, &call, vec![Invitation::remove(&id)]).await?;
+    let mut remaining = open(&state);
+    remaining.items.retain(|invitation| invitation.id != id);
+    Ok(json_at(StatusCode::OK, state.revision(), &remaining))
+}
+
+/// Returns the removals of the invitations whose author's token has left this node's file.
+pub(super) fn orphaned(shared: &Shared, own: NodeId) -> Documents {
+    removals(&shared.admin.cluster.state(), |invitation| {
+        invitation.node == Some(own)
+            && invitation
+                .file_token
+                .is_some_and(|token| !shared.admin.callers.has_admin_token(token))
+    })
+}
+
+pub(super) fn removals(state: &State, is_removed: impl Fn(&Invitation) -> bool) -> Documents {
+    let removed = Invitation::all(state.status()).filter(|(_, invitation)| is_removed(invitation));
+    removed.map(|(id, _)| Invitation::remove(id)).collect()
+}
+
+fn open(state: &State) -> api::Invitations {
+    let valid = Invitation::all(state.status()).filter(|(id, invitation)| {
+        invitation.expires_at > now() && Invitation::unrevoked(state, id).is_some()
+    });
+    let described = valid.map(|(id, invitation)| describe(state, id, invitation));
+    api::Invitations {
+        items: described
+            .filter(|invitation| invitation.uses_left > 0)
+            .collect(),
+    }
+}
+
+fn describe(state: &State, id: &str, invitation: Invitation) -> api::Invitation {
+    api::Invitation {
+        id: id.to_owned(),
+        uses_left: invitation.uses_left(state, id),
+        author: invitation.author,
+        expires_at: time(invitation.expires_at),
+        replaces: invitation.replaces,
+        text: None,
+    }
+}

@@ -1,0 +1,150 @@
+//! The calls and tasks with which a cluster runs itself. The Raft node carries out what the calls store.
+
+pub(crate) mod backups;
+pub(crate) mod invitations;
+pub(crate) mod key_export;
+pub(crate) mod rotation;
+pub(crate) mod voters;
+
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+
+use crate::Shared;
+use crate::handlers::invalidations::current_state;
+use crate::model::limits::UPKEEP_LEVEL;
+use crate::model::{CommandBody, State, StatusChanges, units};
+use crate::observe::AuditEntry;
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::raft::{Event, Host, Node, TroubleKind};
+use crate::tls::SigningKey;
+use crate::write::{propose, write_own};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+type Documents = Vec<(String, Option<Bytes>)>;
+
+/// Starts the tasks of a permanent node, which end with `shared`.
+pub(crate) fn start(shared: &Arc<Shared>, runtime: &Handle) {
+    if let Some(node) = shared
+        .admin
+        .cluster
+        .node()
+        .filter(|node| !node.is_ephemeral())
+    {
+        node.set_host(Box::new(Process(Arc::downgrade(shared))));
+        runtime.spawn(backups::run(Arc::downgrade(shared), node.clone()));
+        runtime.spawn(publish(Arc::downgrade(shared), node.clone()));
+    }
+}
+
+/// Tells the cluster what only this node's files show.
+async fn publish(shared: Weak<Shared>, node: Node) {
+    while let Some(shared) = shared.upgrade() {
+        let mut documents = key_export::unrecorded(&shared).await;
+        documents.extend(invitations::orphaned(&shared, node.node_id()));
+        if !documents.is_empty()
+            && let Err(error) = write_own(&shared, documents, 5 * INTERVAL).await
+        {
+            tracing::debug!(%error, "an export or a revocation was not recorded yet");
+        }
+        drop(shared);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+#[derive(Debug)]
+struct Process(Weak<Shared>);
+
+impl Host for Process {
+    fn zone(&self) -> Option<String> {
+        self.0.upgrade()?.admin.settings.get().zone.clone()
+    }
+
+    fn troubles(&self) -> Vec<(TroubleKind, String)> {
+        let Some(shared) = self.0.upgrade() else {
+            return Vec::new();
+        };
+        let failure = shared.schedule.borrow().failure.clone();
+        let all = [
+            (TroubleKind::BackupFailing, failure),
+            (TroubleKind::KeyNotExported, key_export::notice(&shared)),
+        ];
+        all.into_iter()
+            .filter_map(|(kind, detail)| Some((kind, detail?)))
+            .collect()
+    }
+
+    fn audit(&self, event: Event) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.audit.note(AuditEntry {
+                account: event.address.is_none().then(|| "raftgate".to_owned()),
+                address: event.address,
+                call: event.action.to_owned(),
+                resources: event.subjects,
+                status: Some(if event.refusal.is_some() { 403 } else { 200 }),
+                refusal: event.refusal,
+                ..AuditEntry::default()
+            });
+        }
+    }
+}
+
+/// Returns the latest state, if the client and the feature level allow these calls.
+async fn checked_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
+    call.principal.check_unscoped("manage the members")?;
+    let state = current_state(shared, call).await?;
+    if state.feature_level() < UPKEEP_LEVEL {
+        return Err(Problem::conflict(format!(
+            "this needs feature level {UPKEEP_LEVEL}: upgrade all members, and run `raftgate cluster raise-feature-level {UPKEEP_LEVEL}`"
+        )));
+    }
+    Ok(state)
+}
+
+async fn write(shared: &Shared, call: &Call, documents: Documents) -> Result<(), Problem> {
+    propose(
+        shared,
+        call,
+        CommandBody::ChangeStatus(StatusChanges {
+            term: None,
+            documents,
+        }),
+    )
+    .await
+    .map(drop)
+}
+
+fn signing_node(shared: &Shared) -> Result<(&Node, Arc<SigningKey>), Problem> {
+    let found = shared
+        .admin
+        .cluster
+        .node()
+        .and_then(|node| Some((node, node.signing_key()?)));
+    found.ok_or_else(|| {
+        Problem::conflict(
+            "this node does not have the CA's key: set `cluster.tls.ca_key` in its file".to_owned(),
+        )
+    })
+}
+
+/// Parses an optional duration that must be within a range of `seconds`.
+fn duration(
+    text: Option<&str>,
+    path: &str,
+    seconds: RangeInclusive<u64>,
+) -> Result<Option<Duration>, Problem> {
+    let [min, max] = [seconds.start(), seconds.end()]
+        .map(|&limit| crate::model::spec::format_duration(Duration::from_secs(limit)));
+    let parse = |text| {
+        let valid = units::duration(text).filter(|duration| seconds.contains(&duration.as_secs()));
+        valid.ok_or_else(|| {
+            Problem::invalid_at(path, format!("expected a duration from {min} to {max}"))
+        })
+    };
+    text.map(parse).transpose()
+}

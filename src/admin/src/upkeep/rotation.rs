@@ -1,0 +1,140 @@
+//! `/v1/cluster/rotation`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State as Shares};
+use axum::response::Response;
+use http::StatusCode;
+use itertools::Itertools as _;
+
+use super::{checked_state, invitations, signing_node, write};
+use crate::handlers::invalidations::read;
+use crate::handlers::overview::problems::node_list;
+use crate::model::Stored as _;
+use crate::model::upkeep::{Rotation, SoleAuthority};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::json_at;
+use crate::raft::{Node, RotationStep};
+use crate::secrets::rotation::{Holder, unreadable};
+use crate::{Shared, api};
+
+pub(crate) async fn get(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let state = checked_state(&shared, &call).await?;
+    let node = shared.admin.cluster.node();
+    let progress = node.and_then(Node::rotation);
+    let stored = unreadable(&state, &[])
+        .into_iter()
+        .filter_map(|(holder, _)| match &holder {
+            Holder::Status(key) if key.starts_with(crate::model::login::LoginKey::PREFIX) => None,
+            _ => Some(holder.to_string()),
+        });
+
+    let body = api::Rotation {
+        step: match progress.as_ref().map(|progress| progress.step) {
+            None => api::RotationStep::None,
+            Some(RotationStep::Spreading) => api::RotationStep::Spreading,
+            Some(RotationStep::Ready(_)) => api::RotationStep::Ready,
+            Some(RotationStep::Distrusting | RotationStep::Rekeying) => {
+                api::RotationStep::Finishing
+            }
+        },
+        waiting_for: progress
+            .map(|progress| progress.waiting)
+            .unwrap_or_default(),
+        authority: node
+            .and_then(Node::signing_key)
+            .map(|key| key.certificate()),
+        secrets: stored.unique().collect(),
+        has_key_file: !shared.admin.live.keyring().file_ids().is_empty(),
+        has_transition: node
+            .and_then(Node::signing_key)
+            .is_none_or(|key| key.allows_link()),
+    };
+    Ok(json_at(StatusCode::OK, state.revision(), &body))
+}
+
+pub(crate) async fn begin(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let body: api::NewRotation = read(&shared, &call, request).await?;
+    let state = checked_state(&shared, &call).await?;
+    let (node, _) = signing_node(&shared)?;
+    if let unable @ [_, ..] = &node.members_without_signer()[..] {
+        return Err(Problem::conflict(format!(
+            "set `cluster.tls.ca_key` on {} first",
+            node_list(unable)
+        )));
+    }
+    let permanent = node
+        .status()
+        .members
+        .into_iter()
+        .filter(|member| !member.is_ephemeral());
+    let members = BTreeMap::from_iter(permanent.map(|member| (member.id, member.peer_address)));
+    let actual = members
+        .iter()
+        .map(|(id, address)| format!("{id}={address}"))
+        .sorted()
+        .collect_vec();
+    if body.members.iter().sorted().ne(&actual) {
+        return Err(Problem::conflict(format!(
+            "the members are {}; check them, and confirm exactly those",
+            actual.join(", ")
+        )));
+    }
+    let mut documents = invitations::removals(&state, |_| true);
+    // Members that were removed meanwhile stay listed, because they may have the new key.
+    let earlier = Rotation::read(state.status(), "")
+        .into_iter()
+        .flat_map(|rotation| rotation.members);
+    let members = earlier.chain(members).collect();
+    documents.push(Rotation { members }.put(""));
+    write(&shared, &call, documents).await?;
+    Ok(json_at(
+        StatusCode::ACCEPTED,
+        state.revision(),
+        &api::Rotation {
+            step: api::RotationStep::Spreading,
+            ..api::Rotation::default()
+        },
+    ))
+}
+
+pub(crate) async fn finish(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let state = checked_state(&shared, &call).await?;
+    let progress = signing_node(&shared)?.0.rotation();
+    let progress = progress.ok_or_else(|| {
+        Problem::conflict(
+            "no rotation is unfinished; begin one with `raftgate cluster rotate`".to_owned(),
+        )
+    })?;
+    match progress.step {
+        RotationStep::Spreading => {
+            return Err(Problem::conflict(format!(
+                "the new CA is missing on {}; start or remove those members, and run `raftgate cluster rotate` again",
+                node_list(&progress.waiting)
+            )));
+        }
+        RotationStep::Ready(id) => write(&shared, &call, vec![SoleAuthority(id).put("")]).await?,
+        RotationStep::Distrusting | RotationStep::Rekeying => {}
+    }
+    Ok(json_at(
+        StatusCode::ACCEPTED,
+        state.revision(),
+        &api::Rotation {
+            step: api::RotationStep::Finishing,
+            ..api::Rotation::default()
+        },
+    ))
+}

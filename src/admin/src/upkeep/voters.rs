@@ -1,0 +1,53 @@
+//! `PUT /v1/cluster/voters`.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State as Shares};
+use axum::response::Response;
+use http::StatusCode;
+
+use super::{checked_state, duration, write};
+use crate::handlers::invalidations::read;
+use crate::model::Stored as _;
+use crate::model::spec::format_duration;
+use crate::model::upkeep::VoterGoal;
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::json_at;
+use crate::{Shared, api};
+
+pub(crate) async fn put(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let mut body: api::VoterGoal = read(&shared, &call, request).await?;
+    let after = duration(
+        body.exchange_after.as_deref(),
+        "/exchangeAfter",
+        10..=86_400,
+    )?;
+    let state = checked_state(&shared, &call).await?;
+    let document = match body.count {
+        None if after.is_none() => VoterGoal::remove(""),
+        None => {
+            return Err(Problem::invalid_at(
+                "/exchangeAfter",
+                "applies only to a goal of 3 or 5 voters",
+            ));
+        }
+        Some(count @ (3 | 5)) => {
+            let exchange_after = after.unwrap_or(VoterGoal::default().exchange_after);
+            body.exchange_after = Some(format_duration(exchange_after));
+            VoterGoal {
+                count,
+                exchange_after,
+            }
+            .put("")
+        }
+        Some(_) => return Err(Problem::invalid_at("/count", "valid values are 3 and 5")),
+    };
+    write(&shared, &call, vec![document]).await?;
+    Ok(json_at(StatusCode::OK, state.revision(), &body))
+}
