@@ -63,6 +63,9 @@ pub(crate) fn run(
         {
             ctl::lint_files(&files, output, raftgate_admin::lint_resources)
         }
+        Command::Client(ctl::arguments::ClientCommand::Cluster(
+            ctl::arguments::AnyClusterCommand::Setup(command),
+        )) => ctl::set_up(&command, server::founding::found).map(|()| ExitCode::SUCCESS),
         Command::Client(command) => on_runtime(ctl::run(connection, command)),
         Command::Completions { shell } => {
             ctl::print_completions(shell);

@@ -27,6 +27,7 @@ mod certificates;
 mod cold_start;
 pub(crate) mod control_threads;
 mod error;
+pub(crate) mod founding;
 mod huge_pages;
 mod listener_plan;
 mod listener_resources;
@@ -192,6 +193,7 @@ impl Server {
         let node_id = certificates.node_id(&config)?;
         let bound = Bound::take(&config).await?;
         let addresses = bound.addresses()?;
+        certificates.sign().await;
         let keyring = keyring(&config)?;
         let callers = Callers::of(&config.admin)?;
         for error in config.admin.placeholder_errors() {
@@ -326,6 +328,8 @@ impl Server {
             has_console: config.admin.console,
             has_restarted,
             lacks_peer_tls: certificates.peer.is_none(),
+            shares_cluster_ca: config.shares_cluster_ca(),
+            certificate_lifetime: config.renewal.as_ref().map(|renewal| renewal.lifetime),
             warnings: config.audit_warning().into_iter().collect(),
             data_dir: Some(config.data_dir.clone()),
         };

@@ -138,7 +138,7 @@ pub struct Restored {
     revision: Revision,
     resource_count: usize,
     /// Warnings about secrets and their keys.
-    unopened: Vec<String>,
+    pub(super) unopened: Vec<String>,
     /// An admin account and its new token, if the backup has accounts.
     admin: Option<(Name, String)>,
 }
@@ -178,7 +178,7 @@ impl fmt::Display for Restored {
 
 /// The instructions printed after a single-node cluster has been created.
 const NEXT_STEP: &str = "start this node with `raftgate serve`, then start each additional node with an empty data \
-     directory and `raftgate serve --join`";
+     directory and `raftgate serve --join`, or with `raftgate cluster invite` and `join`";
 
 /// Creates a new cluster from the file `backup`. The node that `config` describes becomes its only
 /// member. `key_files` contain the encryption keys for the backup's secrets. Blocks on disk I/O.
@@ -191,6 +191,15 @@ pub(crate) fn restore(
     config: &NodeConfig,
     backup: &Path,
     key_files: &[PathBuf],
+) -> Result<Restored, RestoreError> {
+    found(config, key_files, || Ok(Backup::read(backup)?))
+}
+
+/// Creates the data directory of a cluster whose first state is the result of `read`.
+pub(super) fn found(
+    config: &NodeConfig,
+    key_files: &[PathBuf],
+    read: impl FnOnce() -> Result<Backup, RestoreError>,
 ) -> Result<Restored, RestoreError> {
     let config_error = |key, message| RestoreError::Config { key, message };
     let node_id = config.node_id.ok_or(config_error(
@@ -214,7 +223,7 @@ pub(crate) fn restore(
         config.secrets.key_file.as_deref(),
         &config.secrets.previous_key_files,
     )?);
-    let mut backup = Backup::read(backup)?;
+    let mut backup = read()?;
     let new = new_token()?;
     let lifetime = parse_lifetime(LIFETIME_DEFAULT).unwrap_or_default();
     let token = Token::new(
@@ -223,7 +232,18 @@ pub(crate) fn restore(
         Timestamp::of(SystemTime::now()),
         lifetime,
     );
-    let admin = backup.add_admin_token(token).map(|name| (name, new.text));
+    // The certificate of such a node is a credential.
+    let needs_token = config.renewal.is_none()
+        || !config.shares_cluster_ca()
+        || config
+            .admin
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.clients_need_account);
+    let admin = needs_token
+        .then(|| backup.add_admin_token(token))
+        .flatten()
+        .map(|name| (name, new.text));
     let cluster_id = backup.restore(
         &config.data_dir,
         node_id,
@@ -233,6 +253,10 @@ pub(crate) fn restore(
     )?;
     let new_key = ClusterKeys::import_for(&config.data_dir, &keys, &needed_keys(&backup))?;
     ClusterKeys::open(&config.data_dir, Arc::clone(&keyring))?;
+    if config.local.backup.is_some() {
+        let imported = Vec::from_iter(keyring.key_ids().filter(|id| Some(id) != new_key.as_ref()));
+        raftgate_base::secrets::exports::record(&config.data_dir, &imported)?;
+    }
     let table = Snapshot::with_keyring(Arc::clone(&keyring)).rebuilt(backup.state());
     let unopened = table
         .not_compiled()

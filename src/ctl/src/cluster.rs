@@ -23,6 +23,8 @@ const UNFIT_ALERTS: [&str; 4] = [
     "RaftgateFurtherWrites",
     "RaftgateOldDisk",
 ];
+const AUTHORITY_NOTE: &str = "if it came from `cluster create` or `join`, or has `cluster.tls.ca_key`, its disk can also issue any \
+     identity, including an admin's. `raftgate cluster rotate` ends that, and replaces the key";
 const REMOVAL_NOTE: &str = "that machine still has the configuration, the encryption key, all secrets and any \
      tokens in its node's file. Erase its disk, or replace the key, the secrets and those tokens";
 
@@ -64,6 +66,9 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
             out(format!("node {id} {removed}; its id will never be reused"));
             print_members(&response.members, response.leader);
             note(REMOVAL_NOTE);
+            if !crate::model::EPHEMERAL_IDS.contains(&id) {
+                note(AUTHORITY_NOTE);
+            }
         }
         ClusterCommand::RaiseFeatureLevel { level } => {
             let request = RaiseFeatureLevel { level };

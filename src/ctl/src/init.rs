@@ -131,11 +131,11 @@ pub fn announce_standalone(config: &NodeConfig) {
 }
 
 /// Quotes a path as a TOML string. JSON escapes are also valid in TOML.
-fn toml_string(path: &Path) -> String {
+pub(super) fn toml_string(path: &Path) -> String {
     json!(path.to_string_lossy()).to_string()
 }
 
-fn shell_quote(text: &str) -> String {
+pub(super) fn shell_quote(text: &str) -> String {
     let is_plain = text
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"/._-:,".contains(&byte));

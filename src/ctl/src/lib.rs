@@ -52,9 +52,11 @@ mod route;
 mod script;
 mod secret_sources;
 mod secrets;
+mod setup;
 mod show;
 mod stored;
 mod trial;
+mod upkeep;
 mod usage;
 mod verify;
 mod watch;
@@ -80,6 +82,7 @@ pub use lint::{lint_files, print_advice};
 pub use prompt::{confirm, say};
 pub use script::run as run_script;
 pub use secrets::run_secrets;
+pub use setup::set_up;
 
 use crate::api::ExplainRequest;
 use crate::model::Kind;
@@ -208,6 +211,15 @@ fn boxed_dispatch(
 
 async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
     let client = Client::new(connection)?;
+    if connection.node.is_implied && command.writes() {
+        let cluster: api::ClusterStatus = client.get("/v1/cluster").await?;
+        print::note(format!(
+            "cluster {} ({}), through node {} on this machine",
+            cluster.cluster_name,
+            print::or_dash(cluster.cluster_id),
+            cluster.node_id
+        ));
+    }
     let result = match command {
         ClientCommand::Diff(arguments) => {
             return Ok(if apply::diff(&client, arguments).await? {
@@ -284,6 +296,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         }
         ClientCommand::Dismiss { subject, resource } => match (subject.parse(), resource) {
             (Ok(revision), None) => impact::dismiss(&client, revision).await,
+            (_, None) if subject == "key-export" => upkeep::dismiss_key_notice(&client).await,
             (_, resource) => lint::dismiss(&client, subject, resource).await,
         },
         ClientCommand::Lint {
@@ -303,13 +316,18 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::Top(arguments) => overview::top::run(&client, arguments).await,
         ClientCommand::Tail(arguments) => overview::tail::run(&client, arguments).await,
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
-        ClientCommand::Cluster(command) => cluster::run(&client, &command).await,
+        ClientCommand::Cluster(command) => upkeep::run(&client, connection, command).await,
         ClientCommand::Access(command) => access::run(&client, &command).await,
         ClientCommand::Account(command) => access::account::run(&client, &command).await,
-        ClientCommand::Token(command) => access::token::run(&client, &command).await,
+        ClientCommand::Token { command, env } => {
+            access::token::run(&client, &command, env.then_some(connection)).await
+        }
         ClientCommand::Cache(command) => invalidations::purge(&client, &command).await,
         ClientCommand::Logout(arguments) => invalidations::log_out(&client, &arguments).await,
-        ClientCommand::Whoami { output } => access::whoami(&client, output).await,
+        ClientCommand::Whoami { output } => {
+            access::whoami(&client, output).await?;
+            connection.print_fingerprint()
+        }
     };
     result?;
     verify::after_write(&client, &connection.verification).await?;

@@ -34,7 +34,14 @@ pub fn run_secrets(command: &SecretsCommand) -> anyhow::Result<ExitCode> {
 }
 
 fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
-    let config = NodeConfig::load_or_standalone(node.config.as_deref(), node.overrides())?;
+    let is_unnamed = NodeConfig::is_absent(None, &node.overrides())
+        && node.data_dir.is_none()
+        && !Path::new("data").exists();
+    let path = node
+        .config
+        .clone()
+        .or_else(|| crate::setup::system_node().filter(|_| is_unnamed));
+    let config = NodeConfig::load_or_standalone(path.as_deref(), node.overrides())?;
     ensure!(
         config.data_dir.is_dir(),
         "{}: there is no such data directory; select the node with --config or --data-dir",
@@ -49,7 +56,8 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
     let configured = files
         .map(|file| ImportedKey::read(file))
         .collect::<Result<Vec<_>, _>>()?;
-    let exported = match &keys.export_with(&configured, file)?[..] {
+    let ids = keys.export_with(&configured, file)?;
+    let exported = match &ids[..] {
         [] => bail!(
             "{}: the cluster has not generated a key yet; it will do so once all members are up",
             config.data_dir.display()
@@ -57,6 +65,12 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
         [id] => format!("the key {id}"),
         ids => format!("the keys {}", ids.join(", ")),
     };
+    if let Err(error) = raftgate_base::secrets::exports::record(&config.data_dir, &ids) {
+        super::print::warning(&format!(
+            "{}: {error}; the node will not learn of this export",
+            config.data_dir.display()
+        ));
+    }
     out(format!(
         "{}: exported {exported}; store the file separately from backups, and pass it to `raftgate \
          restore --key-file`",

@@ -295,10 +295,13 @@ impl ClientCommand {
             Self::Undo { revision, options } => To::Undo { revision, options },
             Self::Watch { from, kind, output } => To::Watch { from, kind, output },
             Self::Backup { file, local } => To::Backup { file, local },
-            Self::Cluster(command) => To::Cluster(command),
+            Self::Cluster(command) => To::Cluster(internal::AnyClusterCommand::Members(command)),
             Self::Access(command) => To::Access(command),
             Self::Account(command) => To::Account(command),
-            Self::Token(command) => To::Token(command),
+            Self::Token(command) => To::Token {
+                command,
+                env: false,
+            },
             Self::Whoami { output } => To::Whoami { output },
         })
     }
@@ -353,11 +356,16 @@ pub struct Connection {
 
 impl Connection {
     pub(super) fn of(connection: &internal::Connection) -> Connection {
+        // This type has no `--node-config`. If the file is unusable, the call fails for lack of a server.
+        let connection = connection.resolved().unwrap_or_else(|error| {
+            super::fail(&error);
+            connection.clone()
+        });
         copy!(connection => Connection { server, token, ca, cert, key, timeout, message })
     }
 
     pub(super) fn internal(&self) -> internal::Connection {
-        copy!(self => internal::Connection { server, token, ca, cert, key, timeout, message; verification: Default::default(), })
+        copy!(self => internal::Connection { server, token, ca, cert, key, timeout, message; verification: Default::default(), node: Default::default(), })
     }
 }
 

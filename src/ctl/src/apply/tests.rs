@@ -92,6 +92,7 @@ pub(crate) fn client(servers: &[&str]) -> Client {
     let cert = None;
     let key = None;
     Client::new(&Connection {
+        node: Default::default(),
         verification: Default::default(),
         server,
         token,

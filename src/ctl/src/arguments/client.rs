@@ -182,7 +182,7 @@ pub enum ClientCommand {
     },
     /// Show cluster status and manage members
     #[command(subcommand)]
-    Cluster(ClusterCommand),
+    Cluster(super::AnyClusterCommand),
     /// Switch on accounts, and show their changes
     #[command(subcommand)]
     Access(AccessCommand),
@@ -190,8 +190,14 @@ pub enum ClientCommand {
     #[command(subcommand)]
     Account(AccountCommand),
     /// Create and revoke the tokens of accounts
-    #[command(subcommand)]
-    Token(TokenCommand),
+    Token {
+        /// The action
+        #[command(subcommand)]
+        command: TokenCommand,
+        /// With `create`: print all variables that another computer needs, including the CA
+        #[arg(long, global = true)]
+        env: bool,
+    },
     /// Show the name, role and scope of your credential
     Whoami {
         /// Output format
@@ -208,7 +214,7 @@ pub enum ClientCommand {
 
 impl ClientCommand {
     /// Returns true if the command can change the cluster.
-    pub(super) fn writes(&self) -> bool {
+    pub(crate) fn writes(&self) -> bool {
         !matches!(
             self,
             ClientCommand::Diff(_)
@@ -225,10 +231,15 @@ impl ClientCommand {
                 )
                 | ClientCommand::Backup { .. }
                 | ClientCommand::Whoami { .. }
-                | ClientCommand::Cluster(ClusterCommand::Status { .. })
+                | ClientCommand::Cluster(super::AnyClusterCommand::Members(
+                    ClusterCommand::Status { .. }
+                ))
                 | ClientCommand::Access(AccessCommand::History { .. })
                 | ClientCommand::Account(AccountCommand::List { .. })
-                | ClientCommand::Token(TokenCommand::List { .. })
+                | ClientCommand::Token {
+                    command: TokenCommand::List { .. },
+                    ..
+                }
         )
     }
 }
@@ -301,8 +312,16 @@ pub enum ClusterCommand {
 }
 
 /// The clap IDs of the options in [`Connection`].
-pub(super) const CONNECTION_OPTIONS: [&str; 7] =
-    ["server", "token", "timeout", "ca", "cert", "key", "message"];
+pub(super) const CONNECTION_OPTIONS: [&str; 8] = [
+    "node-config",
+    "server",
+    "token",
+    "timeout",
+    "ca",
+    "cert",
+    "key",
+    "message",
+];
 
 /// Options for connecting to a node. They may appear before or after the command name.
 #[derive(Debug, Clone, Args)]
@@ -324,7 +343,13 @@ pub struct Connection {
     #[arg(long, global = true, env = "RAFTGATE_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     /// CA certificates to trust (PEM) [default: the system trust store]
-    #[arg(long, global = true, env = "RAFTGATE_CA", value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "RAFTGATE_CA",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     pub ca: Option<PathBuf>,
     /// Client certificate (PEM)
     #[arg(long, global = true, env = "RAFTGATE_CERT", value_name = "FILE")]
@@ -341,6 +366,9 @@ pub struct Connection {
     /// The verification
     #[command(flatten)]
     pub verification: super::Verification,
+    /// The node whose own certificate is the credential
+    #[command(flatten)]
+    pub node: super::OwnNode,
 }
 
 /// Flags of `apply`.

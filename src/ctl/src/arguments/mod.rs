@@ -13,6 +13,7 @@ mod middleware;
 mod overview;
 mod reach;
 mod trial;
+mod upkeep;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -36,6 +37,7 @@ pub use self::middleware::*;
 pub use self::overview::*;
 pub use self::reach::*;
 pub use self::trial::*;
+pub use self::upkeep::*;
 use crate::config::Overrides;
 use crate::model::secret_text::HIDDEN;
 
@@ -125,20 +127,30 @@ impl Arguments {
         let matches = command
             .try_get_matches_from_mut(with_joined_duration(words))
             .map_err(without_secrets)?;
-        let arguments =
+        let mut arguments =
             Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+        let is_setup = matches!(
+            &arguments.command,
+            Command::Client(ClientCommand::Cluster(AnyClusterCommand::Setup(_)))
+        );
         let describes_resource =
             matches!(&arguments.command, Command::Describe(describe) if describe.name.is_some());
         if let Some(name) = matches
             .subcommand_name()
             .filter(|name| !ClientCommand::has_subcommand(name) && !describes_resource)
+            .or(is_setup.then_some("cluster create` or `cluster join"))
             && let Some(option) = CONNECTION_OPTIONS
                 .iter()
                 .find(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
         {
             // Values from the environment are ignored, because they are meant for other commands.
+            let hint = if *option == "node-config" && !is_setup {
+                "; name the file with --config"
+            } else {
+                ""
+            };
             let message = format!(
-                "--{option} cannot be used with `{name}`, which does not connect to a node"
+                "--{option} cannot be used with `{name}`, which does not connect to a node{hint}"
             );
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
@@ -162,6 +174,18 @@ impl Arguments {
             let message = "--message cannot be used with a command that changes nothing";
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
+        if let Command::Client(ClientCommand::Token {
+            command: action,
+            env: true,
+        }) = &arguments.command
+            && !matches!(action, TokenCommand::Create { .. })
+        {
+            return Err(command.error(
+                ErrorKind::ArgumentConflict,
+                "--env can only be used with `token create`",
+            ));
+        }
+        arguments.connection.choose_node(&matches);
         Ok(arguments)
     }
 }

@@ -8,6 +8,7 @@
 //! requests a [`Value`] instead, which keeps the fields that this version does not know.
 
 mod download;
+mod own_node;
 mod problem;
 #[cfg(test)]
 mod tests;
@@ -167,6 +168,7 @@ enum Attempt {
 impl Client {
     /// Creates a client for the servers of `connection`.
     pub(super) fn new(connection: &Connection) -> anyhow::Result<Client> {
+        let connection = &connection.resolved()?;
         let http = builder(&files(connection)?)?
             .connect_timeout(Duration::from_secs(2))
             .tcp_keepalive(Duration::from_secs(15))

@@ -11,6 +11,7 @@ fn connection(server: Vec<String>) -> Connection {
     let cert = None;
     let key = None;
     Connection {
+        node: Default::default(),
         verification: Default::default(),
         server,
         token: Some("secret".to_owned()),

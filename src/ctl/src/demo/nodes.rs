@@ -63,6 +63,7 @@ impl Node {
         let cert = None;
         let key = None;
         let connection = Connection {
+            node: Default::default(),
             verification: Default::default(),
             server,
             token,

@@ -70,6 +70,17 @@ fn print(status: &Status) {
             ));
         }
     }
+    if let Some(goal) = status.voter_goal {
+        let spares = status
+            .spares
+            .iter()
+            .map(|id| format!("node {id}"))
+            .pad_using(1, |_| "none".to_owned())
+            .join(", ");
+        out(format!(
+            "voters: automatic, with a goal of {goal}; spares: {spares}"
+        ));
+    }
     let counts = status.counts.iter().filter(|(_, count)| **count > 0);
     let counts = counts
         .map(|(kind, count)| format!("{kind} {count}"))

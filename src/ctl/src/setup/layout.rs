@@ -1,0 +1,108 @@
+//! The paths of a node, and the checks that no other node uses them.
+
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+
+use super::service;
+use crate::arguments::MachineArguments;
+use crate::certs::{KEY_MODE, PUBLIC_MODE, write};
+
+/// The first line of a file that these commands have written.
+pub(super) const MARK: &str =
+    "# Written by `raftgate cluster create` or `join`. The command line recognises this line.";
+const SYSTEM_FILE: &str = "/etc/raftgate/node.toml";
+const PACKAGED_FILE: &str = include_str!("../../../../cluster/debian/node.toml");
+
+/// Returns the file of the system's node, if `create` or `join` has written it.
+pub(crate) fn system_node() -> Option<PathBuf> {
+    fs::read_to_string(SYSTEM_FILE)
+        .is_ok_and(|text| text.contains(MARK))
+        .then(|| SYSTEM_FILE.into())
+}
+
+pub(super) struct Layout {
+    pub(super) config: PathBuf,
+    pub(super) data: PathBuf,
+    pub(super) backups: PathBuf,
+    /// The text of a file that an earlier run has written, with the operator's edits.
+    pub(super) earlier: Option<String>,
+}
+
+impl Layout {
+    pub(super) fn checked(machine: &MachineArguments) -> anyhow::Result<Layout> {
+        let [config, data, backups] = if machine.service {
+            service::check()?;
+            [
+                SYSTEM_FILE,
+                "/var/lib/raftgate",
+                "/var/lib/raftgate-backups",
+            ]
+            .map(PathBuf::from)
+        } else {
+            let dir = std::path::absolute(&machine.dir)?;
+            ["node.toml", "data", "backups"].map(|name| dir.join(name))
+        };
+        let earlier = match fs::read_to_string(&config) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            text => Some(text.with_context(|| config.display().to_string())?)
+                .filter(|text| text != PACKAGED_FILE),
+        };
+        let layout = Layout {
+            config,
+            data,
+            backups,
+            earlier,
+        };
+        let other = |path: &Path| {
+            format!(
+                "{} belongs to another node, so nothing was changed; move it away, or choose another --dir",
+                path.display()
+            )
+        };
+        ensure!(
+            layout
+                .earlier
+                .as_ref()
+                .is_none_or(|text| text.contains(MARK)),
+            other(&layout.config)
+        );
+        // A refused `join` leaves only its key.
+        let mut entries = fs::read_dir(&layout.data).into_iter().flatten().flatten();
+        let is_unused = entries
+            .all(|entry| entry.file_name() == "tls" || entry.file_name() == "lost+found")
+            && !layout.tls("ca-key.pem").exists();
+        ensure!(layout.earlier.is_some() || is_unused, other(&layout.data));
+        Ok(layout)
+    }
+
+    /// Returns true if the data directory belongs to a member.
+    pub(super) fn has_node(&self) -> bool {
+        self.data.join("identity").exists()
+    }
+
+    pub(super) fn tls(&self, name: &str) -> PathBuf {
+        self.data.join("tls").join(name)
+    }
+
+    pub(super) fn write_tls(&self, files: &[(&str, &str)]) -> anyhow::Result<()> {
+        let dir = self.tls("");
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&dir)
+            .with_context(|| dir.display().to_string())?;
+        for (name, text) in files {
+            let mode = if name.ends_with("-key.pem") {
+                KEY_MODE
+            } else {
+                PUBLIC_MODE
+            };
+            write(&self.tls(name), text.as_bytes(), mode)?;
+        }
+        Ok(())
+    }
+}
