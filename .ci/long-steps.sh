@@ -115,12 +115,13 @@ step_verdict-seeds() {
 
 step_outcome-seeds() { seeds OUTCOME_SEEDS=0..1000 proxy tests::outcomes; }
 step_link-seeds() { seeds LINK_SEEDS=0..200 raft random_links; }
+step_voter-seeds() { seeds VOTER_SEEDS=0..100 raft random_partitions; }
 step_acme-seeds() { seeds ACME_SEEDS=0..200 controllers acme; }
 
 step_processes() {
     after build-tests
     check "${slow_processes[@]}" balancer:: impact:: overview::
-    check "${slow_processes[@]}" trials::bad_changes_harm_few
+    check "${slow_processes[@]}" trials::bad_changes_harm_few upkeep::
     check env RAFTGATE_FLOOD_ROUNDS=5 "${slow_processes[@]}" floods::
 }
 
@@ -218,6 +219,7 @@ step_packages() {
     needs dpkg-dev compose kubernetes debootstrap systemd-container acme
     check tests/packages/installed.sh "$PROGRAM"
     check tests/packages/manifests.sh "$PROGRAM"
+    check tests/packages/service.sh "$PROGRAM"
     check tests/packages/debian.sh "$PROGRAM" target/format-1/bin/raftgate
 }
 

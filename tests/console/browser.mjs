@@ -50,6 +50,7 @@ export class Console {
     if (process.env.CONSOLE_SOURCES) await serveSources(page);
     const view = Object.assign(new Console(), { page, address });
     await view.look(width, scheme);
+    if (address.startsWith('https:')) await (await page.createCDPSession()).send('Security.setIgnoreCertificateErrors', { ignore: true });
     await page.goto(`${address}/`);
     return view;
   }

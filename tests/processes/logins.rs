@@ -20,7 +20,7 @@ struct Site {
 }
 
 /// Returns the cookies that a response sets, as the value of `Cookie`.
-fn cookies(response: &Response) -> String {
+pub(crate) fn cookies(response: &Response) -> String {
     let all = response.headers().get_all("set-cookie").iter();
     let pairs = all.map(|it| it.to_str().unwrap().split(';').next().unwrap());
     Vec::from_iter(pairs.filter(|it| !it.ends_with('='))).join("; ")

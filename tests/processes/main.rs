@@ -75,6 +75,7 @@ mod targets;
 mod teams;
 mod traps;
 mod trials;
+mod upkeep;
 mod uploads;
 mod verify;
 mod versions;

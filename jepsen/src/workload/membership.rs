@@ -44,10 +44,24 @@ pub(crate) async fn refusal(cluster: &Cluster) -> Option<String> {
 /// A membership change that the operator makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    Grow { spare: u32 },
-    Shrink { member: u32 },
-    Replace { member: u32, spare: u32 },
-    DemoteAndPromote { member: u32 },
+    Grow {
+        spare: u32,
+    },
+    Shrink {
+        member: u32,
+    },
+    Replace {
+        member: u32,
+        spare: u32,
+    },
+    DemoteAndPromote {
+        member: u32,
+    },
+    /// Kills a voter, and removes it once the cluster itself has given its place to the spare.
+    Exchange {
+        member: u32,
+        spare: u32,
+    },
 }
 
 impl Change {
@@ -55,13 +69,18 @@ impl Change {
         match self {
             Change::Grow { spare } => vec![spare],
             Change::Shrink { member } | Change::DemoteAndPromote { member } => vec![member],
-            Change::Replace { member, spare } => vec![member, spare],
+            Change::Replace { member, spare } | Change::Exchange { member, spare } => {
+                vec![member, spare]
+            }
         }
     }
 
     fn words(self) -> String {
         match self {
             Change::Grow { spare } => format!("add node {spare}"),
+            Change::Exchange { member, spare } => {
+                format!("let the cluster exchange node {member} for node {spare}")
+            }
             Change::Shrink { member } => format!("remove node {member}"),
             Change::Replace { member, spare } => format!("replace node {member} with node {spare}"),
             Change::DemoteAndPromote { member } => {
@@ -73,7 +92,9 @@ impl Change {
     /// Returns the node that the change removes, if any.
     fn leaves(self) -> Option<u32> {
         match self {
-            Change::Shrink { member } | Change::Replace { member, .. } => Some(member),
+            Change::Shrink { member }
+            | Change::Replace { member, .. }
+            | Change::Exchange { member, .. } => Some(member),
             Change::Grow { .. } | Change::DemoteAndPromote { .. } => None,
         }
     }
@@ -95,7 +116,10 @@ pub(super) async fn run(context: TestContext) {
         let Ok(_claim) = context.cluster.claims.take(&change.nodes()) else {
             continue;
         };
-        if matches!(change, Change::Grow { .. } | Change::Replace { .. }) {
+        if matches!(
+            change,
+            Change::Grow { .. } | Change::Replace { .. } | Change::Exchange { .. }
+        ) {
             spares.pop();
         }
         process = play(&context, process, change).await;
@@ -108,7 +132,8 @@ fn choose(choice: &mut Choice, members: &[u32], spare: Option<u32>) -> Change {
     let turn = choice.key(4);
     match (spare, turn) {
         (Some(spare), 0) => Change::Grow { spare },
-        (Some(spare), 1 | 2) => Change::Replace { member, spare },
+        (Some(spare), 1) => Change::Replace { member, spare },
+        (Some(spare), 2) => Change::Exchange { member, spare },
         _ if may_shrink && turn < 3 => Change::Shrink { member },
         _ => Change::DemoteAndPromote { member },
     }
@@ -138,6 +163,7 @@ async fn play(context: &TestContext, process: Process, change: Change) -> Proces
 async fn make(cluster: &Cluster, change: Change) -> Result<(), String> {
     match change {
         Change::Grow { spare } => join(cluster, spare).await,
+        Change::Exchange { member, spare } => exchange(cluster, member, spare).await,
         Change::Shrink { member } => remove(cluster, member).await,
         Change::Replace { member, spare } => {
             join(cluster, spare).await?;
@@ -152,6 +178,49 @@ async fn make(cluster: &Cluster, change: Change) -> Result<(), String> {
 
 /// Starts a spare node, waits until it has joined as a learner, and promotes it.
 async fn join(cluster: &Cluster, spare: u32) -> Result<(), String> {
+    start_learner(cluster, spare).await?;
+    set_role(cluster, spare, "voter").await
+}
+
+/// Switches the automatic voters on for the rest of the test, and lets them replace `member`.
+async fn exchange(cluster: &Cluster, member: u32, spare: u32) -> Result<(), String> {
+    let goal = json!({"count": MEMBERS_MIN, "exchangeAfter": "10s"});
+    let is_set = wait_for(CHANGE_TIMEOUT, || async {
+        let response = cluster
+            .call(
+                cluster.leader().await?,
+                Method::PUT,
+                "/v1/cluster/voters",
+                &goal,
+            )
+            .await;
+        response
+            .ok()
+            .filter(|(_, body)| body["count"] == MEMBERS_MIN)
+    });
+    is_set.await.ok_or("the goal was not accepted")?;
+    start_learner(cluster, spare).await?;
+    cluster.set_member(member, false);
+    tokio::time::sleep(DRAIN_TIME).await;
+    cluster
+        .node(member)
+        .kill()
+        .await
+        .map_err(|error| format!("{error:#}"))?;
+    let is_exchanged = wait_for(CHANGE_TIMEOUT, || async {
+        (role(cluster, member).await?? == "learner").then_some(())
+    })
+    .await;
+    // Faults can keep each leader from counting to the end.
+    set_role(cluster, spare, "voter").await?;
+    change_until(cluster, Method::DELETE, member, &Json::Null, |role| {
+        role.is_none()
+    })
+    .await?;
+    is_exchanged.ok_or_else(|| format!("node {member} was not exchanged within {CHANGE_TIMEOUT:?}"))
+}
+
+async fn start_learner(cluster: &Cluster, spare: u32) -> Result<(), String> {
     let through = cluster
         .members()
         .first()
@@ -171,7 +240,7 @@ async fn join(cluster: &Cluster, spare: u32) -> Result<(), String> {
     learns.ok_or_else(|| {
         format!("node {spare} did not become a learner within {CHANGE_TIMEOUT:?}")
     })?;
-    set_role(cluster, spare, "voter").await
+    Ok(())
 }
 
 async fn set_role(cluster: &Cluster, id: u32, wanted: &str) -> Result<(), String> {

@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# `cluster create --service` and `join --service` under systemd: machines 1 and 3 have only the program, and machine 2 the package.
+# Needs root, debootstrap, systemd-container, iproute2 and python3.
+# Usage: tests/packages/service.sh PROGRAM
+set -Eeuo pipefail
+new=$(realpath "$1")
+# shellcheck source=tests/packages/machines.sh
+. "$(dirname "$0")/machines.sh"
+install --strip "$new" bare/root/raftgate
+boot_machines
+on 2 dpkg -i /root/new.deb >/dev/null
+invitation_in() { grep -o 'rgi_[^ ]*'; }
+page() { outside curl -fsS --noproxy '*' -o /dev/null --cacert site/ca.pem --resolve "shop.test:443:10.79.0.$1" https://shop.test/; }
+
+SECONDS=0
+invitation=$(on 1 /root/raftgate cluster create --host 10.79.0.1 --service | invitation_in)
+on 2 raftgate cluster join "$invitation" --service
+prints 'survives one failure' on 3 /root/raftgate cluster join "$invitation" --service
+echo "three voters in $SECONDS s"
+"$new" certs ca --dir site >/dev/null
+"$new" certs node 1 --dir site --host shop.test >/dev/null
+cp -R site machine3/root
+prints 'through node 3' on 3 raftgate route set shop --to 10.79.0.254:9001
+on 3 raftgate certificate set shop --cert /root/site/node1.pem --key /root/site/node1-key.pem --wait
+for id in 1 2 3; do page "$id"; done
+is 'root 755' on 1 stat -c '%U %a' /usr/local/bin/raftgate
+prints 'already set up' on 2 raftgate cluster join "$invitation" --service
+prints 'no server responded' on 2 env RAFTGATE_SERVER=127.0.0.1:1 raftgate status
+on 2 systemctl reload raftgate
+
+# A lost disk, and a rotation within the unit's restrictions.
+on 3 sh -ec 'systemctl stop raftgate; rm -r /var/lib/raftgate'
+invitation=$(on 1 raftgate cluster invite --replace 3 | invitation_in)
+prints 'survives one failure' on 3 raftgate cluster join "$invitation" --service
+page 3
+on 2 sh -ec 'raftgate cluster rotate --yes; raftgate cluster rotate --finish --yes'
+on 3 raftgate secrets export /root/gate.key
+within 20 prints 'no problems' on 1 raftgate status
+
+# All machines are lost. Machine 3 takes its next backup now.
+on 3 sh -ec 'rm /var/lib/raftgate-backups/*; systemctl restart raftgate'
+within 20 on 3 sh -c 'cp /var/lib/raftgate-backups/*.backup /root/gate.backup'
+for id in 1 2 3; do on "$id" sh -ec 'systemctl stop raftgate; rm -r /var/lib/raftgate /etc/raftgate'; done
+invitation=$(on 3 raftgate cluster create --host 10.79.0.3 --from /root/gate.backup --key-file /root/gate.key --service | invitation_in)
+on 1 raftgate cluster join "$invitation" --service & first=$!
+on 2 raftgate cluster join "$invitation" --service
+wait "$first"
+for id in 1 2 3; do within 10 page "$id"; done
+echo "restored"

@@ -1,0 +1,75 @@
+//! Tests scheduled backups, and the return from one.
+
+use super::*;
+use crate::secrets::new_certificate;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scheduled_backup_and_the_exported_key_restore_a_lost_cluster() {
+    let (mut machines, _) = Machines::create().await;
+    let dir = machines.0.nodes[0].dir.join("backups");
+    fs::write(&dir, "in the way").unwrap();
+    let backend = Backend::start("in").await;
+    machines
+        .wait_for(0, "status", |text| text.contains("has not been exported"))
+        .await;
+    machines.add_route(0, &backend).await;
+    let certificate = new_certificate("shop.test").spec;
+    machines
+        .apply(0, "Certificate", "shop", certificate.clone())
+        .await;
+    machines
+        .wait_for(0, "status", |text| text.contains("backups of node 1 fail"))
+        .await;
+    fs::remove_file(&dir).unwrap();
+    machines.edit(0, "[backup]", "[backup]\nevery = \"1s\"");
+    machines.0.nodes[0].signal(rustix::process::Signal::HUP);
+    let key = machines.0.path().join("key").display().to_string();
+    raftgate(&format!(
+        "secrets export {key} --data-dir {}",
+        machines.0.nodes[0].data_dir().display()
+    ))
+    .await
+    .unwrap();
+    machines
+        .wait_for(0, "status", |text| {
+            text.contains("last backup") && text.contains("no problems")
+        })
+        .await;
+    machines.0.nodes[0].kill();
+
+    let backup = files_below(&dir).into_iter().min().unwrap();
+    let said = machines
+        .set_up(
+            1,
+            &format!("create --from {} --key-file {key}", backup.display()),
+        )
+        .await
+        .unwrap();
+    machines.start(1).await;
+    machines.join(2, &invitation_in(&said)).await.unwrap();
+    machines.edit(2, "hide_names", "tls");
+    machines.start(2).await;
+    let ca = machines.0.path().join("shop.pem");
+    fs::write(&ca, certificate["certificate"].as_str().unwrap()).unwrap();
+    let files = raftgate::tls::ClientFiles {
+        ca: Some(ca),
+        ..Default::default()
+    };
+    let client = crate::certificates::builder(&files)
+        .resolve("shop.test", (machines.0.host(3) + ":8081").parse().unwrap())
+        .build()
+        .unwrap();
+    eventually("HTTPS", || async {
+        client
+            .get("https://shop.test:8081/")
+            .send()
+            .await
+            .ok()?
+            .error_for_status()
+            .ok()
+    })
+    .await;
+    machines
+        .wait_for(2, "status", |text| !text.contains("exported"))
+        .await;
+}

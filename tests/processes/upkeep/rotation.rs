@@ -1,0 +1,262 @@
+//! Tests that a rotation makes a removed node's disk worthless.
+
+use std::time::Duration;
+
+use raftgate_base::tls::{PeerFiles, PeerTls};
+
+use super::*;
+use crate::logins::cookies;
+use crate::secrets::new_certificate;
+
+type Moment<'a> = &'a dyn Fn() -> bool;
+
+impl Machines {
+    /// Issues a certificate for node 1 with the CA's key of machine `index`, and returns its files.
+    async fn forge(&self, index: usize) -> [PathBuf; 2] {
+        let dir = self.0.path().join("stolen");
+        raftgate_testing::files::copy_directory(&self.tls(index, ""), &dir);
+        raftgate(&format!(
+            "certs node 1 --host a.test --dir {}",
+            dir.display()
+        ))
+        .await
+        .unwrap();
+        ["node1.pem", "node1-key.pem"].map(|name| dir.join(name))
+    }
+
+    async fn opens_peer_port(&self, index: usize, [cert, key]: [PathBuf; 2]) -> bool {
+        let tls = PeerTls::load(
+            PeerFiles {
+                ca: self.tls(index, "ca.pem"),
+                cert,
+                key,
+            },
+            "raftgate",
+        )
+        .unwrap();
+        let host = &self.0.nodes[index].host;
+        let stream = tokio::net::TcpStream::connect((host.as_str(), 7081))
+            .await
+            .unwrap();
+        tls.connect(stream, host, None, Duration::from_secs(30))
+            .await
+            .is_ok()
+    }
+
+    async fn visit(&self, path: &str, cookie: &str) -> reqwest::Response {
+        let browser = crate::certificates::builder(&Default::default())
+            .redirect(reqwest::redirect::Policy::none())
+            .build()
+            .unwrap();
+        browser
+            .get(self.0.nodes[0].proxy(path))
+            .header("host", "localhost")
+            .header("accept", "text/html")
+            .header("cookie", cookie)
+            .send()
+            .await
+            .unwrap()
+    }
+
+    /// Returns the cookies of a new session, once logins work.
+    async fn log_in(&self) -> String {
+        eventually("a login", || async {
+            let start = self.visit("/", "").await;
+            let location =
+                reqwest::Url::parse(start.headers().get("location")?.to_str().unwrap()).unwrap();
+            let query = std::collections::BTreeMap::from_iter(location.query_pairs());
+            let callback = format!(
+                "/.raftgate/callback?state={}&code=ada.{}",
+                query["state"], query["nonce"]
+            );
+            let session = cookies(&self.visit(&callback, &cookies(&start)).await);
+            (self.visit("/", &session).await.status() == 200).then_some(session)
+        })
+        .await
+    }
+
+    /// Kills the leader, and starts it again.
+    async fn crash_leader(&mut self) {
+        for index in 0..3 {
+            let view = self.view(index).await;
+            if view["leader"] == view["nodeId"] {
+                self.0.nodes[index].kill();
+                return self.start(index).await;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_finished_rotation_locks_a_removed_node_out() {
+    let (mut machines, invitation) = Machines::create().await;
+    machines.on(0, "cluster voters manual").await.unwrap();
+    for index in [1, 2] {
+        machines.join(index, &invitation).await.unwrap();
+        machines.start(index).await;
+    }
+    machines
+        .wait_for(2, "status", |text| text.contains("has not been exported"))
+        .await;
+    machines.on(0, "dismiss key-export").await.unwrap();
+    machines
+        .wait_for(0, "status", |text| !text.contains("has not been exported"))
+        .await;
+    machines.on(0, "cluster remove 3 --yes").await.unwrap();
+    let forged = machines.forge(2).await;
+    let stolen = format!(
+        "--cert {} --key {}",
+        forged[0].display(),
+        forged[1].display()
+    );
+    let planted = machines.invite(&stolen).await;
+    assert!(machines.opens_peer_port(0, forged.clone()).await);
+    assert_refused(machines.on(0, "cluster rotate").await, "not confirmed");
+    let provider = crate::harness::Provider::start().await;
+    let backend = Backend::start("in").await;
+    machines.add_route(0, &backend).await;
+    machines.apply(0, "Policy", "staff", serde_json::json!({"listeners": ["*"], "authentication": {"oidc": {"issuer": provider.issuer(), "clientId": "wiki"}}})).await;
+    let session = machines.log_in().await;
+
+    machines.on(0, "cluster rotate --yes").await.unwrap();
+    machines
+        .wait_for(1, "status", |text| text.contains("rotate --finish"))
+        .await;
+    let old_ca = machines.tls(2, "ca.pem");
+    machines
+        .on(0, &format!("get routes {stolen} --ca {}", old_ca.display()))
+        .await
+        .unwrap();
+    for command in ["token create admin", "cluster promote 2", "cluster invite"] {
+        assert_refused(
+            machines.on(1, &format!("{command} {stolen}")).await,
+            "CA is being replaced, so",
+        );
+    }
+    assert!(!machines.opens_peer_port(0, forged.clone()).await);
+    assert_refused(machines.join(3, &planted).await, "older than a rotation");
+
+    machines
+        .on(1, "cluster rotate --finish --yes")
+        .await
+        .unwrap();
+    eventually("the session has ended", || async {
+        (machines.visit("/", &session).await.status() == 302).then_some(())
+    })
+    .await;
+    machines.log_in().await;
+    for index in [0, 1] {
+        assert!(!machines.opens_peer_port(index, forged.clone()).await);
+        assert_refused(
+            machines.on(index, &format!("get routes {stolen}")).await,
+            "no server responded",
+        );
+    }
+    machines
+        .wait_for(0, "status", |text| text.contains("has not been exported"))
+        .await;
+    machines
+        .apply(1, "Certificate", "new", new_certificate("a.test").spec)
+        .await;
+    let backup = machines.0.path().join("backup");
+    machines
+        .on(0, &format!("backup {}", backup.display()))
+        .await
+        .unwrap();
+    let backup = raftgate_raft::store::Backup::read(&backup).unwrap();
+    let known = raftgate_base::secrets::ClusterKeys::open(
+        &machines.0.nodes[2].data_dir(),
+        Default::default(),
+    )
+    .unwrap();
+    let known = Vec::from_iter(known.keys().into_iter().map(|key| key.id));
+    let unreadable = raftgate_base::secrets::rotation::unreadable(backup.state(), &known);
+    assert!(
+        unreadable
+            .iter()
+            .any(|(holder, _)| holder.to_string().contains("new"))
+    );
+    machines.join(3, &machines.invite("").await).await.unwrap();
+    machines.start(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
+async fn a_rotation_outlasts_the_leaders_death_at_each_step() {
+    let mut machines = Machines::three().await;
+    machines.wait_voters(&[0, 1, 2]).await;
+    let forged = machines.forge(0).await;
+    let dirs = Vec::from_iter(machines.0.nodes[..3].iter().map(|node| node.data_dir()));
+    let any_has = |file: &str, word: &str, count: usize| {
+        dirs.iter().any(|dir| {
+            fs::read_to_string(dir.join(file))
+                .unwrap()
+                .matches(word)
+                .count()
+                == count
+        })
+    };
+    let is_staged = || {
+        dirs.iter()
+            .any(|dir| dir.join("tls/ca-key.pem.next").exists())
+    };
+    let steps: [(&str, [Moment<'_>; 2]); 2] = [
+        (
+            "cluster rotate --yes",
+            [&is_staged, &|| any_has("tls/ca.pem", "BEGIN", 2)],
+        ),
+        (
+            "cluster rotate --finish --yes",
+            [&|| any_has("tls/ca.pem", "BEGIN", 1), &|| {
+                !any_has("cluster-keys.json", "generation", 1)
+            }],
+        ),
+    ];
+    for (command, moments) in steps {
+        // The command may lose its node, so only the cluster's state is checked.
+        let line = format!(
+            "{command} --node-config {}",
+            machines.0.nodes[2].config_file().display()
+        );
+        let running = tokio::spawn(async move { raftgate(&line).await });
+        for has_come in moments {
+            raftgate_testing::wait::until("the next step", has_come).await;
+            machines.crash_leader().await;
+        }
+        let _ = running.await.unwrap();
+        machines
+            .wait_for(2, "status", |text| {
+                text.contains("rotate --finish") || !text.contains("rotation")
+            })
+            .await;
+    }
+    for index in 0..3 {
+        machines.wait_for(index, "status --check", |_| true).await;
+        assert!(!machines.opens_peer_port(index, forged.clone()).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: .ci/run runs it"]
+async fn a_removal_during_a_rotation_causes_another() {
+    let (mut machines, invitation) = Machines::create().await;
+    machines.join(1, &invitation).await.unwrap();
+    machines.start(1).await;
+    for command in ["rotate", "remove 2", "rotate"] {
+        machines
+            .on(0, &format!("cluster {command} --yes"))
+            .await
+            .unwrap();
+    }
+    assert_refused(
+        machines.on(0, "cluster rotate --finish --yes").await,
+        "another rotation has begun",
+    );
+    for command in ["rotate", "rotate --finish", "rotate --finish"] {
+        machines
+            .on(0, &format!("cluster {command} --yes"))
+            .await
+            .unwrap();
+    }
+    assert!(!machines.opens_peer_port(0, machines.forge(1).await).await);
+}
