@@ -159,7 +159,10 @@ async fn a_backup_is_restored_with_its_secrets() {
         secret,
         procedure[0],
         disaster,
-        procedure[1],
+        procedure
+            .iter()
+            .find(|block| block.contains("raftgate restore"))
+            .unwrap(),
         checks,
     ]
     .concat();

@@ -354,7 +354,7 @@ mod tests {
                 match choose(&mut choice, &members, spares.last().copied()) {
                     Change::Grow { spare } => members.push(spare),
                     Change::Shrink { member } => members.retain(|&id| id != member),
-                    Change::Replace { member, spare } => {
+                    Change::Replace { member, spare } | Change::Exchange { member, spare } => {
                         members.push(spare);
                         members.retain(|&id| id != member);
                     }

@@ -68,7 +68,7 @@ pub struct PeerTls {
 pub struct Accepted {
     /// The connection.
     pub stream: server::TlsStream<TcpStream>,
-    /// The node in the client's certificate, or `None` for an [enrolment](super::enrolment).
+    /// The node in the client's certificate, or `None` for an [`enrolment`].
     pub node: Option<NodeId>,
 }
 
