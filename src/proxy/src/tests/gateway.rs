@@ -173,7 +173,9 @@ impl Gateway {
             workers,
         };
         // Concurrent tests exceed the usual soft limit of 1,024.
-        raftgate_base::descriptors::raise_limit().unwrap();
+        let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+        limit.current = limit.maximum;
+        rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).unwrap();
         let handle = Some(Proxy::start(options).unwrap());
         let mut gateway = Gateway {
             state: State::default(),
