@@ -48,7 +48,7 @@ pub struct Invitation {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Invitations {
-    /// Those that can still be used.
+    /// The invitations that can still be used.
     pub items: Vec<Invitation>,
 }
 

@@ -128,7 +128,7 @@ fn join(ticket: &Ticket, host: Option<&str>, machine: &MachineArguments) -> anyh
         let used = fs::read_to_string(layout.tls("invitation-id")).unwrap_or_default();
         ensure!(
             used == Ticket::identify(&ticket.secret).0,
-            "{} already has a node; to join anew, stop it and empty that directory",
+            "{} already has a node; to join again, stop it and empty that directory",
             layout.data.display()
         );
         out("this node is already set up");

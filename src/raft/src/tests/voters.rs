@@ -80,7 +80,7 @@ async fn a_dead_voter_is_exchanged_and_returns_as_the_spare() {
     sleep(WAIT * 3 / 4).await;
     cluster.change_at_first(MemberChange::Lead(2)).await;
     sleep(WAIT * 3 / 4).await;
-    assert_eq!(cluster.voters_at(1), [1, 2, 3], "each leader counts anew");
+    assert_eq!(cluster.voters_at(1), [1, 2, 3], "the count has restarted");
     cluster.wait_voters(&[1, 2, 4]).await;
     cluster.stop_node(2).await;
     put_once_at(&cluster.node(1), "after", "a second failure").await;
