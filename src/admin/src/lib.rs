@@ -166,6 +166,8 @@ struct Shared {
     audit: Audit,
     members: Members,
     counts: CountCache,
+    /// The lock that keeps calls of `status` from blocking one thread each during a long check of the guards.
+    guard_turn: Arc<tokio::sync::Mutex<()>>,
     losses: Losses,
     watch: std::sync::Mutex<judge::watch::Watch>,
     trials: trials::controller::Figures,
@@ -245,6 +247,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         shares_cluster_ca: options.shares_cluster_ca,
         certificate_lifetime: options.certificate_lifetime,
         machine: observe::Machine::new(options.data_dir),
+        guard_turn: Arc::default(),
     });
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(judge::run(Arc::downgrade(&shared)));

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use tokio::sync::Mutex;
 
 use super::dismissals::is_wholly_dismissed;
 use crate::Shared;
@@ -14,12 +15,14 @@ use crate::listeners::Listener;
 use crate::model::access::Scope;
 use crate::model::{Kind, Name, State};
 use crate::protocol::render::{now, time};
-use crate::table::witness::{FileListener, Finding, Findings};
+use crate::table::witness::{FileListener, Finding};
 
 /// The delay after a new table, so that a burst of writes is examined once.
 const DELAY: Duration = Duration::from_secs(1);
 /// The time between two updates of the metric, because losses expire.
 const INTERVAL: Duration = Duration::from_secs(60);
+/// The time for which `status` waits for the check of the live table.
+const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The time for which a loss is reported.
 const LOSS_MILLIS: u64 = 24 * 3_600_000;
 /// The number of notices, so that they do not crowd out other problems.
@@ -87,7 +90,7 @@ pub(crate) fn losses(shared: &Shared) -> Vec<Finding> {
 }
 
 /// Examines the live table, and updates the metric. This may block.
-fn refresh(shared: &Shared) -> Arc<Findings> {
+fn refresh(shared: &Shared) {
     let state = shared.admin.cluster.state();
     let findings = shared
         .admin
@@ -99,7 +102,32 @@ fn refresh(shared: &Shared) -> Arc<Findings> {
         .metrics
         .guard_findings
         .set(reported.count() as i64);
-    findings
+}
+
+/// Examines the live table. Returns false if that takes too long; the check then continues.
+pub(crate) async fn catch_up(shared: &Arc<Shared>) -> bool {
+    let own = Arc::clone(shared);
+    ends_in_time(&shared.guard_turn, move || refresh(&own)).await
+}
+
+async fn ends_in_time(turn: &Arc<Mutex<()>>, work: impl FnOnce() + Send + 'static) -> bool {
+    let check = async {
+        let turn = Arc::clone(turn).lock_owned().await;
+        tokio::task::spawn_blocking(move || {
+            work();
+            drop(turn);
+        })
+        .await
+    };
+    matches!(tokio::time::timeout(WAIT_MAX, check).await, Ok(Ok(())))
+}
+
+/// Returns the notice that [`notices`] describes an earlier table.
+pub(crate) fn unfinished() -> Alert {
+    Rule::GuardSkipped.notice(
+        "The guards of the latest changes are still being checked",
+        "Run `raftgate status` again in a minute.",
+    )
 }
 
 /// Examines each new table until the admin API stops.
@@ -130,7 +158,7 @@ pub(crate) fn notices<'a>(
     state: &State,
     client: &Principal,
 ) -> Vec<Alert> {
-    let own = refresh(shared);
+    let own = shared.admin.live.guard_findings();
     let earlier = of_members
         .filter(|finding| finding.revision <= own.since)
         .cloned()
@@ -202,5 +230,26 @@ fn notice(finding: &Finding, state: &State, client: &Principal) -> Alert {
     {
         Some(key) => alert.about(key.kind, key.name.as_str()),
         None => alert,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_check_is_not_awaited_and_blocks_one_thread() {
+        let turn = Arc::default();
+        let (release, released) = std::sync::mpsc::channel();
+        let results = tokio::join!(
+            ends_in_time(&turn, move || released.recv().unwrap()),
+            ends_in_time(&turn, || {}),
+            tokio::time::advance(WAIT_MAX),
+        );
+        assert_eq!(results, (false, false, ()));
+        assert!(turn.try_lock().is_err());
+        release.send(()).unwrap();
+        drop(turn.lock().await);
+        assert!(ends_in_time(&turn, || {}).await);
     }
 }

@@ -25,13 +25,18 @@ const ALPHABET: &[u8] = br##"xabcdefghijklmnopqrstuvwyz/1023456789ABCDEFGHIJKLMN
 const PLAIN_PATH: &str = r"/|(/\.*([\w~:@,=+!$&'()*-]|%20|%[89A-F][0-9A-F])([\w.~:@,=+!$&'()*-]|%20|%[89A-F][0-9A-F])*)+/?";
 /// The number of states that one search visits.
 const STATES_MAX: usize = 4_096;
-/// The number of automata that are kept.
+/// The number of automata that are kept, and of results.
 const AUTOMATA_MAX: usize = 256;
+
+/// The expressions that a text must match, and those that it must not.
+type Question = (Vec<String>, Vec<String>);
 
 /// The searches of one examination, and the work that it may still do.
 #[derive(Default)]
 pub(super) struct Solver {
     automata: RefCell<HashMap<String, Rc<Automaton>>>,
+    /// The results of recent searches, because many hosts often have the same paths.
+    results: RefCell<HashMap<Question, Option<String>>>,
     /// The remaining budget. A unit is about a tenth of a microsecond.
     left: Cell<usize>,
     is_incomplete: Cell<bool>,
@@ -213,15 +218,24 @@ impl Solver {
 
     /// Returns the shortest text that all of `wanted` match, and none of `avoided`.
     fn text(&self, wanted: Vec<String>, avoided: Vec<String>) -> Option<String> {
-        let wanted_count = wanted.len();
+        let question = (wanted, avoided);
+        let mut results = self.results.borrow_mut();
+        if let Some(known) = results.get(&question) {
+            self.spend(10)?;
+            return known.clone();
+        }
+        let (wanted, avoided) = &question;
         let automata: Option<Vec<_>> = wanted
-            .into_iter()
+            .iter()
             .chain(avoided)
-            .map(|text| self.automaton(text))
+            .map(|text| self.automaton(text.clone()))
             .collect();
-        let result = automata.and_then(|automata| self.search(&automata, wanted_count));
+        let result = automata.and_then(|automata| self.search(&automata, wanted.len()));
         self.is_incomplete.update(|was| was || result.is_none());
-        result?
+        if results.len() == AUTOMATA_MAX {
+            results.clear();
+        }
+        results.entry(question).or_insert(result?).clone()
     }
 
     fn automaton(&self, expression: String) -> Option<Rc<Automaton>> {
@@ -273,5 +287,21 @@ impl Solver {
             }
         }
         Some(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_search_uses_little_of_the_budget() {
+        let solver = Solver::new(50_000);
+        let text = |avoided| solver.text(vec!["/dev/[0-9]+".to_owned()], avoided);
+        for _ in 0..1_000 {
+            assert_eq!(text(Vec::new()).unwrap(), "/dev/1");
+            assert_eq!(text(vec![".*1".to_owned()]).unwrap(), "/dev/0");
+        }
+        assert!(!solver.is_incomplete());
     }
 }

@@ -18,6 +18,7 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api::{self, Alert};
 use crate::handlers::reads::member;
+use crate::impact::guards;
 use crate::judge::harm::Harm;
 use crate::judge::{self, Hearing};
 use crate::members::{Query, Reports};
@@ -58,7 +59,11 @@ pub(crate) async fn get(
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
     let reports = shared.members.all::<NodeReport>(&Query::Status);
-    let (reports, ()) = tokio::join!(reports, shared.admin.cluster.refresh_status());
+    let (reports, (), are_guards_checked) = tokio::join!(
+        reports,
+        shared.admin.cluster.refresh_status(),
+        guards::catch_up(&shared)
+    );
     let suspects = reports
         .received
         .iter()
@@ -66,7 +71,10 @@ pub(crate) async fn get(
         .collect();
     let hearing = Hearing::of(&shared, suspects, reports.missing.clone()).await;
     offload(usize::MAX, move || {
-        let status = status(&shared, &call.principal, reports, &hearing.harms);
+        let mut status = status(&shared, &call.principal, reports, &hearing.harms);
+        status
+            .problems
+            .extend((!are_guards_checked).then(guards::unfinished));
         Ok(json_at(StatusCode::OK, status.revision, &status))
     })
     .await
@@ -249,7 +257,7 @@ fn problems(
         .received
         .iter()
         .flat_map(|(_, report)| &report.lost_guards);
-    problems.extend(crate::impact::guards::notices(shared, lost, state, client));
+    problems.extend(guards::notices(shared, lost, state, client));
     problems.extend(super::ports::unopened(reports, &table));
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(resource_problems::of_certificates(state, &table));
