@@ -1,6 +1,6 @@
 //! A clock that stands still until a test advances it.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,6 +22,8 @@ type Step = (Duration, std::sync::mpsc::Sender<()>);
 
 thread_local! {
     static CURRENT: OnceCell<TestClock> = const { OnceCell::new() };
+    /// The time that this thread's runtime has reached. It is behind the test's during a step.
+    static REACHED: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
 /// The clock of one test, and of the proxies that it starts.
@@ -61,7 +63,9 @@ impl TestClock {
 
     /// Returns the time by which the clock has been advanced.
     pub fn elapsed(&self) -> Duration {
-        Duration::from_millis(self.0.elapsed_millis.load(Ordering::SeqCst))
+        REACHED
+            .get()
+            .unwrap_or_else(|| Duration::from_millis(self.0.elapsed_millis.load(Ordering::SeqCst)))
     }
 
     /// Returns the monotonic time.
@@ -113,6 +117,7 @@ impl TestClock {
         runtime.spawn_local(async move {
             let _running = running;
             while let Some((duration, _pending)) = steps.recv().await {
+                REACHED.set(REACHED.get().map(|time| time + duration));
                 tokio::time::advance(duration).await;
                 for _ in 0..TURNS {
                     tokio::task::yield_now().await;
@@ -127,6 +132,7 @@ impl TestClock {
             tokio::time::advance(Duration::from_millis(millis)).await;
         });
         runtimes.push(sender);
+        REACHED.set(Some(self.elapsed()));
         self.enter();
         Ok(runtime)
     }
@@ -136,6 +142,26 @@ impl TestClock {
 mod tests {
     use super::*;
     use crate::time;
+
+    #[test]
+    fn a_runtime_sees_a_step_together_with_its_timers() {
+        let clock = TestClock::stopped();
+        let runtime = clock
+            .clone()
+            .runtime(Builder::new_current_thread().enable_time())
+            .unwrap();
+        let start = time::now();
+        std::thread::scope(|scope| {
+            scope.spawn(|| clock.step(20));
+            while clock.0.elapsed_millis.load(Ordering::SeqCst) == 0 {
+                std::thread::yield_now();
+            }
+            let early = time::since(start);
+            runtime.block_on(async { tokio::time::sleep(STEP).await });
+            drop(runtime);
+            assert_eq!((early, time::since(start)), (Duration::ZERO, STEP));
+        });
+    }
 
     #[test]
     fn the_timer_of_another_thread_fires_exactly_when_the_test_reaches_it() {

@@ -38,6 +38,7 @@ use crate::model::spec::{PeerCertificate, Script};
 use crate::policy::{ClientCertificate, client_address};
 use crate::script::{Call, Facts, Job, Message, Start, Step};
 use crate::table::{AttachedPolicy, Attachment, Snapshot};
+use crate::time;
 use crate::upstream::{ClientBody, RequestBody};
 use crate::wire::Trailers;
 
@@ -248,11 +249,7 @@ impl Scripts {
         let team = table.team_of(&policy);
         let share = || Share::of(worker.script_bytes(team.unwrap_or(&policy)));
         let deadline = request_deadline(routed, record);
-        // This is the clock of a call's timer, so a call that has used up the time leaves none.
-        let time_left = || {
-            deadline
-                .map(|end| end.saturating_duration_since(tokio::time::Instant::now().into_std()))
-        };
+        let time_left = || deadline.map(|it| it.saturating_duration_since(time::now()));
         let check_time = |record: &mut ExchangeRecord| match time_left() {
             Some(Duration::ZERO) => {
                 record.note_script(&policy, || "it has used up `timeouts.request`".to_owned());
