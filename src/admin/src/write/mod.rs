@@ -8,18 +8,14 @@
 //! | check a scoped write against the current configuration | `scoped` and `claims`; `growth` for its limits |
 //! | warn about effects across resources | `warnings`, with one module for each subject |
 //! | propose, and wait | this module; `first_reports` waits for registries, and `ports` for listeners |
-//! | respond | `write_result` |
-//!
-//! Only this module decides how a failed write is reported. A rejection is deterministic and final,
-//! `notApplied` means that nothing was proposed, and `unknown` means that the outcome cannot be
-//! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries
-//! whenever it is safe to do so.
+//! | respond | `write_result`, or `failure` |
 
 pub(super) mod claims;
 pub(super) mod content;
 #[cfg(test)]
 mod corpus;
 mod document;
+mod failure;
 mod fallbacks;
 mod first_reports;
 pub(super) mod growth;
@@ -39,6 +35,7 @@ use http::request::Parts;
 use sha2::{Digest as _, Sha256};
 
 use self::content::{Content, check_limits};
+pub(crate) use self::failure::{not_proposed, refused};
 use self::warnings::Warnings;
 use self::warnings::examine;
 use self::warnings::write_warnings::check_against_table;
@@ -58,10 +55,10 @@ use crate::model::spec::FieldError;
 use crate::model::trial::Settings;
 use crate::model::{
     Attributed, Command, CommandBody, Digest, IdempotencyKey, Outcome, Precondition, Refusal,
-    Resource, ResourceKey, Revision, State, Transaction,
+    Resource, State, Transaction,
 };
 use crate::observe::KnownBug;
-use crate::raft::{NotAppliedKind, ProposeError};
+use crate::raft::ProposeError;
 use crate::trials;
 
 /// The options of a write request.
@@ -124,7 +121,10 @@ impl WriteOptions {
         Err(Problem::invalid(
             lines
                 .into_iter()
-                .map(|line| error(String::new(), line))
+                .map(|message| FieldError {
+                    path: String::new(),
+                    message,
+                })
                 .collect(),
         ))
     }
@@ -361,8 +361,12 @@ pub(crate) async fn propose(
     let command = command(call, body, state.feature_level());
     drop(state);
     let _turn = growth::admit(shared, call, &command).await?;
+    let is_late = call.deadline <= tokio::time::Instant::now();
     let outcome = cluster.propose(command, call.deadline).await;
-    let outcome = outcome.map_err(|error| not_proposed(&error))?;
+    let outcome = outcome.map_err(|error| match error {
+ProposeError::NotApplied { .. } if is_late => Problem::unavailable("nothing was applied: receiving and checking the change used up its time; raise the timeout"),
+error => not_proposed(&error),
+})?;
     call.trail.outcome(&outcome);
     match outcome {
         Outcome::Refused {
@@ -378,7 +382,7 @@ pub(crate) async fn write_own(
     shared: &Shared,
     documents: Vec<(String, Option<bytes::Bytes>)>,
     timeout: std::time::Duration,
-) -> Result<(), crate::raft::ProposeError> {
+) -> Result<(), ProposeError> {
     let command = Command {
         proposed_at: crate::protocol::render::now(),
         actor: "raftgate".to_owned(),
@@ -518,95 +522,4 @@ fn difference(before: &State, after: &State) -> Vec<api::Change> {
         })
     });
     changes.collect()
-}
-
-pub(crate) fn not_proposed(error: &ProposeError) -> Problem {
-    match error {
-        ProposeError::NotApplied {
-            kind: NotAppliedKind::Unsupported,
-            reason,
-        } => Problem::conflict(reason.as_str()),
-        ProposeError::NotApplied {
-            kind: NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum,
-            reason,
-        } => Problem::unavailable(format!(
-            "nothing was applied: no leader was found before the deadline ({reason})"
-        )),
-        ProposeError::NotApplied { reason, .. } => {
-            Problem::unavailable(format!("nothing was applied: {reason}"))
-        }
-        ProposeError::Unknown { reason } => {
-            Problem::unknown_outcome(format!("the write may have been applied: {reason}"))
-        }
-        ProposeError::TooLarge { bytes, limit } => Problem::too_large(format!(
-            "the transaction needs {bytes} bytes in the log, but the limit is {limit}"
-        )),
-    }
-}
-
-/// Converts a rejection at `revision` into a problem.
-pub(crate) fn refused(revision: Revision, refusal: &Refusal, shape: Shape) -> Problem {
-    let place = |list: &str, index: u32| match shape {
-        Shape::Single => String::new(),
-        Shape::Transaction => format!("/{list}/{index}"),
-    };
-    let problem = match refusal {
-        Refusal::Precondition {
-            index,
-            key,
-            present,
-        } => failed_precondition(key, *present).with_error(match shape {
-            Shape::Single => None,
-            Shape::Transaction => Some(error(
-                place("preconditions", *index),
-                describe(key, *present),
-            )),
-        }),
-        Refusal::StateRevision { present } => Problem::precondition(
-            format!("the configuration is at revision {present}"),
-            Some(*present),
-        ),
-        Refusal::NotFound { index, key } => Problem::not_found(format!("{key} does not exist"))
-            .with_error(match shape {
-                Shape::Single => None,
-                Shape::Transaction => Some(error(
-                    place("operations", *index),
-                    format!("{key} does not exist"),
-                )),
-            }),
-        Refusal::DuplicateOperation { index, key } => Problem::invalid_at(
-            place("operations", *index),
-            format!("{key} is changed twice in one transaction"),
-        ),
-        Refusal::TooLarge { what, count, limit } => {
-            Problem::too_large(format!("{count} {what}, but the limit is {limit}"))
-        }
-        Refusal::IdempotencyKeyReused => Problem::idempotency_key_reused(),
-        Refusal::IdempotencyMemoryFull => {
-            Problem::unavailable("too many idempotency keys are stored; retry later")
-        }
-        Refusal::StagingFull => {
-            Problem::unavailable("too many large uploads are in progress; retry later")
-        }
-        Refusal::Access(refusal) => Problem::from(*refusal),
-        Refusal::Upload { .. } => {
-            Problem::unavailable("the upload took too long, and the cluster has discarded it")
-        }
-    };
-    problem.at(revision)
-}
-
-fn failed_precondition(key: &ResourceKey, present: Option<Revision>) -> Problem {
-    Problem::precondition(describe(key, present), present)
-}
-
-fn describe(key: &ResourceKey, present: Option<Revision>) -> String {
-    match present {
-        Some(present) => format!("{key} is at revision {present}"),
-        None => format!("{key} does not exist"),
-    }
-}
-
-fn error(path: String, message: String) -> FieldError {
-    FieldError { path, message }
 }
