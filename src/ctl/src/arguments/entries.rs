@@ -3,7 +3,7 @@
 
 use clap::Subcommand;
 
-use super::client::stored_duration;
+use super::values::stored_duration;
 
 /// Commands under `consumer`.
 #[derive(Debug, Subcommand)]

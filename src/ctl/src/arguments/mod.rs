@@ -14,6 +14,7 @@ mod overview;
 mod reach;
 mod trial;
 mod upkeep;
+mod values;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -38,6 +39,7 @@ pub use self::overview::*;
 pub use self::reach::*;
 pub use self::trial::*;
 pub use self::upkeep::*;
+pub use self::values::*;
 use crate::config::Overrides;
 use crate::model::secret_text::HIDDEN;
 

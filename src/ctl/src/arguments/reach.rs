@@ -3,7 +3,7 @@
 use clap::Args;
 use itertools::Itertools as _;
 
-use super::client::kind;
+use super::values::kind;
 use crate::model::limits::MESSAGE_BYTES_MAX;
 use crate::model::{Kind, Name, ResourceKey, check_prefix};
 

@@ -119,6 +119,7 @@ pub struct OwnNode {
     #[arg(
         long = "node-config",
         id = "node-config",
+        help_heading = "Connection options",
         global = true,
         value_name = "FILE"
     )]
