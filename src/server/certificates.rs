@@ -47,6 +47,7 @@ impl Certificates {
         config: &NodeConfig,
         metrics: &Metrics,
     ) -> Result<Certificates, ServerError> {
+        check_data(config)?;
         let peer = config.cluster.tls.clone();
         let admin = config.admin.tls.clone();
         let cluster = config.cluster.name.clone();
@@ -218,6 +219,25 @@ fn read_peer(
         .map(|renewal| Signer::open(files.clone(), renewal))
         .transpose()?;
     Ok(Arc::new(PeerTls::load(files, cluster)?.signed_by(signer)))
+}
+
+/// Explains the missing files of a node from `cluster create` or `join` that has lost its disk.
+fn check_data(config: &NodeConfig) -> Result<(), ServerError> {
+    let is_lost = |tls: &PeerTlsConfig| {
+        tls.ca.starts_with(&config.data_dir) && matches!(tls.ca.try_exists(), Ok(false))
+    };
+    if config.renewal.is_some() && config.cluster.tls.as_ref().is_some_and(is_lost) {
+        return Err(system("configuration key `data_dir`")(
+            std::io::Error::other(format!(
+                "{} lacks this node's certificates; mount its disk, or if that is lost, run `raftgate cluster invite --replace {}` on another node",
+                config.data_dir.display(),
+                config
+                    .node_id
+                    .map_or_else(|| "ID".to_owned(), |id| id.to_string())
+            )),
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses a copy of the cluster's CA as `client_ca`, which would stay trusted after a rotation.

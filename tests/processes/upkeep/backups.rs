@@ -37,6 +37,20 @@ async fn a_scheduled_backup_and_the_exported_key_restore_a_lost_cluster() {
         .await;
     machines.0.nodes[0].kill();
 
+    let data_dir = machines.0.nodes[0].data_dir();
+    assert_refused(
+        raftgate(&format!(
+            "secrets export {key} --data-dir {}",
+            data_dir.display()
+        ))
+        .await,
+        "choose another name",
+    );
+    fs::remove_dir_all(data_dir).unwrap();
+    assert_refused(
+        Err(crate::harness::start_and_fail(&machines.0.nodes[0].config_file()).1),
+        "invite --replace 1",
+    );
     let backup = files_below(&dir).into_iter().min().unwrap();
     let said = machines
         .set_up(

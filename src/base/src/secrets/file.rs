@@ -98,6 +98,13 @@ pub(super) fn write_keys(path: &Path, keys: &[KeyBytes]) -> Result<(), KeyFileEr
         .create_new(true)
         .mode(MODE)
         .open(path)
+        .map_err(|error| match error.kind() {
+            kind @ io::ErrorKind::AlreadyExists => io::Error::new(
+                kind,
+                "it exists, and may have keys that you still need; choose another name",
+            ),
+            _ => error,
+        })
         .map_err(failed)?;
     let written = file
         .write_all(text.as_bytes())
