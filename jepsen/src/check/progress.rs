@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::Finding;
 use super::fault::{Faults, Window};
-use super::operation::Operation;
+use super::operation::{Operation, left};
 use super::recovery::seconds;
 use super::status::{Report, reports};
 use crate::history::Op;
@@ -36,10 +36,13 @@ pub(super) fn check(operations: &[Operation<'_>], faults: &Faults<'_>, nodes: u3
     if failures.next().is_some() {
         return Vec::new();
     }
+    let removed = left(operations);
     let evidence = Evidence {
         writes: acknowledged(operations),
         reports: reports(operations),
-        sound: (1..=nodes).filter(|node| !broken.contains(node)).collect(),
+        sound: (1..=nodes)
+            .filter(|node| !broken.contains(node) && !removed.contains(node))
+            .collect(),
         broken,
     };
     let findings = faults
@@ -74,7 +77,7 @@ fn acknowledged(operations: &[Operation<'_>]) -> Vec<Write> {
 struct Evidence<'a> {
     writes: Vec<Write>,
     reports: Vec<Report<'a>>,
-    /// The nodes that are at most slow.
+    /// The nodes that are at most slow, and stay members.
     sound: Vec<u32>,
     broken: &'a [u32],
 }
@@ -254,6 +257,19 @@ mod tests {
         during("kill-leader-once", 14, calm).is("I16", Pass, "14.0 s at node 3");
         during("kill-leader-once", 16, calm).is("I16", Fail, "16.0 s at node 3");
         during("lasting-pauses", 0, calm).is("I16", Fail, "20.0 s at node 1");
+    }
+
+    #[test]
+    fn only_a_removed_node_may_stop_accepting_writes() {
+        for (node, outcome) in [(1, Pass), (2, Fail)] {
+            let mut history = during("lasting-pauses", 0, |_| status(2, 2, &[]));
+            let removal = Op::Membership {
+                change: "remove".into(),
+                leaves: Some(node),
+            };
+            history.run(2, 3, Kind::Ok, removal);
+            history.is("I16", outcome, "no write for");
+        }
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl BackupShelf {
                 .or(is_same.then_some(Duration::ZERO))
         });
         if newest.is_none() {
-            self.write(&state, index)?;
+            self.write(&state, index, self.room()?)?;
         }
         self.prune()?;
         Ok(newest.unwrap_or_default())
@@ -78,18 +78,22 @@ impl BackupShelf {
         Ok(files)
     }
 
-    fn write(&self, state: &State, index: u64) -> io::Result<()> {
+    /// Returns the number of bytes that a new file may have.
+    fn room(&self) -> io::Result<u64> {
         let dir = &self.config.dir;
-        let room = if fs::metadata(dir)?.dev() == fs::metadata(&self.data_dir)?.dev() {
-            let disk = rustix::fs::statvfs(dir)?;
-            disk.f_bavail
-                .saturating_mul(disk.f_frsize)
-                .saturating_sub(RESERVED_BYTES)
-                / 2
-        } else {
-            u64::MAX
-        };
-        let path = dir.join(format!("{}-{index:012}.backup", self.cluster));
+        if fs::metadata(dir)?.dev() != fs::metadata(&self.data_dir)?.dev() {
+            return Ok(u64::MAX);
+        }
+        let disk = rustix::fs::statvfs(dir)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        Ok(free.saturating_sub(RESERVED_BYTES) / 2)
+    }
+
+    fn write(&self, state: &State, index: u64, room: u64) -> io::Result<()> {
+        let path = self
+            .config
+            .dir
+            .join(format!("{}-{index:012}.backup", self.cluster));
         durable::replace_with(&path, durable::PRIVATE, |file, temporary| {
             write_backup(state, BufWriter::new(Limited { file, room }))?;
             Backup::read(temporary).map(drop).map_err(io::Error::other)
@@ -208,6 +212,20 @@ mod tests {
         fs::write(path(4), "damaged").unwrap();
         assert_eq!(update(&shelf, state, "transient/a", 5), [4, 5]);
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 4);
+    }
+
+    #[test]
+    fn a_backup_leaves_the_rest_of_the_disk_to_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut shelf = shelf(dir.path());
+        let state = &mut State::default();
+        update(&shelf, state, "a", 1);
+        assert_eq!(shelf.room().unwrap(), u64::MAX);
+        shelf.data_dir = dir.path().into();
+        assert!(shelf.room().unwrap() < u64::MAX);
+        let error = shelf.write(state, 2, 10).unwrap_err();
+        assert!(error.to_string().contains("nearly full"), "{error}");
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
     }
 
     #[test]

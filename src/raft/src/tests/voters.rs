@@ -46,11 +46,17 @@ impl Cluster {
 }
 
 fn cut_off(id: NodeId, is_closed: bool) {
-    for other in 1..=4 {
-        let link = Link {
+    set_links(
+        id,
+        Link {
             is_closed,
             ..Link::default()
-        };
+        },
+    );
+}
+
+fn set_links(id: NodeId, link: Link) {
+    for other in 1..=4 {
         set_link(id, other, link);
         set_link(other, id, link);
     }
@@ -73,6 +79,24 @@ async fn one_voter_waits_for_a_third_node_and_a_demotion_stands() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_distant_voter_stays_and_a_distant_spare_is_promoted() {
+    let mut cluster = Cluster::with_spare().await;
+    let slow = Link {
+        delay: Duration::from_millis(150),
+        bytes_per_second: 125_000,
+        ..Link::default()
+    };
+    set_links(3, slow);
+    set_links(4, slow);
+    sleep(WAIT * 3 / 2).await;
+    assert_eq!(cluster.voters_at(1), [1, 2, 3]);
+    cluster.stop_node(3).await;
+    sleep(WAIT).await;
+    cluster.wait_voters(&[1, 2, 4]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dead_voter_is_exchanged_and_returns_as_the_spare() {
     let mut cluster = Cluster::with_spare().await;
     cluster.change_at_first(MemberChange::Lead(1)).await;
@@ -86,6 +110,41 @@ async fn a_dead_voter_is_exchanged_and_returns_as_the_spare() {
     put_once_at(&cluster.node(1), "after", "a second failure").await;
     cluster.start_node(3).await;
     cluster.wait_voters(&[1, 3, 4]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_spare_that_cannot_vote_is_reported_and_not_promoted() {
+    let mut cluster = Cluster::with_spare().await;
+    cluster.change_at_first(MemberChange::Lead(1)).await;
+    let close_way_back = |is_closed| {
+        for voter in [1, 2] {
+            set_link(
+                4,
+                voter,
+                Link {
+                    is_closed,
+                    ..Link::default()
+                },
+            );
+        }
+    };
+    close_way_back(true);
+    cluster.stop_node(3).await;
+    sleep(WAIT).await;
+    let is_reported = || {
+        cluster
+            .node(1)
+            .shared()
+            .troubles()
+            .iter()
+            .any(|trouble| trouble.kind == crate::TroubleKind::PromotionFailing)
+    };
+    until("the report", is_reported).await;
+    assert_eq!(cluster.voters_at(1), [1, 2, 3]);
+    close_way_back(false);
+    cluster.wait_voters(&[1, 2, 4]).await;
+    until("the end of the report", || !is_reported()).await;
     cluster.stop().await;
 }
 
