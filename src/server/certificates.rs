@@ -229,11 +229,8 @@ fn check_data(config: &NodeConfig) -> Result<(), ServerError> {
     if config.renewal.is_some() && config.cluster.tls.as_ref().is_some_and(is_lost) {
         return Err(system("configuration key `data_dir`")(
             std::io::Error::other(format!(
-                "{} lacks this node's certificates; mount its disk, or if that is lost, run `raftgate cluster invite --replace {}` on another node",
-                config.data_dir.display(),
-                config
-                    .node_id
-                    .map_or_else(|| "ID".to_owned(), |id| id.to_string())
+                "{} lacks this node's certificates; mount its disk, or if that is lost, run `raftgate cluster invite --replace ID` on another node",
+                config.data_dir.display()
             )),
         ));
     }

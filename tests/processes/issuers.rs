@@ -324,19 +324,12 @@ async fn credentials_in_the_query_are_never_logged() {
 async fn credentials_that_other_gateways_have_mishandled() {
     let (cluster, _backend) = gateway().await;
     let late = json!({"passwords": [{"username": "late", "password": "hashing takes time"}]});
-    let (_, problem) = cluster
-        .call(
-            0,
-            http::Method::PUT,
-            "/v1/consumers/late?timeout=1ms",
-            &late,
-        )
-        .await
-        .unwrap();
-    assert!(
-        problem.to_string().contains("raise the timeout"),
-        "{problem}"
-    );
+    let request = cluster
+        .client
+        .put(cluster.nodes[0].admin("/v1/consumers/late"));
+    let response = request.header("raftgate-timeout", "1ms").json(&late).send();
+    let problem = response.await.unwrap().text().await.unwrap();
+    assert!(problem.contains("raise the timeout"), "{problem}");
     cluster
         .put(
             0,

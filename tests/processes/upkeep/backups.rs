@@ -49,7 +49,7 @@ async fn a_scheduled_backup_and_the_exported_key_restore_a_lost_cluster() {
     fs::remove_dir_all(data_dir).unwrap();
     assert_refused(
         Err(crate::harness::start_and_fail(&machines.0.nodes[0].config_file()).1),
-        "invite --replace 1",
+        "invite --replace",
     );
     let backup = files_below(&dir).into_iter().min().unwrap();
     let said = machines
