@@ -117,19 +117,14 @@ async fn a_dead_voter_is_exchanged_and_returns_as_the_spare() {
 async fn a_spare_that_cannot_vote_is_reported_and_not_promoted() {
     let mut cluster = Cluster::with_spare().await;
     cluster.change_at_first(MemberChange::Lead(1)).await;
-    let close_way_back = |is_closed| {
-        for voter in [1, 2] {
-            set_link(
-                4,
-                voter,
-                Link {
-                    is_closed,
-                    ..Link::default()
-                },
-            );
-        }
-    };
-    close_way_back(true);
+    set_link(
+        1,
+        4,
+        Link {
+            stalls_above: Some(1_450),
+            ..Link::default()
+        },
+    );
     cluster.stop_node(3).await;
     sleep(WAIT).await;
     let is_reported = || {
@@ -142,7 +137,7 @@ async fn a_spare_that_cannot_vote_is_reported_and_not_promoted() {
     };
     until("the report", is_reported).await;
     assert_eq!(cluster.voters_at(1), [1, 2, 3]);
-    close_way_back(false);
+    set_link(1, 4, Link::default());
     cluster.wait_voters(&[1, 2, 4]).await;
     until("the end of the report", || !is_reported()).await;
     cluster.stop().await;
