@@ -47,9 +47,10 @@ use raftgate_script as script;
 use raftgate_table::{self as table, policy};
 use raftgate_upstream::{self as upstream, wire};
 
+pub use self::worker::succession::Succession;
 pub use self::worker::workers::{Inbox, Proxy, ProxyHandle, ProxyOptions, StartError};
 pub use exchange::policies::login::members::Members;
 pub use framing::{FramingChecker as Follower, FramingError as Flaw, Refusal};
-pub use listener::{BindError, BoundListener, ListenerOptions, bind, bind_ipv6_only};
+pub use listener::{BindError, BoundListener, ListenerOptions, bind, bind_ipv6_only, inherit};
 pub use publisher::Publisher;
 pub use tls::{Tls, TlsError};

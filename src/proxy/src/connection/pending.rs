@@ -43,6 +43,9 @@ impl Arrival {
         options: &ListenerOptions,
         address: IpAddr,
     ) -> Option<Arrival> {
+        if worker.is_outdated.get() {
+            return None;
+        }
         // This names the listener, so that the connection drains when that is removed.
         let secured = Secured {
             server_name: Box::default(),

@@ -37,7 +37,8 @@ impl ClientConnection {
     pub(crate) fn check_grants(&self, table: &Snapshot) {
         let is_revoked = |grant: &Grant| {
             let client = self.secured().and_then(|secured| secured.client.as_ref());
-            grant.is_revoked(table, client.map(|client| &client.certificate))
+            self.worker().revokes_all.get()
+                || grant.is_revoked(table, client.map(|client| &client.certificate))
                 || grant
                     .session()
                     .is_some_and(|id| self.worker().renewals.is_logged_out(id))

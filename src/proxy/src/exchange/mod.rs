@@ -72,6 +72,11 @@ pub(super) async fn serve(
     connection: Rc<ClientConnection>,
     request: Request<ClientBody>,
 ) -> Result<Response<ResponseBody>, Infallible> {
+    if connection.worker().is_outdated.get() {
+        // The client sees the end of an idle connection, and connects to the new process.
+        connection.close();
+        std::future::pending::<()>().await;
+    }
     let present = HeaderSet::of(request.headers());
     let asked = Asked::of(&connection, &request, present);
     let mut exchange = Exchange {

@@ -14,7 +14,7 @@ use thiserror::Error;
 use super::connection_count::ConnectionCounts;
 use super::offer::Offer;
 use super::per_address_limit::PerAddressLimit;
-use super::{Listener, ListenerOptions};
+use super::{Accepting, Listener, ListenerOptions};
 use crate::table::{Live, OpenListener};
 
 /// The maximum number of connections waiting to be accepted on each socket.
@@ -92,14 +92,17 @@ impl BoundListener {
         self.sockets.first().is_some_and(is_only)
     }
 
-    /// Takes one socket and builds the listener for `worker`. Must be called once per worker.
+    /// Builds the listener for `worker`, which must be done once per worker. The first worker also gets
+    /// the inherited sockets that exceed the number of workers.
     pub(crate) fn part(
         &mut self,
         worker: usize,
+        workers: usize,
         live: &Arc<Live>,
-    ) -> Option<(Listener, std::net::TcpListener)> {
-        let socket = self.sockets.pop()?;
-        Some((Listener::new(self, worker, live), socket))
+    ) -> Option<Accepting> {
+        let count = self.sockets.len().checked_sub(1)?;
+        let sockets = self.sockets.split_off(count.min(workers - 1 - worker));
+        Some((Listener::new(self, worker, live), sockets))
     }
 }
 
@@ -148,6 +151,31 @@ pub fn bind_ipv6_only(
     })
 }
 
+/// Like [`bind`], but uses the listening sockets of another process. None of them is closed, because that
+/// would reset the connections in its queue.
+///
+/// # Errors
+///
+/// Fails if there is no socket, or if descriptors have run out.
+pub fn inherit(
+    options: ListenerOptions,
+    address: SocketAddr,
+    workers: usize,
+    mut sockets: Vec<std::net::TcpListener>,
+) -> Result<BoundListener, BindError> {
+    let share = || {
+        let address = sockets
+            .first()
+            .ok_or(io::ErrorKind::NotFound)?
+            .local_addr()?;
+        for index in 0..workers.saturating_sub(sockets.len()) {
+            sockets.push(sockets[index].try_clone()?);
+        }
+        Ok((address, sockets))
+    };
+    listener_of(options, address, workers, share())
+}
+
 type NewSocket = fn(SocketAddr) -> io::Result<Socket>;
 
 fn bind_with(
@@ -156,7 +184,21 @@ fn bind_with(
     workers: usize,
     socket: NewSocket,
 ) -> Result<BoundListener, BindError> {
-    match reserve(address, workers.max(1), socket) {
+    listener_of(
+        options,
+        address,
+        workers,
+        reserve(address, workers.max(1), socket),
+    )
+}
+
+fn listener_of(
+    options: ListenerOptions,
+    address: SocketAddr,
+    workers: usize,
+    sockets: io::Result<(SocketAddr, Vec<std::net::TcpListener>)>,
+) -> Result<BoundListener, BindError> {
+    match sockets {
         Ok((address, sockets)) => {
             let addresses = PerAddressLimit::default();
             let loads = ConnectionCounts::new(workers);

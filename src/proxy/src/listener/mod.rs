@@ -20,7 +20,7 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-pub use self::bind::{BindError, BoundListener, bind, bind_ipv6_only};
+pub use self::bind::{BindError, BoundListener, bind, bind_ipv6_only, inherit};
 use self::connection_count::{ConnectionCounts, CountedConnection};
 use self::offer::Offer;
 pub use self::options::ListenerOptions;
@@ -43,6 +43,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// kernel buffer, a client that reads 100 kB per second would block writes for ten seconds at a
 /// time and appear to have stalled.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
+
+/// One worker's listener and sockets for an address.
+pub(super) type Accepting = (Listener, Vec<std::net::TcpListener>);
 
 /// One worker's view of a listener, including the listeners that share its address.
 #[derive(Debug)]
@@ -261,21 +264,14 @@ pub(super) struct HandedOver {
 pub(super) async fn accept_all(
     worker: Rc<Worker>,
     slot: Rc<ListenerSlot>,
-    socket: std::net::TcpListener,
     mut draining: watch::Receiver<bool>,
 ) {
-    let socket = match TcpListener::from_std(socket) {
-        Ok(socket) => socket,
-        Err(error) => {
-            return tracing::error!(listener = slot.listener().options.name, %error, "cannot serve the listener");
-        }
-    };
     let delayed = &worker.metrics.connections_held_back;
     let mut accepted = None;
     loop {
         let room = async {
             if accepted.is_none() {
-                accepted = Some(socket.accept().await?);
+                accepted = Some(slot.accept().await?);
             }
             io::Result::Ok(slot.room(delayed).await)
         };
@@ -305,20 +301,21 @@ pub(super) async fn accept_all(
     listener.drained.get_or_init(time::now);
     // Use the system call directly, because tokio may report that no connection is waiting if it
     // has not polled the socket yet.
-    let socket = socket.into_std();
-    let waiting = std::iter::from_fn(|| {
-        let (stream, peer) = socket.as_ref().ok()?.accept().ok()?;
-        stream
-            .set_nonblocking(true)
-            .and_then(|()| TcpStream::from_std(stream))
-            .ok()
-            .zip(Some(peer))
-    });
+    let waiting = slot
+        .take_sockets()
+        .into_iter()
+        .flat_map(TcpListener::into_std)
+        .flat_map(|socket| {
+            std::iter::from_fn(move || {
+                let (stream, peer) = socket.accept().ok()?;
+                stream.set_nonblocking(true).ok()?;
+                Some((TcpStream::from_std(stream).ok()?, peer))
+            })
+        });
     for (stream, peer) in accepted.into_iter().chain(waiting) {
         let load = listener.loads.add(listener.worker);
         begin(&worker, &listener, stream, peer, load);
     }
-    drop(socket);
     slot.note_closed();
 }
 

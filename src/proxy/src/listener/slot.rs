@@ -2,14 +2,20 @@
 //! request to close it.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 
 use super::connection_count::CountedConnection;
-use super::{Listener, ListenerOptions};
+use super::{Accepting, Listener, ListenerOptions};
 use crate::observe::Counter;
 use crate::table::OpenListener;
 
@@ -17,6 +23,7 @@ use crate::table::OpenListener;
 #[derive(Debug)]
 pub(crate) struct ListenerSlot {
     listener: RefCell<Rc<Listener>>,
+    sockets: RefCell<Vec<TcpListener>>,
     close: Notify,
     /// A sender that is dropped once the socket is closed.
     closing: RefCell<Option<oneshot::Sender<()>>>,
@@ -26,15 +33,49 @@ pub(crate) struct ListenerSlot {
 }
 
 impl ListenerSlot {
-    pub(crate) fn new(listener: Listener) -> Rc<ListenerSlot> {
+    pub(crate) fn new((listener, sockets): Accepting) -> Rc<ListenerSlot> {
+        let name = &listener.options.name;
+        let report = |error: &io::Error| {
+            tracing::error!(listener = name, %error, "cannot serve the listener");
+        };
+        let register = |socket| TcpListener::from_std(socket).inspect_err(report);
+        let sockets = RefCell::new(sockets.into_iter().flat_map(register).collect());
         let listener = RefCell::new(Rc::new(listener));
         Rc::new(ListenerSlot {
             listener,
+            sockets,
             close: Notify::new(),
             closing: RefCell::new(None),
             is_closed: Cell::new(false),
             successor: OnceCell::new(),
         })
+    }
+
+    /// Accepts a connection. The sockets take turns.
+    pub(super) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        poll_fn(|cx| {
+            let mut sockets = self.sockets.borrow_mut();
+            for _ in 0..sockets.len() {
+                sockets.rotate_left(1);
+                if let accepted @ Poll::Ready(_) = sockets[0].poll_accept(cx) {
+                    return accepted;
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    pub(super) fn take_sockets(&self) -> Vec<TcpListener> {
+        self.sockets.take()
+    }
+
+    pub(crate) fn copy_sockets(&self) -> Vec<io::Result<OwnedFd>> {
+        self.sockets
+            .borrow()
+            .iter()
+            .map(|socket| socket.as_fd().try_clone_to_owned())
+            .collect()
     }
 
     /// Returns the listener that serves new connections.

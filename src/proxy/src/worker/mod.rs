@@ -5,6 +5,7 @@
 //! timers.
 
 pub(crate) mod sampler;
+pub(crate) mod succession;
 pub(crate) mod trials;
 pub(crate) mod watched;
 pub(super) mod workers;
@@ -13,6 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,7 +29,7 @@ use super::exchange::exchange_record::counters::Counters;
 use super::exchange::policies::login::{members, renewals::Renewals};
 use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
-use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
+use super::listener::{Accepting, HandedOver, ListenerOptions, accept_all, take_over};
 use crate::cache::store::{SharedStore, Store};
 use crate::config::LocalSettings;
 use crate::membership::MembershipLease;
@@ -64,7 +66,7 @@ const NICENESS: i32 = 5;
 /// The resources that a worker starts with.
 pub(super) struct Setup {
     pub(super) index: usize,
-    pub(super) sockets: Vec<(Listener, std::net::TcpListener)>,
+    pub(super) sockets: Vec<Accepting>,
     pub(super) clients: Arc<TlsClients>,
     pub(super) endpoints: Arc<EndpointRegistry>,
     pub(super) live: Arc<Live>,
@@ -87,7 +89,7 @@ pub(super) struct Setup {
 #[derive(Debug)]
 pub(super) enum Command {
     /// Accept connections on an additional socket.
-    Listen(Box<(Listener, std::net::TcpListener)>),
+    Listen(Box<Accepting>),
     /// Replace the listeners on an address for new connections. The first listener provides the
     /// connection-level options.
     Set(
@@ -106,6 +108,12 @@ pub(super) enum Command {
     Respond(Bytes, oneshot::Sender<Option<Bytes>>),
     /// Drop the sender, which shows that all earlier commands have been followed.
     Confirm(oneshot::Sender<()>),
+    /// Send copies of the listening sockets.
+    CopySockets(oneshot::Sender<Vec<io::Result<OwnedFd>>>),
+    /// Start no further request, and then drop the sender.
+    Outdate(oneshot::Sender<()>),
+    /// End all exchanges that have a credential, and drop the sender.
+    Revoke(oneshot::Sender<()>),
 }
 
 /// Starts a worker thread. The returned receiver completes when the worker has stopped.
@@ -163,6 +171,10 @@ pub(super) struct Worker {
     random: RefCell<fastrand::Rng>,
     now: Cell<Instant>,
     draining_since: Cell<Option<Instant>>,
+    /// Whether the process that has replaced this one has a later table.
+    pub(super) is_outdated: Cell<bool>,
+    /// Whether that process has seen a revocation.
+    pub(super) revokes_all: Cell<bool>,
     /// The times of the first and last buffer releases whose memory may not have been returned to
     /// the system yet.
     resting: Cell<Option<(Instant, Instant)>>,
@@ -206,6 +218,8 @@ impl Worker {
             random: RefCell::new(fastrand::Rng::new()),
             now: Cell::new(time::now()),
             draining_since: Cell::new(None),
+            is_outdated: Cell::new(false),
+            revokes_all: Cell::new(false),
             resting: Cell::new(None),
             connections: RefCell::default(),
             next_id: Cell::new(0),
@@ -383,7 +397,7 @@ async fn run_worker(setup: Setup) {
     setup
         .sockets
         .into_iter()
-        .for_each(|(listener, socket)| slots.listen(listener, socket));
+        .for_each(|part| slots.listen(part));
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut ticks = 0_u64;
@@ -442,13 +456,12 @@ struct ListenerSlots {
 }
 
 impl ListenerSlots {
-    fn listen(&mut self, listener: Listener, socket: std::net::TcpListener) {
-        let address = listener.address;
-        let slot = ListenerSlot::new(listener);
+    fn listen(&mut self, part: Accepting) {
+        let slot = ListenerSlot::new(part);
+        let address = slot.listener().address;
         self.accepting.spawn_local(accept_all(
             Rc::clone(&self.worker),
             Rc::clone(&slot),
-            socket,
             self.draining.clone(),
         ));
         if let Some(former) = self.all.insert(address, Rc::clone(&slot)) {
@@ -458,7 +471,7 @@ impl ListenerSlots {
 
     fn follow(&mut self, command: Command) {
         match command {
-            Command::Listen(new) => self.listen(new.0, new.1),
+            Command::Listen(new) => self.listen(*new),
             Command::Set(address, new, roles) => {
                 if let Some(slot) = self.all.get(&address) {
                     slot.set(new.0, new.1, &roles);
@@ -486,6 +499,16 @@ impl ListenerSlots {
                 });
             }
             Command::Confirm(confirmation) => drop(confirmation),
+            Command::CopySockets(copies) => {
+                let _ = copies.send(
+                    self.all
+                        .values()
+                        .flat_map(|slot| slot.copy_sockets())
+                        .collect(),
+                );
+            }
+            Command::Outdate(_done) => self.worker.is_outdated.set(true),
+            Command::Revoke(_done) => self.worker.revokes_all.set(true),
             Command::Serve(handed) => {
                 // The connection is counted against this slot, so the slot still exists.
                 if let Some(slot) = self.all.get(&handed.place) {

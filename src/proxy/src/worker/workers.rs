@@ -10,6 +10,7 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::succession::Succession;
 use super::{Command, DRAIN_GRACE, Setup, TICK, start_worker};
 use crate::config::LocalSettings;
 use crate::exchange::policies::login::{members::Members, renewals::Renewals};
@@ -114,7 +115,7 @@ impl Proxy {
                 endpoints: Arc::clone(&options.endpoints),
                 sockets: listeners
                     .iter_mut()
-                    .filter_map(|bound| bound.part(index, &options.live))
+                    .filter_map(|bound| bound.part(index, workers.len(), &options.live))
                     .collect(),
                 live: Arc::clone(&options.live),
                 metrics: options.metrics.clone(),
@@ -195,7 +196,7 @@ impl ProxyHandle {
         self.drain_timeout = self.drain_timeout.max(bound.options.drain_timeout);
         self.udp.add(&mut bound);
         for (index, worker) in self.workers.iter().enumerate() {
-            if let Some(part) = bound.part(index, &self.live) {
+            if let Some(part) = bound.part(index, self.workers.len(), &self.live) {
                 // Sending fails only if the worker has stopped, which can be ignored.
                 let _ = worker.send(Command::Listen(Box::new(part)));
             }
@@ -263,26 +264,22 @@ impl ProxyHandle {
     /// [`drain`](ProxyHandle::drain). Returns once the address is free.
     pub async fn close(&mut self, address: SocketAddr) {
         self.udp.remove(address);
-        self.command_all(|closed| Command::Close(address, closed))
-            .await;
+        command_all(&self.workers, |closed| Command::Close(address, closed)).await;
     }
 
     /// Waits until every worker uses the listeners and options that have been set so far.
     #[doc(hidden)]
     pub async fn changes_applied(&self) {
-        self.command_all(Command::Confirm).await;
+        command_all(&self.workers, Command::Confirm).await;
     }
 
-    /// Sends a command to each worker, and waits until all of them have dropped their senders.
-    async fn command_all(&self, command: impl Fn(oneshot::Sender<()>) -> Command) {
-        let mut receivers = Vec::new();
-        for worker in self.workers.iter() {
-            let (sender, receiver) = oneshot::channel();
-            let _ = worker.send(command(sender));
-            receivers.push(receiver);
-        }
-        for receiver in receivers {
-            let _ = receiver.await;
+    /// Returns the controls for a restart in place, which also work during the drain.
+    #[doc(hidden)]
+    pub fn succession(&self) -> Succession {
+        Succession {
+            workers: Arc::clone(&self.workers),
+            renewals: Arc::clone(&self.renewals),
+            drain_timeout: self.drain_timeout,
         }
     }
 
@@ -305,4 +302,22 @@ impl ProxyHandle {
             tracing::warn!("a proxy worker did not stop in time");
         }
     }
+}
+
+/// Sends a command to each worker, and waits until each has responded or dropped its sender.
+pub(super) async fn command_all<T>(
+    workers: &[mpsc::UnboundedSender<Command>],
+    command: impl Fn(oneshot::Sender<T>) -> Command,
+) -> Vec<T> {
+    let mut receivers = Vec::new();
+    for worker in workers {
+        let (sender, receiver) = oneshot::channel();
+        let _ = worker.send(command(sender));
+        receivers.push(receiver);
+    }
+    let mut responses = Vec::new();
+    for receiver in receivers {
+        responses.extend(receiver.await);
+    }
+    responses
 }

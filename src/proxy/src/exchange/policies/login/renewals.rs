@@ -84,6 +84,10 @@ impl Renewals {
     pub(crate) fn is_logged_out(&self, session: &Digest) -> bool {
         self.logged_out.contains_key(session)
     }
+
+    pub(crate) fn has_logouts(&self) -> bool {
+        self.logged_out.iter().next().is_some()
+    }
 }
 
 impl Call {
