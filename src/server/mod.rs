@@ -326,6 +326,7 @@ impl Server {
         let options = ServingOptions {
             audit_file: sinks.audit_log().map(AuditFile::Records),
             has_console: config.admin.console,
+            running: Default::default(),
             has_restarted,
             lacks_peer_tls: certificates.peer.is_none(),
             shares_cluster_ca: config.shares_cluster_ca(),

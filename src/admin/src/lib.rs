@@ -60,6 +60,7 @@ use axum::routing::post;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::{Receiver, Sender};
+use tokio_util::task::TaskTracker;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_admission as admission;
@@ -166,6 +167,7 @@ struct Shared {
     audit: Audit,
     members: Members,
     counts: CountCache,
+    running: TaskTracker,
     /// The lock that keeps calls of `status` from blocking one thread each during a long check of the guards.
     guard_turn: Arc<tokio::sync::Mutex<()>>,
     losses: Losses,
@@ -180,6 +182,16 @@ struct Shared {
     warnings: Vec<String>,
 }
 
+impl Shared {
+    /// Returns the table that every new request gets. During a restart, this includes those to the old process.
+    fn served(&self) -> tokio::sync::watch::Receiver<model::Published> {
+        self.admin
+            .cluster
+            .node()
+            .map_or_else(|| self.admin.live.published(), raft::Node::published)
+    }
+}
+
 /// The options with which a node serves the admin API.
 #[derive(Debug, Default)]
 pub struct ServingOptions {
@@ -187,6 +199,8 @@ pub struct ServingOptions {
     pub audit_file: Option<AuditFile>,
     /// Whether the console is served.
     pub has_console: bool,
+    /// The calls in flight. A restart closes this, which refuses further ones.
+    pub running: TaskTracker,
     /// Whether the node has run before, and so has lost the audit lines in its memory.
     pub has_restarted: bool,
     /// Whether the peer port has no TLS.
@@ -248,6 +262,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         certificate_lifetime: options.certificate_lifetime,
         machine: observe::Machine::new(options.data_dir),
         guard_turn: Arc::default(),
+        running: options.running,
     });
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(judge::run(Arc::downgrade(&shared)));

@@ -355,6 +355,12 @@ impl Node {
         self.shared().bootstrap_failed.subscribe()
     }
 
+    /// Returns the table that counts as live on this node.
+    #[doc(hidden)]
+    pub fn published(&self) -> watch::Receiver<crate::model::Published> {
+        self.shared().published.clone()
+    }
+
     /// Waits until every member has published `revision` or has been unresponsive for a second, or
     /// until `deadline`.
     pub async fn wait_live(&self, revision: Revision, deadline: Instant) -> Vec<MemberLive> {

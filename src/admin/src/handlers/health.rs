@@ -95,6 +95,14 @@ pub(crate) async fn readyz_voter(State(shared): State<Arc<Shared>>, parts: Parts
         deadline,
         is_complete,
     } = &shared.arrival;
+    if shared.running.is_closed() {
+        return proxy_readiness(
+            &shared,
+            &parts,
+            Some("restarting: no new process has taken over yet"),
+        )
+        .await;
+    }
     let cluster = &shared.admin.cluster;
     let takes_part = || {
         cluster.node().is_none_or(Node::has_caught_up)

@@ -365,7 +365,7 @@ async fn respond(
 /// Waits until this node serves endpoints version `version`. Returns false on timeout, or
 /// immediately if the node has no table yet.
 async fn is_served_in_time(shared: &Shared, call: &Call, version: u64) -> bool {
-    let mut published = shared.admin.live.published();
+    let mut published = shared.served();
     let served = published.wait_for(|published| published.endpoints_version >= version);
     shared.admin.live.load().published_at().is_some()
         && timeout_at(call.deadline, served)

@@ -72,6 +72,7 @@ pub(crate) async fn finish(
     next: Next,
 ) -> Response {
     let write = is_write(&request);
+    let is_http1 = request.version() <= http::Version::HTTP_11;
     let recording = shared.audit.begin(&request);
     request.extensions_mut().insert(recording.trail.clone());
     // This is no layer of its own, because axum clones all inner layers for each layer.
@@ -92,6 +93,9 @@ pub(crate) async fn finish(
     }
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    if is_http1 && shared.running.is_closed() {
+        headers.insert(http::header::CONNECTION, HeaderValue::from_static("close"));
+    }
     let cache_control = headers.entry(CACHE_CONTROL);
     cache_control.or_insert(HeaderValue::from_static("no-store"));
     if !headers.contains_key(REVISION) {
@@ -129,6 +133,10 @@ pub(crate) async fn admit(
     mut request: Request,
     next: Next,
 ) -> Response {
+    let _running = shared.running.token();
+    if shared.running.is_closed() && right != Right::Metrics {
+        return Problem::restarting().into_response();
+    }
     let refresh = match right {
         Right::Metrics | Right::Register => Refresh::IfUnknown,
         _ => Refresh::Always,
@@ -252,7 +260,7 @@ pub(crate) async fn wait_published(
     revision: Revision,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    let mut published = shared.admin.live.published();
+    let mut published = shared.served();
     match timeout_at(
         deadline,
         published.wait_for(|published| published.revision >= revision),
@@ -262,7 +270,7 @@ pub(crate) async fn wait_published(
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => Err(Problem::unavailable("this node is stopping")),
         Err(_) => {
-            let present = shared.admin.live.published().borrow().revision;
+            let present = shared.served().borrow().revision;
             let detail =
                 format!("this node's table is at revision {present}, not yet at {revision}");
             Err(Problem::unavailable(detail).at(present))

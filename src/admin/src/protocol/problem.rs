@@ -211,6 +211,16 @@ impl Problem {
         )
     }
 
+    /// 503: the store is passing to a new process.
+    pub(crate) fn restarting() -> Problem {
+        Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "restarting",
+            "Not available now",
+            "this node is restarting in place; try again, use another node, or see its log",
+        )
+    }
+
     /// 503: nothing was changed, and the client may retry.
     pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
         Problem::new(

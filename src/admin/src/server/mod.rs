@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tower::{Service as _, service_fn};
 use tracing::{debug, info, warn};
@@ -53,6 +53,8 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay between accept attempts when the connection limit is reached or file descriptors are
 /// exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The time in which a new connection can make its call, even if the server stops.
+const FIRST_CALL_TIME: Duration = Duration::from_millis(250);
 /// The maximum number of concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
 /// The maximum size of a request's headers in bytes.
@@ -85,6 +87,7 @@ pub async fn serve(
     let mut handshakes = HandshakeLimit::default();
     let mut tracker = Connections::default();
     let mut shutdown = pin!(shutdown);
+    let mut stop_from = Instant::now();
     loop {
         let accepted = tokio::select! {
             () = &mut shutdown => break,
@@ -94,9 +97,11 @@ pub async fn serve(
         match accepted {
             Ok(stream) => {
                 let permit = tokio::select! {
-                    () = &mut shutdown => break,
+                    biased;
                     permit = make_room(&permits, &mut tracker, &dismissed) => permit,
+                    () = &mut shutdown => break,
                 };
+                stop_from = Instant::now() + FIRST_CALL_TIME;
                 let secured = secured.clone().map(|secured| (secured, handshakes.begin()));
                 let serving = connection(
                     stream,
@@ -117,11 +122,10 @@ pub async fn serve(
         }
     }
     drop(listener);
+    let mut all_ended = async || while connections.join_next().await.is_some() {};
+    let _ = timeout_at(stop_from, all_ended()).await;
     stopping.cancel();
-    let drained = timeout(DRAIN_TIMEOUT, async {
-        while connections.join_next().await.is_some() {}
-    })
-    .await;
+    let drained = timeout(DRAIN_TIMEOUT, all_ended()).await;
     info!(complete = drained.is_ok(), "admin connections drained");
     connections.shutdown().await;
 }

@@ -40,7 +40,9 @@ impl Order {
     pub(crate) fn follow(&self, shared: &Shared) -> Report {
         let live = &shared.admin.live;
         let process = live.trials().process;
-        let is_serving = *shared.admin.phase.borrow() == Phase::Serving && live.held().is_none();
+        let is_serving = *shared.admin.phase.borrow() == Phase::Serving
+            && live.held().is_none()
+            && !shared.running.is_closed();
         let is_ordered = self.process == Some(process);
         let state = match (is_ordered, is_serving, live.has_publisher_failed()) {
             (true, _, true) => MemberState::Failed("its publisher has panicked".to_owned()),

@@ -326,7 +326,7 @@ impl Client {
         let first = self.preferred.load(Ordering::Relaxed);
         for (index, server) in servers.skip(first).take(self.servers.len()) {
             match self
-                .explaining(server, call.path, self.attempt(server, call))
+                .explaining(server, call.path, self.attempt_after_restart(server, call))
                 .await?
             {
                 Attempt::Succeeded(body) => {
@@ -355,6 +355,23 @@ impl Client {
             problem.outcome = Some(WriteOutcome::Unknown);
         }
         Err(CallError::Refused(problem))
+    }
+
+    /// Waits for the restart of a server, if there is no other.
+    async fn attempt_after_restart(
+        &self,
+        server: &str,
+        call: &Call<'_>,
+    ) -> Result<Attempt, CallError> {
+        let start = tokio::time::Instant::now();
+        loop {
+            let attempt = self.attempt(server, call).await?;
+            let is_restarting = matches!(&attempt, Attempt::Refused(problem) if problem.r#type == "urn:raftgate:problem:restarting");
+            if !is_restarting || self.servers.len() > 1 || start.elapsed() > self.timeout {
+                return Ok(attempt);
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
 
     async fn attempt(&self, server: &str, call: &Call<'_>) -> Result<Attempt, CallError> {
