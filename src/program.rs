@@ -41,6 +41,9 @@ pub(crate) fn run(
         Command::Serve(arguments) => {
             Ok(serve(&arguments).unwrap_or_else(ctl::fail_within_patience))
         }
+        Command::Keepalived(arguments) => {
+            ctl::print_keepalived(&arguments).map(|()| ExitCode::SUCCESS)
+        }
         Command::Init(arguments) => ctl::init(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Check(arguments) => check(&arguments),
         Command::Describe(DescribeArguments {

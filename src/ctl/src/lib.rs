@@ -37,6 +37,7 @@ mod impact;
 mod ingress;
 mod init;
 mod invalidations;
+mod keepalived;
 mod kubernetes;
 mod lint;
 mod node_warning;
@@ -78,6 +79,7 @@ pub use completions::{complete, print_completions};
 pub use describe::{describe, print_schema};
 pub use ingress::run as run_ingress;
 pub use init::{announce_standalone, init};
+pub use keepalived::print_keepalived;
 pub use lint::{lint_files, print_advice};
 pub use prompt::{confirm, say};
 pub use script::run as run_script;
@@ -183,7 +185,7 @@ pub fn fail(error: &anyhow::Error) -> ExitCode {
 }
 
 /// Joins an error with its causes, omitting any cause that the text already contains.
-fn chain(error: &anyhow::Error) -> String {
+pub fn chain(error: &anyhow::Error) -> String {
     error
         .chain()
         .map(ToString::to_string)

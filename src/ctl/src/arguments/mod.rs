@@ -9,6 +9,7 @@ mod entries;
 mod gateway;
 mod impact;
 mod ingress;
+mod machine;
 mod middleware;
 mod overview;
 mod reach;
@@ -34,6 +35,7 @@ pub use self::entries::*;
 pub use self::gateway::*;
 pub use self::impact::*;
 pub use self::ingress::*;
+pub use self::machine::*;
 pub use self::middleware::*;
 pub use self::overview::*;
 pub use self::reach::*;
@@ -62,7 +64,7 @@ const VERIFIED: [&str; 9] = [
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff`, `compare` or `ingress check` found differences or `lint` has advice, 4 --max-harm is exceeded, a trial is aborted or --verify or `compare` finds harm."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff`, `compare` or `ingress check` found differences or `lint` has advice, 4 --max-harm is exceeded, a trial is aborted or --verify or `compare` finds harm, 5 the node cannot restart in place."
 )]
 pub struct Arguments {
     /// The command to run.
@@ -236,6 +238,8 @@ fn without_secrets(mut error: clap::Error) -> clap::Error {
 pub enum Command {
     /// Run a node; without a configuration, run a single node on loopback
     Serve(ServeArguments),
+    /// Print this node's keepalived.conf for an address that moves between the nodes
+    Keepalived(KeepalivedArguments),
     /// Write commented configuration files for a new cluster
     Init(InitArguments),
     /// Validate a node's configuration, resource files or a backup, without a running node

@@ -14,7 +14,7 @@ use crate::certs::{KEY_MODE, PUBLIC_MODE, write};
 /// The first line of a file that these commands have written.
 pub(super) const MARK: &str =
     "# Written by `raftgate cluster create` or `join`. The command line recognises this line.";
-const SYSTEM_FILE: &str = "/etc/raftgate/node.toml";
+pub(crate) const SYSTEM_FILE: &str = "/etc/raftgate/node.toml";
 const PACKAGED_FILE: &str = include_str!("../../../../cluster/debian/node.toml");
 
 /// Returns the file of the system's node, if `create` or `join` has written it.

@@ -4,7 +4,7 @@
 //! interrupted command can be repeated.
 
 mod enrol;
-mod layout;
+pub(crate) mod layout;
 mod node_file;
 mod service;
 
