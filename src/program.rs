@@ -15,9 +15,12 @@ use raftgate_ctl::arguments::{
 use raftgate_ctl::{self as ctl, on_runtime};
 use raftgate_raft::store::Backup;
 
-use crate::server::{self, Recovery, control_threads, preflight, recovery};
+use crate::server::restart::predecessor::Takeover;
+use crate::server::restart::{self, Process};
+use crate::server::{self, Launch, Recovery, control_threads, preflight, recovery};
 
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+pub(crate) const VERSION: &str =
+    concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
 /// How long a node waits for remaining blocking tasks during shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,8 +42,14 @@ pub(crate) fn run(
 ) -> ExitCode {
     let outcome = match command {
         Command::Serve(arguments) => {
-            Ok(serve(&arguments).unwrap_or_else(ctl::fail_within_patience))
+            let outcome = if arguments.take_over {
+                Takeover::run(|takeover| serve(&arguments, Some(takeover)))
+            } else {
+                serve(&arguments, None)
+            };
+            Ok(outcome.unwrap_or_else(ctl::fail_within_patience))
         }
+        Command::Restart(arguments) => on_runtime(restart::command::run(&arguments)).flatten(),
         Command::Keepalived(arguments) => {
             ctl::print_keepalived(&arguments).map(|()| ExitCode::SUCCESS)
         }
@@ -80,13 +89,26 @@ pub(crate) fn run(
     outcome.unwrap_or_else(|error| ctl::fail(&error))
 }
 
-fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
+fn serve(arguments: &ServeArguments, takeover: Option<Takeover>) -> anyhow::Result<ExitCode> {
     let path = arguments.node.config.clone();
     let overrides = arguments.overrides();
     let is_standalone = NodeConfig::is_absent(path.as_deref(), &overrides);
     let reread =
         Arc::new(move || NodeConfig::load_or_standalone(path.as_deref(), overrides.clone()));
-    let config = reread()?;
+    let former = || {
+        takeover
+            .as_ref()?
+            .former_config(arguments.node.config.as_ref()?, &arguments.overrides())
+    };
+    let config = former().unwrap_or_else(&*reread)?;
+    let launch = Launch {
+        held: arguments.hold_revision.map(raftgate_model::Revision),
+        process: Some(Process::new(
+            arguments.node.config.clone(),
+            takeover.as_ref(),
+        )),
+        takeover,
+    };
     if let Some(file) = &arguments.node.config {
         preflight::check_data_dir(&config, file)?;
     }
@@ -126,8 +148,7 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
                 () = stdin_closed => {}
             }
         };
-        let held = arguments.hold_revision.map(raftgate_model::Revision);
-        server::run_node(config, held, reread, shutdown, announce).await
+        server::run_node(config, launch, reread, shutdown, announce).await
     });
     // Limit the wait, because a task that is blocked on a stuck disk may never finish.
     runtime.shutdown_timeout(STOP_TIMEOUT);

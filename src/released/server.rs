@@ -40,7 +40,14 @@ pub async fn run_announced(
 ) -> Result<(), ServerError> {
     let reread = Arc::new(move || Ok(reread()?.internal()));
     let announce = |config: &_| announce(&NodeConfig::of(config));
-    server::run_node(config.internal(), None, reread, shutdown, announce).await
+    server::run_node(
+        config.internal(),
+        server::Launch::default(),
+        reread,
+        shutdown,
+        announce,
+    )
+    .await
 }
 
 /// Like [`runtime`](server::runtime), but an ephemeral node gets one thread of normal priority, because no election

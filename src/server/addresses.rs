@@ -5,16 +5,18 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::iter::once;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 
 use raftgate_base::config::{EscapedSlashes, ListenerConfig, NodeConfig};
 use raftgate_proxy::{self as proxy, BindError, BoundListener, ListenerOptions, ProxyHandle, Tls};
 use raftgate_table::OpenListener;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
+use super::inherited::Inherited;
 use super::{ServerError, system};
 
 /// All bound sockets of a node.
@@ -29,13 +31,18 @@ pub(super) struct Bound {
 
 impl Bound {
     /// Binds all addresses. An error names the configuration key of the address that failed.
-    pub(super) async fn take(config: &NodeConfig) -> Result<Bound, ServerError> {
-        let peer = listen("cluster.peer_address", config.cluster.peer_address).await?;
-        let admin = listen("admin.address", config.admin.address).await?;
+    pub(super) async fn take(
+        config: &NodeConfig,
+        inherited: &mut Inherited,
+    ) -> Result<Bound, ServerError> {
+        let peer = inherited.take(config.cluster.peer_address, |former| Some(former.peer));
+        let peer = listen("cluster.peer_address", config.cluster.peer_address, peer).await?;
+        let admin = inherited.take(config.admin.address, |former| Some(former.admin));
+        let admin = listen("admin.address", config.admin.address, admin).await?;
         let mut sites = Vec::new();
         let mut listeners = Vec::new();
         for group in Group::all(&config.listeners) {
-            let (site, bound) = group.bind(config.workers)?;
+            let (site, bound) = group.bind(config.workers, inherited)?;
             sites.push(site);
             listeners.push(bound);
         }
@@ -45,6 +52,12 @@ impl Bound {
             sites,
             listeners,
         })
+    }
+
+    /// Returns copies of the peer and admin sockets, which keep these ports open during a restart.
+    pub(super) fn copy_own(&self) -> Result<Vec<OwnedFd>, ServerError> {
+        let copies = [&self.peer, &self.admin].map(|socket| socket.as_fd().try_clone_to_owned());
+        io::Result::from_iter(copies).map_err(system("a copy of a socket"))
     }
 
     /// Returns the bound addresses with their actual ports.
@@ -176,14 +189,25 @@ impl Group {
     /// # Errors
     ///
     /// Fails if the address is unavailable or a listener's TLS settings are invalid.
-    pub(super) fn bind(self, workers: usize) -> Result<(Site, BoundListener), ServerError> {
+    pub(super) fn bind(
+        self,
+        workers: usize,
+        inherited: &mut Inherited,
+    ) -> Result<(Site, BoundListener), ServerError> {
         let options = self.options()?;
-        let bind = if self.is_ipv6_only {
-            proxy::bind_ipv6_only
-        } else {
-            proxy::bind
-        };
-        let bound = bind(options.0.clone(), self.address(), workers).map_err(
+        let address = self.address();
+        let first = options.0.clone();
+        // A socket that has left IPv4 to another one cannot start to accept it.
+        let gains_ipv4 = address.ip() == Ipv6Addr::UNSPECIFIED
+            && !self.is_ipv6_only
+            && inherited.has(([0; 4], address.port()).into());
+        let bound =
+            match inherited.take(address, |former| former.listeners.get(&first.name).copied()) {
+                Some(sockets) if !gains_ipv4 => proxy::inherit(first, address, workers, sockets),
+                _ if self.is_ipv6_only => proxy::bind_ipv6_only(first, address, workers),
+                _ => proxy::bind(first, address, workers),
+            };
+        let bound = bound.map_err(
             |BindError {
                  address, source, ..
              }| {
@@ -191,7 +215,7 @@ impl Group {
                 ServerError::Bind {
                     key,
                     address,
-                    source,
+                    source: inherited.explain(address.port(), source),
                 }
             },
         );
@@ -247,7 +271,7 @@ pub(super) fn by_name<'a>(
 }
 
 /// The addresses that a node listens on.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Addresses {
     pub(super) peer: SocketAddr,
     pub(super) admin: SocketAddr,
@@ -268,8 +292,15 @@ impl Addresses {
     }
 }
 
-async fn listen(key: &str, address: SocketAddr) -> Result<TcpListener, ServerError> {
-    let bound = TcpListener::bind(address).await;
+async fn listen(
+    key: &str,
+    address: SocketAddr,
+    inherited: Option<Vec<std::net::TcpListener>>,
+) -> Result<TcpListener, ServerError> {
+    let bound = match inherited.into_iter().flatten().next() {
+        Some(socket) => TcpListener::from_std(socket),
+        None => TcpListener::bind(address).await,
+    };
     bound.map_err(|source| ServerError::Bind {
         key: key.to_owned(),
         address,

@@ -16,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::error;
 
 /// The number of admin threads. Having two keeps one slow response from delaying the quick ones.
@@ -46,11 +47,14 @@ pub(super) struct AdminThreads {
     /// async code.
     runtime: Option<Runtime>,
     serving: JoinHandle<io::Result<()>>,
+    opened: CancellationToken,
+    /// The calls in flight.
+    pub(super) running: TaskTracker,
     stopping: CancellationToken,
 }
 
 impl AdminThreads {
-    /// Serves the admin API on `listener`, using `state`.
+    /// Starts the admin API, which accepts connections after [`AdminThreads::open`].
     pub(super) fn start(
         listener: TcpListener,
         secured: Option<Secured>,
@@ -67,42 +71,59 @@ impl AdminThreads {
         let listener = listener.into_std()?;
         let stopping = CancellationToken::new();
         let stopped = stopping.clone();
+        let running = options.running.clone();
+        let opened = CancellationToken::new();
+        let opening = opened.clone().cancelled_owned();
         let serving = runtime.spawn(async move {
             // Register the listener with this runtime, so that new connections wake these threads.
             let listener = TcpListener::from_std(listener)?;
             let dismissed = state.metrics.admin_connections_dismissed.clone();
-            admin::serve(
-                listener,
-                secured,
-                admin::router(state, options),
-                dismissed,
-                stopped.cancelled_owned(),
-            )
-            .await;
+            let router = admin::router(state, options);
+            if stopped.run_until_cancelled(opening).await.is_some() {
+                admin::serve(
+                    listener,
+                    secured,
+                    router,
+                    dismissed,
+                    stopped.cancelled_owned(),
+                )
+                .await;
+            }
             Ok(())
         });
         Ok(AdminThreads {
             runtime: Some(runtime),
             serving,
+            opened,
+            running,
             stopping,
         })
     }
 
+    pub(super) fn open(&self) {
+        self.opened.cancel();
+    }
+
     /// Stops accepting calls and waits for those in flight.
-    pub(super) async fn stop(mut self) {
+    pub(super) async fn stop(&mut self) {
         self.stopping.cancel();
         match (&mut self.serving).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => error!(%error, "the admin API could not be started"),
             Err(error) => error!(%error, "the admin API did not shut down cleanly"),
         }
+        self.end_threads();
+    }
+
+    fn end_threads(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
 impl Drop for AdminThreads {
     fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
+        self.end_threads();
     }
 }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::addresses::{Group, Site, by_name};
+use super::inherited::Inherited;
 use super::listener_plan::{Limits, Plan, aim, failure};
 use super::{Server, ServerError, explain};
 
@@ -26,6 +27,8 @@ const RETRY_MAX: Duration = Duration::from_secs(25);
 #[derive(Debug, Default)]
 pub(super) struct Resources {
     sites: BTreeMap<u16, Site>,
+    /// The sockets of the old process, until the first table has been followed.
+    pub(super) inherited: Inherited,
     /// The resources of the latest attempt.
     followed: ListenerResources,
     /// The time of the next attempt and the delay before it, if a port is unavailable.
@@ -87,7 +90,7 @@ impl Resources {
                 );
             }
             None => {
-                let (site, bound) = group.bind(workers).map_err(describe)?;
+                let (site, bound) = group.bind(workers, &mut self.inherited).map_err(describe)?;
                 bound
                     .listen()
                     .map_err(|it| format!("cannot listen on {address}: {}", it.source))?;
@@ -281,9 +284,11 @@ impl Server {
                 .collect(),
             opens_resources: self.config.listener_resources.is_some(),
             failures,
+            // The old process of a restart keeps the UDP ports until its QUIC connections have ended.
             udp_problems: self
                 .proxy
                 .iter()
+                .filter(|_| self.alone.is_cancelled())
                 .flat_map(ProxyHandle::udp_problems)
                 .collect(),
         };

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use raftgate_base::config::{ConfigError, LocalConfig, LocalSettings};
+use raftgate_base::config::{ConfigError, LocalConfig, LocalSettings, NodeConfig};
 use raftgate_model::Timestamp;
 use raftgate_proxy::BoundListener;
 use raftgate_table::troubles::Trouble;
@@ -22,6 +22,8 @@ use tokio::task;
 use tracing::{error, info, warn};
 
 use super::addresses::{Group, Site};
+use super::inherited::Inherited;
+use super::restart::Process;
 use super::{ReadConfig, Server, ServerError, listen};
 
 /// The reason that a reloaded configuration is rejected.
@@ -52,6 +54,16 @@ pub(super) fn apply_local(
 ) {
     endpoints.allow_sockets(local.sockets.clone());
     settings.set(local);
+}
+
+/// Copies the settings that a reload changes.
+pub(super) fn adopt(config: &mut NodeConfig, new: NodeConfig) {
+    config.listeners = new.listeners;
+    config.listener_resources = new.listener_resources;
+    config.admin.tokens = new.admin.tokens;
+    config.acme = new.acme;
+    config.local = new.local;
+    config.shapes = new.shapes;
 }
 
 impl Server {
@@ -153,23 +165,27 @@ impl Server {
                 "admin tokens replaced"
             );
         }
+        self.process.iter_mut().for_each(Process::remember_file);
+        let command = self.process.as_ref().and_then(Process::command);
         let mut waiting = Vec::new();
         for key in self.config.differences(&config) {
             waiting.push(format!("`{key}`"));
             warn!(
                 key,
+                command,
                 "configuration key changed, but the change takes effect only after a restart"
             );
         }
+        let advice = command.map_or_else(
+            || "Restart it".to_owned(),
+            |command| format!("On its machine, run `{command}`"),
+        );
         let restart =
-            (!waiting.is_empty()).then(|| format!("Restart it to apply {}.", waiting.join(", ")));
+            (!waiting.is_empty()).then(|| format!("{advice} to apply {}.", waiting.join(", ")));
         self.live
             .troubles()
             .set(Trouble::Reload, Vec::from_iter(restart));
-        self.config.listeners = config.listeners;
-        self.config.acme = config.acme;
-        self.config.local = config.local;
-        self.config.listener_resources = config.listener_resources;
+        adopt(&mut self.config, config);
         let (added, changed, gone) = counts;
         info!(added, changed, gone, "listeners read again");
         Ok(())
@@ -208,7 +224,7 @@ impl Changes {
         changes.gone = present.iter().filter(is_gone).cloned().collect();
         for group in groups {
             let Some(site) = present.iter().find(|site| group.is_of(site)) else {
-                let (site, bound) = group.bind(workers)?;
+                let (site, bound) = group.bind(workers, &mut Inherited::default())?;
                 changes.added.push(bound);
                 changes.sites.push(site);
                 continue;

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tracing::{error, info};
 
 use super::Server;
+use super::start::Usage;
 
 /// The time that shutdown waits for a new leader, unless the machines are slow.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
@@ -21,47 +22,68 @@ const TRIAL_NOTICE: Duration = Duration::from_millis(1_500);
 
 impl Server {
     /// Shuts the node down in the order described in the module documentation.
-    pub(super) async fn stop(self) {
+    pub(super) async fn stop(mut self) {
         info!(node = self.node.node_id(), "stopping");
         self.phase.send_replace(Phase::Draining);
+        self.own_sockets.clear();
+        if let Some(socket) = self.process.take().and_then(|process| process.socket) {
+            socket.remove();
+        }
         // Load balancers need a moment to see that the node is not ready.
         let drain_timeouts = self
             .config
             .listeners
             .iter()
             .map(|listener| listener.drain_timeout);
-        let mut accept_until =
+        let accept_until =
             Instant::now() + drain_timeouts.fold(self.config.shutdown_delay, Duration::min);
-        self.node
-            .hand_over(Instant::now() + self.node.stretched(HAND_OVER_DEADLINE))
-            .await;
-        if let Some(proxy) = self.proxy {
-            // The leader must learn that this node drains, or it would take the silence for a crash.
-            if self.live.trials().is_requested() {
-                accept_until = accept_until.max(Instant::now() + TRIAL_NOTICE);
-            }
-            tokio::time::sleep_until(accept_until).await;
+        let noticed_at = self.step_back().await;
+        if let Some(proxy) = self.proxy.take() {
+            tokio::time::sleep_until(accept_until.max(noticed_at)).await;
             proxy.drain().await;
         }
-        drop(self.usage.0);
-        if let Err(error) = self.usage.1.await {
-            error!(%error, "the last usage was not reported");
-        }
+        // The old process of a restart may still send counts.
+        self.predecessor = None;
+        self.alone.cancelled().await;
+        self.stop_usage().await;
         self.admin.stop().await;
         let node = self.node.node_id();
-        self.node.shutdown().await;
-        // Dropping each of these blocks until its thread has ended.
-        let threads = (
-            self.publisher,
-            self.scheduling_monitor,
-            self.discovery,
-            self.controllers,
-        );
-        let joined = task::spawn_blocking(move || drop(threads));
-        if let Err(error) = joined.await {
-            error!(%error, "a thread did not shut down cleanly");
-        }
+        self.leave_raft().await;
         self.sinks.end().await;
         info!(node, "stopped");
+    }
+
+    /// Hands over any leadership. Returns the time by which the leader knows that this node leaves its trials,
+    /// and will not take its silence for a crash.
+    pub(super) async fn step_back(&self) -> Instant {
+        if self.member.is_some() && self.node.voter_ids().len() > 1 {
+            self.node
+                .hand_over(Instant::now() + self.node.stretched(HAND_OVER_DEADLINE))
+                .await;
+        }
+        Instant::now() + TRIAL_NOTICE * self.live.trials().is_requested().into()
+    }
+
+    /// Sends or saves the counts for quotas. After a cancelled restart, this happens a second time.
+    pub(super) async fn stop_usage(&mut self) {
+        let usage = self
+            .usage
+            .take()
+            .unwrap_or_else(|| Usage::start(&self.node, &self.live, &self.config));
+        drop(usage.stop);
+        if let Err(error) = usage.task.await {
+            error!(%error, "the last usage was not reported");
+        }
+    }
+
+    /// Stops Raft and the threads that follow it, and closes the store.
+    pub(super) async fn leave_raft(&mut self) {
+        let Some(member) = self.member.take() else {
+            return;
+        };
+        self.node.shutdown().await;
+        if let Err(error) = task::spawn_blocking(move || drop(member)).await {
+            error!(%error, "a thread did not shut down cleanly");
+        }
     }
 }

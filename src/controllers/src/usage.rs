@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::model::usage::{Entry, Report, ReportId};
@@ -37,11 +38,18 @@ pub struct Reporter {
     has_file: bool,
     last: ReportId,
     unsent: VecDeque<Report>,
+    /// The reports of the process that this one replaces.
+    inherited: mpsc::Receiver<Report>,
 }
 
 impl Reporter {
     /// Reads the reports that an earlier process has left in `file`.
-    pub fn new(node: Node, live: Arc<Live>, file: PathBuf) -> Reporter {
+    pub fn new(
+        node: Node,
+        live: Arc<Live>,
+        file: PathBuf,
+        inherited: mpsc::Receiver<Report>,
+    ) -> Reporter {
         let saved =
             fs::read(&file).and_then(|text| Ok(serde_json::from_slice::<VecDeque<Report>>(&text)?));
         if let Some(error) = saved
@@ -60,11 +68,17 @@ impl Reporter {
             live,
             file,
             has_file: saved.is_ok(),
-            last: ReportId {
-                sender: uuid::Uuid::new_v4().as_u64_pair().1,
-                sequence: 0,
-            },
+            inherited,
+            last: Reporter::new_sender(),
             unsent: saved.unwrap_or_default(),
+        }
+    }
+
+    /// Returns the ID before the first report of a new sender.
+    pub fn new_sender() -> ReportId {
+        ReportId {
+            sender: uuid::Uuid::new_v4().as_u64_pair().1,
+            sequence: 0,
         }
     }
 
@@ -72,7 +86,10 @@ impl Reporter {
     pub async fn run(mut self, stop: impl Future) {
         tokio::select! { () = self.follow() => {} _ = stop => {} }
         if timeout(STOP_TIMEOUT, self.flush(true)).await != Ok(true) {
-            self.save().await;
+            // These are not drafts, because the proxy continues to count during a restart.
+            let rest = self.live.meters().take_reports(self.last, true);
+            let all = self.unsent.drain(..).chain(rest).collect();
+            self.replace_file(all).await;
         }
     }
 
@@ -128,6 +145,9 @@ impl Reporter {
 
     /// Sends the earlier reports, and then new ones. Returns false if any remain.
     async fn flush(&mut self, takes_all: bool) -> bool {
+        while let Ok(report) = self.inherited.try_recv() {
+            self.unsent.push_back(report);
+        }
         if !self.send().await || (self.has_file && !self.replace_file(Vec::new()).await) {
             return false;
         }

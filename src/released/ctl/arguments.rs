@@ -200,6 +200,7 @@ impl ServeArguments {
             join, ephemeral, peer_address, admin_address, address, stop_with_stdin;
             node: self.node.internal(),
             hold_revision: None,
+            take_over: false,
         });
         Overrides::of(&arguments.overrides())
     }

@@ -11,9 +11,10 @@ pub fn copy_directory(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let target = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy_directory(&entry.path(), &target),
-            false => drop(fs::copy(entry.path(), target).unwrap()),
+        if entry.path().is_dir() {
+            copy_directory(&entry.path(), &target);
+        } else if entry.path().is_file() {
+            fs::copy(entry.path(), target).unwrap();
         }
     }
 }

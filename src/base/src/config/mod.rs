@@ -117,7 +117,16 @@ impl NodeConfig {
 
     /// Parses the future content of the file at `path`, without the environment.
     pub fn parse(text: &str, path: &Path) -> Result<NodeConfig, ConfigError> {
-        source::parse(text, path)
+        source::parse(text, path, BTreeMap::new(), Overrides::default())
+    }
+
+    /// Works like [`NodeConfig::load`], with an earlier content of the file.
+    pub fn load_text(
+        text: &str,
+        path: &Path,
+        overrides: Overrides,
+    ) -> Result<NodeConfig, ConfigError> {
+        source::parse(text, path, source::environment(), overrides)
     }
 
     /// Returns a message for each setting that is valid but probably not intended.

@@ -214,13 +214,13 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
     table_of(&text, path)
 }
 
-pub(super) fn parse(text: &str, path: &Path) -> Result<NodeConfig, ConfigError> {
-    merge(
-        table_of(text, path)?,
-        Some(path),
-        BTreeMap::new(),
-        Overrides::default(),
-    )
+pub(super) fn parse(
+    text: &str,
+    path: &Path,
+    environment: BTreeMap<String, String>,
+    overrides: Overrides,
+) -> Result<NodeConfig, ConfigError> {
+    merge(table_of(text, path)?, Some(path), environment, overrides)
 }
 
 fn table_of(text: &str, path: &Path) -> Result<Table, ConfigError> {

@@ -198,14 +198,18 @@ fn open(path: &Path) -> io::Result<WholeLines<File>> {
 /// Returns true if the file ends with an unfinished line. An unreadable file is assumed to be
 /// complete.
 fn ends_within_line(path: &Path) -> bool {
-    let read_last = || -> io::Result<[u8; 1]> {
-        let mut file = File::open(path)?;
+    let unfinished_at = || {
+        let mut file = File::open(path).ok()?;
         let mut last = [0];
-        file.seek(SeekFrom::End(-1))?;
-        file.read_exact(&mut last)?;
-        Ok(last)
+        let position = file.seek(SeekFrom::End(-1)).ok()?;
+        file.read_exact(&mut last).ok()?;
+        (last != *b"\n").then_some(position)
     };
-    read_last().is_ok_and(|last| last != *b"\n")
+    unfinished_at().is_some_and(|position| {
+        // During a restart, the old process may be in the middle of a write.
+        std::thread::sleep(10 * BATCH_DELAY);
+        unfinished_at() == Some(position)
+    })
 }
 
 /// Writes queued entries in batches until the channel closes. Calls `prepare` before each write.

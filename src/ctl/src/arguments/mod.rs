@@ -238,6 +238,8 @@ fn without_secrets(mut error: clap::Error) -> clap::Error {
 pub enum Command {
     /// Run a node; without a configuration, run a single node on loopback
     Serve(ServeArguments),
+    /// Restart the node on this machine with its current program and file, without closing a port
+    Restart(RestartArguments),
     /// Print this node's keepalived.conf for an address that moves between the nodes
     Keepalived(KeepalivedArguments),
     /// Write commented configuration files for a new cluster
@@ -384,6 +386,9 @@ pub struct ServeArguments {
     /// nodes
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
+    /// Replace the process at the other end of stdin
+    #[arg(long, hide = true)]
+    pub take_over: bool,
 }
 
 impl ServeArguments {

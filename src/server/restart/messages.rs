@@ -1,0 +1,146 @@
+//! The messages of a restart. The two sides may be of different versions, so a new field needs a default.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use raftgate_base::config::NodeConfig;
+use raftgate_model::login::Logout;
+use raftgate_model::usage::Report;
+use raftgate_model::{Digest, Stored as _};
+use raftgate_table::Snapshot;
+use serde::{Deserialize, Serialize};
+
+use crate::server::addresses::Addresses;
+use crate::server::preflight::absolute;
+
+/// The command's request.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) timeout: Duration,
+    /// The file that the user expects the node to read.
+    pub(super) file: Option<PathBuf>,
+}
+
+/// A message to the command.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Reply {
+    Begun,
+    Done {
+        pid: u32,
+        version: String,
+    },
+    Failed(String),
+    /// Only a stop and a start can restart this node.
+    Impossible(String),
+}
+
+/// The first message to the new process. It follows the descriptors of stdin and of the listening sockets.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) pid: i32,
+    pub(super) addresses: Addresses,
+    pub(super) feature_level: u32,
+    /// The result of [`fixed_settings`].
+    pub(super) fixed: BTreeMap<String, String>,
+    /// The IDs of the configured encryption keys that secrets need.
+    pub(super) keys: BTreeSet<String>,
+    pub(super) drain_timeout: Duration,
+    /// The texts to use instead of the node's file, if any: one for the start, and perhaps one for a reload.
+    pub(super) files: Vec<String>,
+}
+
+/// Returns the settings that cannot change in place.
+pub(super) fn fixed_settings(config: &NodeConfig) -> BTreeMap<String, String> {
+    let all = [
+        ("data_dir", absolute(&config.data_dir).display().to_string()),
+        ("cluster.name", config.cluster.name.clone()),
+        (
+            "cluster.peer_address",
+            config.cluster.peer_address.to_string(),
+        ),
+        ("cluster.ephemeral", config.cluster.ephemeral.to_string()),
+    ];
+    // The ports of resources are bound too late for a refusal.
+    let resources = config
+        .listener_resources
+        .iter()
+        .map(|section| ("listener_resources.address", section.address.to_string()));
+    all.into_iter()
+        .chain(resources)
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
+}
+
+/// A later message from the old process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum FromOld {
+    /// The store is free.
+    Released(LastTable),
+    /// No further request starts.
+    Quiet,
+    Usage(Report),
+}
+
+/// A message from the new process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum FromNew {
+    /// The process reads its stdin. Sockets that were sent to any other program might never be closed.
+    Started,
+    Checked,
+    Serving {
+        version: String,
+    },
+    Failed(String),
+    /// The process was asked to stop, which applies to the whole node.
+    Stopped,
+    /// There is a table after the [`LastTable`]. The response is [`FromOld::Quiet`].
+    Outdated,
+    /// A credential may have been revoked since the [`LastTable`].
+    Revoked,
+}
+
+/// The table with which the old process drains.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LastTable {
+    pub(super) revision: u64,
+    endpoints_version: u64,
+    /// A hash of the status documents, without the counts for quotas, which change all the time.
+    status: String,
+    /// A hash of the stored logouts.
+    pub(super) logouts: String,
+}
+
+impl LastTable {
+    pub(super) fn of(table: &Snapshot) -> LastTable {
+        LastTable {
+            revision: table.revision.0,
+            endpoints_version: table.identity().endpoints_version,
+            status: hash(table, ""),
+            logouts: LastTable::logouts_of(table),
+        }
+    }
+
+    pub(super) fn logouts_of(table: &Snapshot) -> String {
+        hash(table, Logout::PREFIX)
+    }
+
+    /// Compares the results of [`LastTable::of`], without reading all documents.
+    pub(super) fn is_unchanged(old: &Snapshot, new: &Snapshot) -> bool {
+        old.revision == new.revision
+            && old.identity().endpoints_version == new.identity().endpoints_version
+            && new.status().changes_since(old.status()).all(is_usage)
+    }
+}
+
+fn is_usage(key: &str) -> bool {
+    key.starts_with("usage")
+}
+
+fn hash(table: &Snapshot, prefix: &str) -> String {
+    let documents = table
+        .status()
+        .under(prefix)
+        .filter(|(rest, _)| !(prefix.is_empty() && is_usage(rest)));
+    Digest::of_parts(documents.flat_map(|(key, value)| [key.as_bytes(), &value[..]])).to_string()
+}

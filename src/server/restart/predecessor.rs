@@ -1,0 +1,263 @@
+//! The steps of the new process: it takes the sockets, waits for the store, and accompanies the old one's drain.
+
+use std::ffi::CString;
+use std::io::{self, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftgate_base::config::{ConfigError, NodeConfig, Overrides};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::usage::Report;
+use raftgate_model::{Kind, Published, Revision};
+use raftgate_proxy::Succession;
+use raftgate_raft::Node;
+use raftgate_table::Live;
+use rustix::process::{Signal, getppid, kill_process};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, interval, sleep_until};
+use tokio_util::sync::DropGuard;
+
+use super::channel::{self, Channel, RESPONSE_TIMEOUT};
+use super::messages::{FromNew, FromOld, LastTable, Offer, fixed_settings};
+use crate::server::inherited::Inherited;
+
+const REVOCATION_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The connection to the old process, before there is a runtime.
+#[derive(Debug)]
+pub(crate) struct Takeover {
+    stream: UnixStream,
+    offer: Offer,
+    pub(in crate::server) sockets: Inherited,
+}
+
+impl Takeover {
+    /// Receives the offer on stdin, calls `serve`, and reports its result to the old process.
+    pub(crate) fn run<T>(serve: impl FnOnce(Takeover) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let mut stream = UnixStream::from(rustix::stdio::stdin().try_clone_to_owned()?);
+        stream.write_all(&channel::line(&FromNew::Started)?)?;
+        let (offer, descriptors) = channel::receive_first::<Offer>(&stream)?;
+        let mut descriptors = descriptors.into_iter();
+        descriptors
+            .next()
+            .map(rustix::stdio::dup2_stdin)
+            .transpose()?;
+        // A process from `/proc/self/exe` would be listed as "exe".
+        let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+        rustix::thread::set_name(&CString::new(
+            program.file_name().unwrap_or_default().as_encoded_bytes(),
+        )?)?;
+        let sockets = Inherited::new(descriptors, offer.addresses.clone())?;
+        let outcome = serve(Takeover {
+            stream: stream.try_clone()?,
+            offer,
+            sockets,
+        });
+        let last = match &outcome {
+            Ok(_) => FromNew::Stopped,
+            Err(error) => FromNew::Failed(raftgate_ctl::chain(error)),
+        };
+        // The old process has usually ended long ago.
+        let _ = stream.write_all(&channel::line(&last)?);
+        outcome
+    }
+
+    pub(super) fn former_files(&self) -> Vec<String> {
+        self.offer.files.clone()
+    }
+
+    /// Returns the old process's settings, if this process must use them instead of the file at `path`.
+    pub(crate) fn former_config(
+        &self,
+        path: &Path,
+        overrides: &Overrides,
+    ) -> Option<Result<NodeConfig, ConfigError>> {
+        let configs = self
+            .offer
+            .files
+            .iter()
+            .map(|text| NodeConfig::load_text(text, path, overrides.clone()));
+        configs.reduce(|first, reloaded| {
+            let mut config = first?;
+            crate::server::reload::adopt(&mut config, reloaded?);
+            Ok(config)
+        })
+    }
+
+    /// Checks that this process can be the same node, and waits until the store is free. `keys` has the IDs of
+    /// the configured encryption keys.
+    pub(in crate::server) async fn await_store(
+        self,
+        config: &NodeConfig,
+        keys: &[String],
+    ) -> io::Result<Predecessor> {
+        if let Some(reason) = objection(&self.offer, config, keys) {
+            return Err(io::Error::other(reason));
+        }
+        let mut channel = Channel::from_std(self.stream)?;
+        channel.send(&FromNew::Checked).await;
+        // If the old process has been killed, this one continues alone.
+        let table = match channel.receive().await {
+            Some(FromOld::Released(table)) => table,
+            _ => LastTable::default(),
+        };
+        Ok(Predecessor {
+            channel,
+            offer: self.offer,
+            table,
+            confirmed: watch::Sender::default(),
+        })
+    }
+}
+
+fn objection(offer: &Offer, config: &NodeConfig, keys: &[String]) -> Option<String> {
+    if offer.feature_level > FEATURE_LEVEL_MAX {
+        return Some(format!(
+            "the data has feature level {}, but this program knows only {FEATURE_LEVEL_MAX}; install a later version",
+            offer.feature_level
+        ));
+    }
+    if let Some(key) = offer.keys.iter().find(|key| !keys.contains(key)) {
+        return Some(format!(
+            "secrets still need the encryption key {key}; list its file in `secrets.previous_key_files`"
+        ));
+    }
+    let (key, _) = fixed_settings(config)
+        .into_iter()
+        .find(|(key, value)| offer.fixed.get(key).is_some_and(|old| old != value))?;
+    Some(format!(
+        "`{key}` has changed; undo that, or stop and start the node"
+    ))
+}
+
+/// The old process, after it has released the store.
+#[derive(Debug)]
+pub(in crate::server) struct Predecessor {
+    channel: Channel,
+    offer: Offer,
+    table: LastTable,
+    /// The table that every new request gets, in either process.
+    pub(in crate::server) confirmed: watch::Sender<Published>,
+}
+
+/// The parts of the new process that the drain concerns.
+pub(in crate::server) struct Parts {
+    pub(in crate::server) node: Node,
+    pub(in crate::server) live: Arc<Live>,
+    pub(in crate::server) proxy: Succession,
+    pub(in crate::server) usage: mpsc::Sender<Report>,
+}
+
+impl Predecessor {
+    /// Lets the old process drain, and drops `overlap` at its end. Then confirms each table immediately.
+    pub(in crate::server) async fn relieve(mut self, parts: Parts, overlap: DropGuard) {
+        let mut published = parts.live.published();
+        self.channel
+            .send(&FromNew::Serving {
+                version: crate::program::VERSION.to_owned(),
+            })
+            .await;
+        self.follow_drain(parts).await;
+        drop(overlap);
+        published.mark_changed();
+        while published.changed().await.is_ok() {
+            self.confirmed.send_replace(*published.borrow_and_update());
+        }
+    }
+
+    async fn follow_drain(&mut self, parts: Parts) {
+        let mut published = parts.live.published();
+        let mut checks = interval(REVOCATION_INTERVAL);
+        let end = Instant::now() + self.offer.drain_timeout + RESPONSE_TIMEOUT;
+        let mut quiet_by = None;
+        let mut is_quiet = false;
+        let mut has_revoked = false;
+        let mut table = parts.live.load();
+        let mut is_same = LastTable::of(&table) == self.table;
+        loop {
+            let former = std::mem::replace(&mut table, parts.live.load());
+            is_same = is_same && LastTable::is_unchanged(&former, &table);
+            if is_quiet || is_same {
+                self.confirmed.send_replace(table.identity());
+            } else if quiet_by.is_none() {
+                quiet_by = Some(Instant::now() + RESPONSE_TIMEOUT);
+                self.channel.send(&FromNew::Outdated).await;
+            }
+            tokio::select! {
+                biased;
+                message = self.channel.receive() => match message {
+                    Some(FromOld::Quiet) => is_quiet = true,
+                    Some(FromOld::Usage(report)) => {
+                        parts.live.meters().restore(&report);
+                        // The reporter stops only after the old process.
+                        let _ = parts.usage.send(report).await;
+                    }
+                    Some(FromOld::Released(_)) => {}
+                    None => return,
+                },
+                () = sleep_until(quiet_by.filter(|_| !is_quiet).unwrap_or(end)) => return self.kill(),
+                _ = checks.tick(), if !has_revoked => {
+                    has_revoked = self.misses_revocation(&parts) && self.channel.send(&FromNew::Revoked).await;
+                }
+                Ok(()) = published.changed() => {}
+            }
+        }
+    }
+
+    /// Returns true if a consumer has changed or a user has logged out since the old process's table.
+    fn misses_revocation(&self, parts: &Parts) -> bool {
+        let state = parts.node.state();
+        let changes_consumer = |revision| {
+            state.history_at(Revision(revision)).is_none_or(|entry| {
+                entry
+                    .changes
+                    .iter()
+                    .any(|change| change.key.kind == Kind::Consumer && change.before.is_some())
+            })
+        };
+        (self.table.revision + 1..=state.revision().0).any(changes_consumer)
+            || parts.proxy.has_logouts()
+            || LastTable::logouts_of(&parts.live.load()) != self.table.logouts
+    }
+
+    fn kill(&self) {
+        let parent = getppid().filter(|parent| parent.as_raw_pid() == self.offer.pid);
+        let result = parent.map(|parent| kill_process(parent, Signal::KILL));
+        tracing::error!(
+            pid = self.offer.pid,
+            ?result,
+            "the old process hangs, so it is killed"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The text is that of the first version, whose offers every later one must read.
+    #[test]
+    fn an_offer_is_refused_for_a_later_level_a_missing_key_or_another_node() {
+        let config = NodeConfig::standalone(Default::default()).unwrap();
+        let text = r#"{"pid": 9, "addresses": {"peer": "127.0.0.1:1", "admin": "127.0.0.1:2", "listeners": {}},
+            "feature_level": 43, "fixed": {"cluster.ephemeral": "false", "later": ""}, "keys": ["k1"],
+            "drain_timeout": {"secs": 30, "nanos": 0}, "files": []}"#;
+        let check = |text: &str| {
+            objection(
+                &serde_json::from_str(text).unwrap(),
+                &config,
+                &["k1".into()],
+            )
+        };
+        assert_eq!(check(text), None);
+        for (old, new, words) in [
+            ("43", "999", "level 999"),
+            ("k1", "k2", "key k2"),
+            ("false", "true", "`cluster.ephemeral`"),
+        ] {
+            assert!(check(&text.replace(old, new)).unwrap().contains(words));
+        }
+    }
+}
