@@ -75,3 +75,11 @@ await_nodes() {
     local node
     for node in "$@"; do within 30 curl -fsS --noproxy '*' "http://$SUBNET.$node:$ADMIN_PORT/readyz/control"; done
 }
+
+# Runs the calling script in a subshell. A child of a container's first process refuses to restart in place.
+leave_first_process() {
+    ((BASHPID == 1)) || return 0
+    # shellcheck source=/dev/null
+    (. "${BASH_SOURCE[1]}")
+    exit
+}

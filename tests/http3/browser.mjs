@@ -1,7 +1,9 @@
 // Usage: browser.mjs transfer MEBIBYTES    downloads and uploads over HTTP/3
 //        browser.mjs refused SECONDS       uploads slowly to /keys and /small, and prints the statuses
 //        browser.mjs follow COUNT          loads a page in new profiles, and prints the protocols after the first response
+//        browser.mjs restart 0             loads pages, from HTTP/3 onwards, until a restart's old process has ended
 import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
 import { X509Certificate, createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -19,7 +21,7 @@ const browser = await puppeteer.launch({
     '--host-resolver-rules=MAP a.test 127.0.1.1',
     `--ignore-certificate-errors-spki-list=${createHash('sha256').update(key).digest('base64')}`,
     // With another port, this only allows a private CA for QUIC.
-    `--origin-to-force-quic-on=a.test:${command === 'follow' ? 1 : 443}`,
+    `--origin-to-force-quic-on=a.test:${['follow', 'restart'].includes(command) ? 1 : 443}`,
   ],
 });
 
@@ -37,6 +39,20 @@ if (command === 'transfer') {
   await page.emulateNetworkConditions({ upload: 1e6, download: -1, latency: 0 });
   const upload = (path, bytes) => fetch(path, { method: 'POST', body: new Uint8Array(bytes), signal: AbortSignal.timeout(30_000) }).then(({ status }) => status);
   for (const path of ['/keys', '/small']) console.log(await page.evaluate(upload, path, count * 1e6));
+} else if (command === 'restart') {
+  const page = await browser.newPage();
+  const load = async () => {
+    const response = await page.goto('https://a.test/');
+    assert.equal(response.status(), 200);
+    return response.text();
+  };
+  const ends = () => readFileSync('node1.log', 'utf8').split('the old process has stopped').length;
+  const deadline = Date.now() + 60_000;
+  while ((await load()) !== '3 raftgate') assert.ok(Date.now() < deadline, 'no HTTP/3');
+  const before = ends();
+  execFile('raftgate', ['restart', '--config', 'node1.toml'], assert.ifError);
+  while (ends() === before) assert.ok((await load()) && Date.now() < deadline, 'the old process stays');
+  await load();
 } else {
   const seen = new Set();
   for (let round = 0; round < count; round++) {

@@ -59,6 +59,7 @@ mod recovery;
 mod registration;
 mod registries;
 mod responses;
+mod restarts;
 mod restores;
 mod rotations;
 mod schemas;

@@ -7,9 +7,9 @@ use serde_json::json;
 use crate::backup::restore;
 use crate::harness::{Backend, Cluster, eventually, route};
 
-const KEY: &str = "Zr8sLq2vXw9pKd4nTy7bQm3c";
+pub(crate) const KEY: &str = "Zr8sLq2vXw9pKd4nTy7bQm3c";
 
-async fn set_up(cluster: &Cluster, backend: &Backend) -> u64 {
+pub(crate) async fn set_up(cluster: &Cluster, backend: &Backend) -> u64 {
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     cluster
         .put(
@@ -22,7 +22,7 @@ async fn set_up(cluster: &Cluster, backend: &Backend) -> u64 {
     set_limit(cluster, "plans", 10).await
 }
 
-async fn set_limit(cluster: &Cluster, policy: &str, limit: u64) -> u64 {
+pub(crate) async fn set_limit(cluster: &Cluster, policy: &str, limit: u64) -> u64 {
     // In this zone, no month ends during the test.
     let zone = if raftgate_base::clock::now().0 / 3_600_000 % 24 < 12 {
         "UTC"
@@ -47,7 +47,7 @@ async fn status(cluster: &Cluster, node: usize) -> u16 {
         .as_u16()
 }
 
-async fn wait_for_total(cluster: &Cluster, total: u64) {
+pub(crate) async fn wait_for_total(cluster: &Cluster, total: u64) {
     eventually(&format!("the total is {total}"), || async {
         (cluster.get(0, "/v1/usage").await?["items"][0]["used"] == total).then_some(())
     })
