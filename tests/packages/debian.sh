@@ -10,7 +10,7 @@ new=$(realpath "$1") old=$(realpath "$2")
 # The earlier program has no package of its own, and no shutdown_delay.
 dpkg-deb --raw-extract bare/root/new.deb earlier
 install --strip "$old" earlier/usr/bin/raftgate
-sed -i /SHUTDOWN_DELAY/d earlier/lib/systemd/system/raftgate.service
+sed -i '/SHUTDOWN_DELAY/d; s/^Type=notify/Type=exec/' earlier/lib/systemd/system/raftgate.service
 sed -i 's/^Version: .*/Version: 0.0.1/' earlier/DEBIAN/control
 dpkg-deb -Znone --build earlier bare/root/old.deb >/dev/null
 

@@ -28,6 +28,24 @@ prints 'already set up' on 2 raftgate cluster join "$invitation" --service
 prints 'no server responded' on 2 env RAFTGATE_SERVER=127.0.0.1:1 raftgate status
 on 2 systemctl reload raftgate
 
+# Upgrades in place under load. systemd must follow the new process, and notice its crash.
+main_pid() { on 2 systemctl show -P MainPID raftgate; }
+while [ ! -e stop ]; do page 2 && echo ok || echo failed; done >pages & sending=$!
+for _ in 1 2; do
+    on 2 apt-get install -y --reinstall /root/new.deb >upgrade
+    prints "restarted: process $(main_pid) " cat upgrade
+done
+touch stop
+wait "$sending"
+is ok sort -u pages
+echo "upgraded in place during $(wc -l <pages) requests"
+is 0 on 2 systemctl show -P NRestarts raftgate
+on 2 sh -ec "systemctl reload raftgate; kill -KILL $(main_pid)"
+within 20 is 1 on 2 systemctl show -P NRestarts raftgate
+within 20 page 2
+on 3 sh -ec 'raftgate restart; systemctl restart raftgate'
+within 10 prints 'stopped node=3' on 3 journalctl -u raftgate
+
 # A lost disk, and a rotation within the unit's restrictions.
 on 3 sh -ec 'systemctl stop raftgate; rm -r /var/lib/raftgate'
 invitation=$(on 1 raftgate cluster invite --replace 3 | invitation_in)
