@@ -1,6 +1,7 @@
 //! Notifies systemd, and recognises the supervisors that would take the old process's exit for the node's end.
 
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::parent_id;
@@ -48,10 +49,12 @@ pub(in crate::server) async fn announce_wait(cold_start_wait: Duration) -> Infal
 /// Returns the reason why this process must not be replaced. Call it early, while the parent is the original one.
 pub(super) fn obstacle() -> Option<&'static str> {
     let has = |name| env::var_os(name).is_some();
-    let (mut parent, grandparent) = describe(parent_id()).unwrap_or_default();
+    let mut parent = field_of(parent_id(), "Name:").unwrap_or_default();
     // A script ends with the old process too.
     if ["sh", "bash", "dash"].contains(&parent.as_str()) || parent.ends_with(".sh") {
-        parent = describe(grandparent).unwrap_or_default().0;
+        parent = field_of(parent_id(), "PPid:")
+            .and_then(|pid| field_of(pid, "Name:"))
+            .unwrap_or_default();
     }
     let is_main = |pid: u32| env::var("SYSTEMD_EXEC_PID") == Ok(pid.to_string());
     let is_in_container = has("KUBERNETES_SERVICE_HOST")
@@ -59,13 +62,16 @@ pub(super) fn obstacle() -> Option<&'static str> {
             .iter()
             .any(|path| Path::new(path).exists());
     let is_unit = is_main(process::id()) || parent_id() == 1 && has("INVOCATION_ID");
+    // A job of an interactive shell has its own process group, and that shell outlives it.
+    let is_part_of_init =
+        parent_id() == 1 && field_of(process::id(), "NSpgid:") != Some(process::id().to_string());
     if is_unit {
         (!has("NOTIFY_SOCKET")).then_some(
             "its systemd unit lacks Type=notify; add that, and run `systemctl restart` once",
         )
     } else if is_main(parent_id()) {
         Some("its systemd unit runs it through another program; let that use `exec`")
-    } else if process::id() == 1 || parent_id() <= 1 && is_in_container {
+    } else if process::id() == 1 || is_in_container && is_part_of_init {
         Some("its container would end with the old process; replace the container instead")
     } else {
         SUPERVISORS.contains(&parent.as_str()).then_some(
@@ -74,16 +80,9 @@ pub(super) fn obstacle() -> Option<&'static str> {
     }
 }
 
-/// Returns the name and the parent of a process.
-fn describe(pid: u32) -> Option<(String, u32)> {
+/// Returns the last word of a line in a process's status.
+fn field_of(pid: impl Display, name: &str) -> Option<String> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let field = |name| {
-        Some(
-            status
-                .lines()
-                .find_map(|line| line.strip_prefix(name))?
-                .trim(),
-        )
-    };
-    Some((field("Name:")?.to_owned(), field("PPid:")?.parse().ok()?))
+    let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().last().map(str::to_owned)
 }

@@ -165,6 +165,20 @@ async fn systemd_learns_of_the_new_process_and_the_old_unit_refuses() {
     assert!(code == Some(5) && text.contains("Type=notify"), "{text}");
     site.0.nodes[0].stop();
 
+    let unit = std::mem::replace(
+        &mut site.0.nodes[0].wrapper[2],
+        r#"printf runsv > /proc/$$/comm; "$0" "$@"; exit"#.into(),
+    );
+    site.0.nodes[0].start();
+    site.0.wait_ready(0).await;
+    assert!(attempt(site.node(), "").await.1.contains("its supervisor"));
+    let own = processes(site.node())
+        .into_iter()
+        .find(|pid| pid.as_raw_pid().cast_unsigned() != site.node().pid());
+    kill_process(own.unwrap(), Signal::TERM).unwrap();
+    assert_eq!(site.0.nodes[0].exit_code(), Some(0));
+    site.0.nodes[0].wrapper[2] = unit;
+
     let dir = tempfile::tempdir_in("/tmp").unwrap();
     let systemd = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     let await_line = async |line: String| {
