@@ -58,7 +58,8 @@ fn priorities() -> impl Fn() + Send + Sync + 'static {
     move || {
         // The runtime starts its workers before any other thread.
         let is_control = started.fetch_add(1, Ordering::Relaxed) < CONTROL_THREADS;
-        let wanted = if is_control {
+        // As root, the nodes of one test would starve those of all others.
+        let wanted = if is_control && !raftgate_base::testing::is_active() {
             own - CONTROL_PRECEDENCE
         } else {
             own
