@@ -311,6 +311,12 @@ step_bad-links() {
     check benches/bad_links.py "$PROGRAM"
 }
 
+step_restarts() {
+    before_faults
+    check "$suite" test --workload traffic --nemesis in-place --time 40 --seed 1
+    for workload in traffic register; do check "$suite" test --workload $workload --nemesis in-place,kill-in-place --time 60 --seed 1; done
+}
+
 # ---- speed
 
 step_peers() {

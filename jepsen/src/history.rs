@@ -9,6 +9,9 @@
 
 use crate::test::Verdict;
 
+/// The life of a response during a restart in place, which may come from either process.
+pub(crate) const TWO_LIVES: u32 = u32::MAX;
+
 /// The actor that performs an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Process {

@@ -341,6 +341,7 @@ fn workload_for(fault: Fault) -> &'static str {
     match fault {
         Fault::LeaderTransfer
         | Fault::RollingRestart
+        | Fault::InPlace
         | Fault::SwapStorm
         | Fault::SnapshotBehind => "traffic",
         Fault::FlappingBackends | Fault::RollingUpgrade | Fault::HugeChange | Fault::DiskError => {

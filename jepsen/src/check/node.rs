@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use super::Finding;
 use super::fault::{Class, Faults};
 use super::operation::Operation;
+use crate::history::TWO_LIVES;
 use crate::history::{Event, Op};
 
 /// A node that restarts without a quorum may be missing the commits made within this many
@@ -96,6 +97,9 @@ fn served_by<'a>(operation: &'a Operation<'a>) -> Option<Served<'a>> {
         } if response.status < 500 => (response.life, response.revision?),
         _ => return None,
     };
+    if life == TWO_LIVES {
+        return None;
+    }
     let end = operation.end.filter(|_| operation.is_ok())?;
     Some(Served {
         begin: operation.invoke,

@@ -14,6 +14,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use crate::cluster::{Cluster, slow_syncs};
+use crate::history::TWO_LIVES;
 use crate::history::{
     Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Status, Value, Written,
 };
@@ -196,7 +197,10 @@ impl Client {
     /// Fails if the node restarted during the request, because the response could then have come
     /// from either the old or the new process.
     fn same_life(&self, node: u32, life: u32) -> Result<Life, Failure> {
-        if self.cluster.node(node).life() == life {
+        let current = self.cluster.node(node).life();
+        if [life, current].contains(&TWO_LIVES) {
+            Ok(Life(TWO_LIVES))
+        } else if current == life {
             Ok(Life(life))
         } else {
             Err(Failure::unknown(

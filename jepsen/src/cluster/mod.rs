@@ -10,6 +10,7 @@ mod namespaces;
 pub(crate) mod network;
 mod node;
 mod power;
+mod process;
 pub(crate) mod shell;
 pub(crate) mod slow_syncs;
 mod throttle;

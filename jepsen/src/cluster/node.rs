@@ -2,20 +2,23 @@
 
 use std::fs::File;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::{Child, Command};
+
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::disk::Disk;
+use super::process::Process;
+use crate::history::TWO_LIVES;
 
 /// The maximum time for a killed process to exit.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,7 +46,9 @@ pub(crate) struct Node {
     life: AtomicU32,
     /// Whether the suite has sent SIGKILL to the current process.
     killed: AtomicBool,
-    process: Mutex<Option<Child>>,
+    process: Mutex<Option<Process>>,
+    /// Whether a restart in place is in progress.
+    overlaps: AtomicBool,
     /// Descriptions of unexpected exits after which the node was started again.
     earlier_exits: std::sync::Mutex<Vec<String>>,
 }
@@ -84,6 +89,7 @@ impl Node {
             life: AtomicU32::new(0),
             killed: AtomicBool::new(false),
             process: Mutex::new(None),
+            overlaps: AtomicBool::new(false),
             earlier_exits: std::sync::Mutex::default(),
         })
     }
@@ -114,7 +120,11 @@ impl Node {
     /// Returns the number of the node's current or most recent *life*, which is the number of times
     /// that the node has been started.
     pub(crate) fn life(&self) -> u32 {
-        self.life.load(Ordering::SeqCst)
+        if self.overlaps.load(Ordering::SeqCst) {
+            TWO_LIVES
+        } else {
+            self.life.load(Ordering::SeqCst)
+        }
     }
 
     /// Returns the node's data directory.
@@ -166,26 +176,48 @@ impl Node {
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .kill_on_drop(true);
+            .stderr(log);
         // Use a separate process group, so that Ctrl-C reaches only the suite, which then stops its
         // nodes.
         command.process_group(0);
         self.life.fetch_add(1, Ordering::SeqCst);
         self.killed.store(false, Ordering::SeqCst);
-        *process = Some(
-            command
-                .spawn()
-                .with_context(|| format!("start node {}", self.id))?,
-        );
+        let child = command
+            .spawn()
+            .with_context(|| format!("start node {}", self.id))?;
+        *process = Some(Process::new(Pid::from_child(&child)));
+        Ok(())
+    }
+
+    /// Marks the start of a restart in place.
+    pub(crate) fn begin_overlap(&self) -> anyhow::Result<()> {
+        self.overlaps.store(true, Ordering::SeqCst);
+        // The new process becomes the suite's child when the old one ends.
+        Ok(rustix::process::set_child_subreaper(Some(
+            rustix::process::getpid(),
+        ))?)
+    }
+
+    /// Continues with the process that a restart in place has left, if any.
+    pub(crate) async fn end_overlap(&self, survivor: Option<Pid>) -> anyhow::Result<()> {
+        let former = self.process.lock().await.as_ref().and_then(Process::pid);
+        if survivor.is_none() || survivor != former {
+            self.wait(DEATH_TIMEOUT).await?;
+            *self.process.lock().await = survivor.map(Process::new);
+            self.life
+                .fetch_add(survivor.is_some().into(), Ordering::SeqCst);
+        }
+        self.overlaps.store(false, Ordering::SeqCst);
         Ok(())
     }
 
     /// Sends a signal to the node's process.
     pub(crate) async fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let process = self.process.lock().await;
-        let pid =
-            pid_of(process.as_ref()).with_context(|| format!("node {} is not running", self.id))?;
+        let pid = process
+            .as_ref()
+            .and_then(Process::pid)
+            .with_context(|| format!("node {} is not running", self.id))?;
         self.killed
             .fetch_or(signal == Signal::KILL, Ordering::SeqCst);
         kill_process(pid, signal).with_context(|| format!("{signal:?} to node {}", self.id))
@@ -222,7 +254,15 @@ impl Node {
 
     /// Returns the process ID, if the node is running.
     pub(crate) async fn pid(&self) -> Option<u32> {
-        self.process.lock().await.as_ref().and_then(Child::id)
+        Some(
+            self.process
+                .lock()
+                .await
+                .as_ref()?
+                .pid()?
+                .as_raw_pid()
+                .cast_unsigned(),
+        )
     }
 
     /// Returns the exit status if the process exited without being killed by the suite.
@@ -297,13 +337,6 @@ impl Node {
     }
 }
 
-fn pid_of(process: Option<&Child>) -> Option<Pid> {
-    process
-        .and_then(Child::id)
-        .and_then(|id| i32::try_from(id).ok())
-        .and_then(Pid::from_raw)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -341,7 +374,7 @@ mod tests {
             match by_suite {
                 true => drop(node.signal(Signal::KILL).await),
                 false => drop(
-                    Command::new("kill")
+                    tokio::process::Command::new("kill")
                         .args(["-9", &pid.to_string()])
                         .status()
                         .await,

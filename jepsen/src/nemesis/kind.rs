@@ -101,6 +101,10 @@ faults! {
     LeaderTransfer = "leader-transfer", 500..=1500;
     /// Restarts each node in turn with SIGTERM.
     RollingRestart = "rolling-restart", 500..=1000;
+    /// Replaces a node's process with `raftgate restart`. No request may fail.
+    InPlace = "in-place", 500..=1000;
+    /// Kills the old or the new process in the middle of `raftgate restart`.
+    KillInPlace = "kill-in-place", 500..=1000;
     /// Restarts each node in turn with another build, and then again with the original build.
     RollingUpgrade = "rolling-upgrade", 500..=1000;
     /// Isolates a node until the log entries that it is missing have been purged.

@@ -14,6 +14,7 @@ mod disk_error;
 mod disks;
 mod files;
 mod huge;
+mod in_place;
 mod kind;
 mod leadership;
 mod peers;
@@ -120,6 +121,7 @@ async fn play_one(context: &FaultContext, planned: Planned) -> anyhow::Result<()
         Fault::PauseFollower | Fault::PauseLeader | Fault::PauseMajority => {
             processes::pause(act).await
         }
+        Fault::InPlace | Fault::KillInPlace => in_place::restart(act).await,
         Fault::RollingRestart => processes::rolling_restart(act).await,
         Fault::RollingUpgrade => processes::rolling_upgrade(act).await,
         Fault::PartitionLeaderMinority
