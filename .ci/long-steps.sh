@@ -314,6 +314,7 @@ step_bad-links() {
 step_restarts() {
     before_faults
     check "$suite" test --workload traffic --nemesis in-place --time 40 --seed 1
+    check "$suite" test --workload register --nemesis in-place,lasting-delay --time 30 --seed 1
     for workload in traffic register; do check "$suite" test --workload $workload --nemesis in-place,kill-in-place --time 60 --seed 1; done
 }
 

@@ -15,7 +15,7 @@ use super::link_proxy;
 use super::link_proxy::State;
 use super::network::{Affected, Link, Rule, Rules};
 
-/// The process ID of each node, by node ID.
+/// The process group of each node, by node ID. A restart in place keeps it.
 pub(crate) type Owners = Arc<Mutex<BTreeMap<u32, u32>>>;
 
 /// The maximum number of times that `/proc/net/tcp` is read for one connection.
@@ -92,14 +92,13 @@ async fn accept(
         let Ok(here) = stream.local_addr() else {
             continue;
         };
-        let processes = owners
+        let groups = owners
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
         let states = Arc::clone(&states);
         connections.spawn(async move {
-            let owner =
-                tokio::task::spawn_blocking(move || owner((source, here), &processes)).await;
+            let owner = tokio::task::spawn_blocking(move || owner((source, here), &groups)).await;
             // Drop the connection if the process that opened it has already exited.
             if let Ok(Some(node)) = owner {
                 connect(stream, inside, (node, target), &states).await;
@@ -125,11 +124,11 @@ async fn connect(
 }
 
 /// Returns the node whose process owns the socket with these local and remote addresses.
-fn owner(addresses: (SocketAddr, SocketAddr), processes: &BTreeMap<u32, u32>) -> Option<u32> {
+fn owner(addresses: (SocketAddr, SocketAddr), groups: &BTreeMap<u32, u32>) -> Option<u32> {
     // The kernel may skip a row if sockets are opened or closed during the read.
     let lookup = || inode(&std::fs::read_to_string("/proc/net/tcp").ok()?, addresses);
     let socket = format!("socket:[{}]", (0..LOOKUPS_MAX).find_map(|_| lookup())?);
-    let has = |pid: u32| {
+    let has = |pid: i32| {
         let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let mut names = descriptors
             .flatten()
@@ -138,9 +137,21 @@ fn owner(addresses: (SocketAddr, SocketAddr), processes: &BTreeMap<u32, u32>) ->
             .any(|name| name.to_str() == Some(&socket))
             .then_some(())
     };
-    processes
-        .iter()
-        .find_map(|(&node, &pid)| has(pid).map(|()| node))
+    std::fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .find_map(|entry| {
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            let group = group_of(pid)?;
+            let (&node, _) = groups.iter().find(|(_, own)| **own == group)?;
+            has(pid).map(|()| node)
+        })
+}
+
+/// Returns a process's group, which is 0 for a thread of the kernel.
+fn group_of(pid: impl std::fmt::Display) -> Option<u32> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.split(' ').nth(2)?.parse().ok()
 }
 
 /// Finds a socket's inode in the text of `/proc/net/tcp`. Both addresses must match, because the
@@ -199,7 +210,7 @@ mod tests {
         loop {
             let other = free();
             let free = free();
-            let owners = Arc::new(Mutex::new(BTreeMap::from([(1, std::process::id())])));
+            let owners = Arc::new(Mutex::new(BTreeMap::from([(1, group_of("self").unwrap())])));
             match Links::create(
                 &[(1, other, inside_address), (2, free, inside_address)],
                 owners,
