@@ -26,6 +26,37 @@ pub(crate) fn cookies(response: &Response) -> String {
     Vec::from_iter(pairs.filter(|it| !it.ends_with('='))).join("; ")
 }
 
+/// Starts a login at one node, and returns the response to its callback at another.
+pub(crate) async fn log_in(
+    request: impl Fn(usize, &str) -> reqwest::RequestBuilder,
+    user: &str,
+) -> Response {
+    let start = request(0, "/")
+        .header("accept", "text/html")
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(start.status(), 302);
+    let location = Url::parse(start.headers()["location"].to_str().unwrap()).unwrap();
+    let parameter = |name| {
+        location
+            .query_pairs()
+            .find(|(own, _)| own == name)
+            .unwrap()
+            .1
+    };
+    let path = format!(
+        "/.raftgate/callback?state={}&code={user}.{}",
+        parameter("state"),
+        parameter("nonce")
+    );
+    request(1, &path)
+        .header("cookie", cookies(&start))
+        .send()
+        .await
+        .unwrap()
+}
+
 impl Site {
     /// Starts a site whose backend names the user in a response that it allows caches to share.
     async fn start() -> Site {
@@ -75,33 +106,8 @@ impl Site {
         until(text, || self.cluster.nodes[node].log().contains(text)).await;
     }
 
-    /// Starts a login at one node, and returns the response to its callback at another.
     async fn log_in(&self, user: &str) -> Response {
-        let start = self
-            .request(0, Method::GET, "/")
-            .header("accept", "text/html")
-            .send()
-            .await
-            .unwrap();
-        assert_eq!(start.status(), 302);
-        let location = Url::parse(start.headers()["location"].to_str().unwrap()).unwrap();
-        let parameter = |name| {
-            location
-                .query_pairs()
-                .find(|(own, _)| own == name)
-                .unwrap()
-                .1
-        };
-        let path = format!(
-            "/.raftgate/callback?state={}&code={user}.{}",
-            parameter("state"),
-            parameter("nonce")
-        );
-        self.request(1, Method::GET, &path)
-            .header("cookie", cookies(&start))
-            .send()
-            .await
-            .unwrap()
+        log_in(|node, path| self.request(node, Method::GET, path), user).await
     }
 
     /// Returns the page that each node serves for a credential, or its status.
