@@ -205,7 +205,7 @@ impl Node {
     pub async fn read(&self, deadline: Instant) -> Result<State, ReadError> {
         let shared = self.shared();
         let started = Instant::now();
-        let mut reason = "no leader".to_owned();
+        let mut reason = None;
         loop {
             if let Some(failure) = shared.storage_failure() {
                 return Err(ReadError::StorageFailed(failure));
@@ -236,7 +236,7 @@ impl Node {
                     });
                 }
                 Ok(Ok(state)) => return Ok(state),
-                Ok(Err(cause)) => reason = cause,
+                Ok(Err(cause)) => reason = Some(cause),
             }
             if !shared.pause(deadline).await {
                 break;
@@ -247,8 +247,13 @@ impl Node {
             shared
                 .writes
                 .note_attempt(started, Some("a read has timed out".to_owned()));
+            reason.get_or_insert_with(|| {
+                "the leader did not confirm it in time, so raise the timeout".to_owned()
+            });
         }
-        Err(ReadError::Unavailable(reason))
+        Err(ReadError::Unavailable(
+            reason.unwrap_or_else(|| "no leader".to_owned()),
+        ))
     }
 
     async fn read_once(&self) -> Result<State, String> {

@@ -108,6 +108,8 @@ async fn without_a_quorum_nothing_is_applied_and_nothing_is_read() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "before").await;
     let leader = cluster.leader().await;
+    let hasty = cluster.node(leader).read(Instant::now() - SOON).await;
+    assert!(hasty.unwrap_err().to_string().contains("raise the timeout"));
     for id in (1..=3).filter(|&id| id != leader) {
         // A follower that has received nothing would not know the members after its restart.
         let has_write = || text_of(&cluster.node(id).state(), "orders").is_some();
