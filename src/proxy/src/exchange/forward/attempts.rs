@@ -1,0 +1,455 @@
+//! Sends a request to one endpoint, and judges the result.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Instant;
+
+use http::header::CONTENT_LENGTH;
+use http::{Request, Response, StatusCode};
+
+use super::outcome::{ClientInfluence, Outcome, PassiveCheck, had_enough_time};
+use super::retry::{Decision, FailedRequest, Next, Retries};
+use super::{Destination, Forwarded, SendOptions, within};
+use crate::connection::ClientConnection;
+use crate::exchange::exchange_record::ExchangeRecord;
+use crate::exchange::prepare::backend::Backend;
+use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
+use crate::message::headers;
+use crate::model::Name;
+use crate::model::spec::Rule;
+use crate::time;
+use crate::upstream::{
+    Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendFailure,
+    UpstreamBody,
+};
+
+/// The number of connect timeouts after which further attempts require a retry policy on the rule.
+/// Each timeout lasts for the service's full `connectTimeout`.
+const CONNECT_TIMEOUTS_MAX: u32 = 2;
+
+/// The state of the attempts for one request.
+pub(super) struct Attempts<'a> {
+    connection: &'a Rc<ClientConnection>,
+    rule: &'a Rule,
+    backend: &'a Backend<'a>,
+    options: &'a SendOptions,
+    /// The request's deadline.
+    total: Option<Instant>,
+    /// The request's deadline if the client chose it.
+    client_deadline: Option<Instant>,
+    /// The start of the first attempt.
+    first_started: Option<Instant>,
+    pub(super) retries: Retries<'a>,
+    /// The number of attempts that timed out while connecting.
+    connect_timeouts: u32,
+    /// Whether every attempt failed because its connection could not be opened or was closed.
+    is_unreachable: bool,
+}
+
+/// The result of one attempt.
+pub(super) enum Step {
+    Responded(Forwarded),
+    Again(Next),
+    /// Nothing was sent, so another endpoint can be tried.
+    NotConnected(Box<Request<RequestBody>>, SendFailure),
+}
+
+impl<'a> Attempts<'a> {
+    #[inline]
+    pub(super) fn new(
+        Destination {
+            connection,
+            rule,
+            backend,
+        }: Destination<'a>,
+        options: &'a SendOptions,
+        admission: Option<&'a Admission>,
+        started: Instant,
+    ) -> Attempts<'a> {
+        let total =
+            earlier(rule.timeouts().request, options.timeout).map(|timeout| started + timeout);
+        let is_client_first = options
+            .timeout
+            .is_some_and(|own| rule.timeouts().request.is_none_or(|of_rule| own < of_rule));
+        let client_deadline = total.filter(|_| is_client_first);
+        let retries =
+            Retries::new(rule.retry.as_deref(), total, backend.speaks_http2()).within(admission);
+        Attempts {
+            connection,
+            rule,
+            backend,
+            options,
+            total,
+            client_deadline,
+            first_started: None,
+            retries,
+            connect_timeouts: 0,
+            is_unreachable: true,
+        }
+    }
+
+    pub(super) async fn once(
+        &mut self,
+        endpoint: &Rc<Endpoint>,
+        request: Box<Request<RequestBody>>,
+        reuse: Reuse,
+        record: &mut ExchangeRecord,
+    ) -> Result<Step, ProxyError> {
+        let progress = request.body().progress();
+        let attempt_started = time::now();
+        let deadline = earlier(
+            self.total,
+            self.rule
+                .timeouts()
+                .backend_request
+                .map(|timeout| attempt_started + timeout),
+        );
+        let first_started = *self.first_started.get_or_insert(attempt_started);
+        let client = ClientInfluence {
+            progress: progress.as_deref(),
+            deadline: self.client_deadline,
+            started: attempt_started,
+        };
+        let is_client_deadline = self.client_deadline.is_some() && deadline == self.client_deadline;
+        let opening = endpoint.connection(self.backend.service.spec.connect_timeout, reuse);
+        let opened = within(self.connection, deadline, pin!(opening)).await;
+        let upstream = match opened {
+            Some(Ok(upstream)) => upstream,
+            Some(Err(failure @ SendFailure::ConnectionLimit { .. })) => {
+                // The limit applies to the whole service, and slow clients can exhaust it.
+                self.note_outcome(record, Outcome::Excused);
+                let name = &self.backend.service.id.name;
+                self.connection
+                    .worker()
+                    .metrics
+                    .limit_exceeded
+                    .with_label_values(&[name.as_str(), "connections"])
+                    .inc();
+                return Err(ProxyError::upstream(name, &failure));
+            }
+            Some(Err(failure)) => {
+                let is_excused = matches!(failure, SendFailure::TooMany { .. })
+                    || body_error(client.progress).is_some();
+                self.note_failed(record, is_excused);
+                self.note_failure(&failure, progress.as_deref())?;
+                return Ok(Step::NotConnected(request, failure));
+            }
+            None => {
+                let is_short = is_client_deadline
+                    || self.is_guests_timeout(deadline)
+                    || !had_enough_time(first_started, record.started());
+                self.note_failed(record, is_short || endpoint.may_queue());
+                endpoint.give_up(self.backend.service.spec.connect_timeout);
+                return self.timed_out(progress.as_deref(), FailedRequest::Unsent(request), true);
+            }
+        };
+        let failed_request =
+            FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
+        // The client may leave at any time.
+        let was_processed = std::mem::replace(&mut record.may_be_processed, true);
+        let inform = |interim| self.send_interim(interim);
+        let sent = within(
+            self.connection,
+            deadline,
+            pin!(upstream.send(endpoint, request, inform)),
+        )
+        .await;
+        match sent {
+            Some(Ok(response)) => {
+                record.note_upstream(attempt_started);
+                if let Some(bill) = &mut record.bill {
+                    bill.note_response(&response);
+                }
+                record.may_be_processed =
+                    was_processed || !self.backend.fails_over_on(response.status());
+                let outcome = self.check().judge_response(endpoint, &response, client);
+                self.note_outcome(record, outcome);
+                self.handle_response(response, deadline, failed_request)
+            }
+            Some(Err(error)) => {
+                if let SendFailure::Protocol { source, .. } = &*error.failure {
+                    record.log_bad_response(&source.detail());
+                }
+                record.may_be_processed = was_processed
+                    || !error.is_unsent
+                        && !matches!(
+                            error.failure.delivery(),
+                            Delivery::NotProcessed | Delivery::Rejected
+                        );
+                let is_excused = client.explains_failure(&error.failure);
+                self.note_failed(record, is_excused);
+                if error.is_of_endpoint() && !is_excused {
+                    self.check().note_error(endpoint, &error.failure);
+                }
+                let failed_request = match error.request {
+                    Some(request) if error.is_unsent => FailedRequest::Unsent(request),
+                    Some(request) => FailedRequest::Sent(request),
+                    None => failed_request,
+                };
+                self.failed(&error.failure, progress.as_deref(), failed_request)
+            }
+            None => {
+                let started = record.started();
+                let is_of_guest = self.is_guests_timeout(deadline);
+                let is_to_blame = |sent| {
+                    !is_client_deadline
+                        && !is_of_guest
+                        && client
+                            .complete_since(sent)
+                            .is_some_and(|since| had_enough_time(since, started))
+                };
+                // The service is judged on the duration of all attempts, but the endpoint only on
+                // the duration of this attempt.
+                self.note_failed(record, !is_to_blame(first_started));
+                // The service does the work of a guest's retry, so it counts against the budget.
+                self.retries.is_excused &= !is_of_guest;
+                if is_to_blame(attempt_started) && !self.connection.is_stalled() {
+                    self.check().note_error(endpoint, &"no response in time");
+                }
+                self.timed_out(progress.as_deref(), failed_request, false)
+            }
+        }
+    }
+
+    /// Returns true if an attempt has passed a deadline that the service's owner did not choose.
+    fn is_guests_timeout(&self, deadline: Option<Instant>) -> bool {
+        let is_late = deadline.is_some_and(|deadline| deadline <= time::now());
+        let is_idle = self.connection.is_stalled() && self.backend.has_idle_timeout();
+        (is_late || is_idle) && self.backend.guest().is_some()
+    }
+
+    /// Records the outcome of an attempt. The circuit breaker counts only the last attempt's
+    /// outcome.
+    fn note_outcome(&mut self, record: &mut ExchangeRecord, outcome: Outcome) {
+        self.retries.is_excused = matches!(outcome, Outcome::Excused);
+        record.outcome = outcome;
+    }
+
+    fn note_failed(&mut self, record: &mut ExchangeRecord, is_excused: bool) {
+        self.note_outcome(
+            record,
+            if is_excused {
+                Outcome::Excused
+            } else {
+                Outcome::Failure
+            },
+        );
+    }
+
+    fn check(&self) -> PassiveCheck<'_> {
+        PassiveCheck::of(
+            self.connection.worker(),
+            self.backend.table(),
+            &self.backend.service,
+        )
+    }
+
+    /// Returns true if the client is the reason for the missing response.
+    fn is_caused_by_client(&self, progress: Option<&BodyProgress>) -> bool {
+        let is_awaited = progress.is_some_and(|progress| progress.state() == BodyState::Awaited);
+        is_awaited || self.connection.is_stalled() || body_error(progress).is_some()
+    }
+
+    /// Forwards an interim response to the client (RFC 9110 §15.2).
+    fn send_interim(&self, mut interim: Response<()>) {
+        let status = match interim.status().as_u16() {
+            102 => "102",
+            103 => "103",
+            _ => "other",
+        };
+        self.connection
+            .worker()
+            .metrics
+            .upstream_informational
+            .with_label_values(&[status])
+            .inc();
+        self.connection.note_interim_response();
+        if !self.options.is_http10 {
+            let version = interim.version();
+            let headers = interim.headers_mut();
+            let present = HeaderSet::of(headers);
+            headers::prepare_response(headers, present, version, self.backend.all_filters());
+            // An interim response has no body, so it must not have a length (RFC 9110 §8.6).
+            headers.remove(CONTENT_LENGTH);
+            self.connection.send_interim(interim);
+        }
+    }
+
+    #[inline(always)]
+    fn handle_response(
+        &mut self,
+        response: Response<UpstreamBody>,
+        deadline: Option<Instant>,
+        failed_request: FailedRequest,
+    ) -> Result<Step, ProxyError> {
+        let name = &self.backend.service.id.name;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let upgrade = self
+                .options
+                .upgrade
+                .as_ref()
+                .ok_or_else(|| ProxyError::unexpected_upgrade(name))?;
+            if !upgrade.is_accepted_by(&response) {
+                return Err(ProxyError::wrong_upgrade(name));
+            }
+        }
+        if self
+            .options
+            .upgrade
+            .as_ref()
+            .is_some_and(|upgrade| upgrade.is_mistaken_for(response.status()))
+        {
+            return Err(ProxyError::not_upgraded(name, response.status()));
+        }
+        self.retries.note_pause(&response, time::now, time::wall);
+        let random = || self.connection.worker().random();
+        match self
+            .retries
+            .after_response(response.status(), failed_request, time::now, random)
+        {
+            Decision::NoRetry => Ok(Step::Responded((response, deadline))),
+            Decision::OutOfTime if self.backend.fails_over_on(response.status()) => {
+                Ok(Step::Responded((response, deadline)))
+            }
+            // Drop the rest of the response instead of waiting for it. This closes its connection.
+            Decision::Again(next) => {
+                self.is_unreachable = false;
+                Ok(Step::Again(next))
+            }
+            Decision::OutOfTime => Err(ProxyError::response_timeout(name)),
+        }
+    }
+
+    /// Returns true if another endpoint may be tried after a connect failure, even without a retry
+    /// policy.
+    pub(super) fn may_try_another_endpoint(&self) -> bool {
+        self.connect_timeouts < CONNECT_TIMEOUTS_MAX
+            && self.total.is_none_or(|total| time::now() < total)
+    }
+
+    /// Records why an attempt failed. Returns an error if the client caused the failure.
+    fn note_failure(
+        &mut self,
+        failure: &SendFailure,
+        progress: Option<&BodyProgress>,
+    ) -> Result<(), ProxyError> {
+        if let Some(error) = body_error(progress) {
+            return Err(error);
+        }
+        tracing::debug!(service = %self.backend.service.id.name, error = failure as &dyn std::error::Error, "attempt failed");
+        self.connect_timeouts += u32::from(matches!(
+            failure,
+            SendFailure::ConnectTimeout { .. } | SendFailure::ResolveTimeout { .. }
+        ));
+        self.is_unreachable &= failure.is_of_connection();
+        Ok(())
+    }
+
+    fn failed(
+        &mut self,
+        failure: &SendFailure,
+        progress: Option<&BodyProgress>,
+        failed_request: FailedRequest,
+    ) -> Result<Step, ProxyError> {
+        self.note_failure(failure, progress)?;
+        let random = || self.connection.worker().random();
+        let decision =
+            self.retries
+                .after_failure(failure.delivery(), failed_request, time::now(), random);
+        self.decided(decision, failure).map(Step::Again)
+    }
+
+    /// Decides whether to retry after connecting to all eligible endpoints has failed.
+    pub(super) fn without_connection(
+        &mut self,
+        request: Box<Request<RequestBody>>,
+        failure: &SendFailure,
+    ) -> Result<Next, ProxyError> {
+        let random = || self.connection.worker().random();
+        let decision =
+            self.retries
+                .after_no_connection(failure.delivery(), request, time::now(), random);
+        // A connect failure does not mean that pooled connections are stale.
+        self.decided(decision, failure).map(|next| Next {
+            may_reuse: true,
+            ..next
+        })
+    }
+
+    fn decided(&self, decision: Decision, failure: &SendFailure) -> Result<Next, ProxyError> {
+        let name = &self.backend.service.id.name;
+        match decision {
+            Decision::Again(next) => Ok(next),
+            Decision::OutOfTime => Err(ProxyError::response_timeout(name)),
+            Decision::NoRetry if self.rule.retry.is_some() && self.is_unreachable => {
+                Err(ProxyError::unreachable(name, failure))
+            }
+            Decision::NoRetry => Err(ProxyError::upstream(name, failure)),
+        }
+    }
+
+    /// Handles an attempt that timed out. It is retried only if the rule has a retry policy and the
+    /// client did not cause the timeout.
+    fn timed_out(
+        &mut self,
+        progress: Option<&BodyProgress>,
+        failed_request: FailedRequest,
+        is_unsent: bool,
+    ) -> Result<Step, ProxyError> {
+        self.is_unreachable = false;
+        let error = timeout_error(progress, self.total, &self.backend.service.id.name);
+        if self.rule.retry.is_none() || self.is_caused_by_client(progress) {
+            return Err(error);
+        }
+        let random = || self.connection.worker().random();
+        match self
+            .retries
+            .after_failure(Delivery::Unknown, failed_request, time::now(), random)
+        {
+            Decision::Again(next) => Ok(Step::Again(Next {
+                may_reuse: next.may_reuse || is_unsent,
+                ..next
+            })),
+            Decision::NoRetry | Decision::OutOfTime => Err(error),
+        }
+    }
+}
+
+/// Returns the error for a request body that is too large or was aborted by the client.
+fn body_error(progress: Option<&BodyProgress>) -> Option<ProxyError> {
+    match progress?.state() {
+        BodyState::TooLarge => Some(ProxyError::body_too_large()),
+        BodyState::Broken => Some(ProxyError::body_broken()),
+        BodyState::Unstarted
+        | BodyState::Started
+        | BodyState::Awaited
+        | BodyState::Complete
+        | BodyState::Lagged => None,
+    }
+}
+
+/// Returns the error for a timeout. The client is blamed instead of the service if part of its
+/// request is still missing.
+fn timeout_error(
+    progress: Option<&BodyProgress>,
+    total: Option<Instant>,
+    name: &Name,
+) -> ProxyError {
+    if let Some(error) = body_error(progress) {
+        return error;
+    }
+    let is_awaited = progress.is_some_and(|progress| progress.state() == BodyState::Awaited);
+    match total.is_some_and(|total| time::now() >= total) {
+        _ if !is_awaited => ProxyError::response_timeout(name),
+        true => ProxyError::request_incomplete(),
+        false => ProxyError::request_timeout(),
+    }
+}
+
+fn earlier<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (one, other) => one.or(other),
+    }
+}
