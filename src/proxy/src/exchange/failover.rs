@@ -3,13 +3,14 @@
 //! The fallback starts from the client's own request, so nothing that was added for the first service reaches it.
 
 use std::borrow::Cow;
+use std::pin::Pin;
 
 use http::request;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 
 use super::respond::Reply;
-use super::{Exchange, Incoming, Routed};
+use super::{Course, Early, Exchange, Incoming};
 use crate::message::error::ProxyError;
 use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
@@ -66,16 +67,31 @@ pub(super) fn shaping<'d>(decision: &'d Decision<'_>) -> Cow<'d, [AttachedPolicy
     decision.policies.iter().filter(is_own).cloned().collect()
 }
 
+/// A request on its way to the next service.
+pub(super) struct Fallback<'a> {
+    course: Course<'a>,
+    request: Incoming,
+}
+
 impl Exchange<'_> {
-    /// Returns the request for the fallback and the number of services before it, if `result` calls for that.
+    /// Calls [`Exchange::call_service`] from within itself, which needs a box.
     #[cold]
-    pub(super) fn fail_over(
+    pub(super) fn call_fallback<'a>(
+        &'a mut self,
+        next: Box<Fallback<'a>>,
+    ) -> Pin<Box<dyn Future<Output = Result<Reply, Early>> + 'a>> {
+        Box::pin(async move { self.call_service(&next.course, next.request).await })
+    }
+
+    /// Returns the request for the fallback, if `result` calls for that.
+    #[cold]
+    pub(super) fn fail_over<'a>(
         &mut self,
-        routed: Routed<'_>,
+        course: &Course<'a>,
         decision: &Decision<'_>,
         spare: Spare,
         result: &Result<Reply, ProxyError>,
-    ) -> Option<(Incoming, usize)> {
+    ) -> Option<Box<Fallback<'a>>> {
         let target = decision.target?;
         let cause = match result {
             Ok(Reply { head, .. }) => {
@@ -91,7 +107,7 @@ impl Exchange<'_> {
             }
         };
         let timeouts = [
-            routed.matched.rule.rule.timeouts().request,
+            course.routed.matched.rule.rule.timeouts().request,
             grpc::timeout(&spare.head.headers),
         ];
         let is_late = timeouts
@@ -138,14 +154,17 @@ impl Exchange<'_> {
             present,
             upgrade,
         } = spare;
-        Some((
-            Incoming {
+        Some(Box::new(Fallback {
+            request: Incoming {
                 head,
                 body: as_received(body),
                 present,
                 upgrade,
             },
-            target.passed + 1,
-        ))
+            course: Course {
+                passed: target.passed + 1,
+                ..*course
+            },
+        }))
     }
 }

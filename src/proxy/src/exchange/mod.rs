@@ -9,10 +9,15 @@
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `prepare`; `serve_file`, `cached` or `forward`; `respond` |
 //! | finish | show an error page, add the gateway's headers, compress | `finish` |
 //!
-//! If a service fails and has a fallback, the phases from the decision on run again (`failover`).
+//! If a service fails and has a fallback, [`Exchange::call_service`] runs again (`failover`).
 //!
 //! Bodies are streamed in both directions independently of these phases. The exchange ends, and is
 //! counted, logged and traced (`exchange_record`), when its [`ResponseBody`] is dropped.
+
+#![expect(
+    clippy::manual_async_fn,
+    reason = "an async fn stores and copies its arguments once more"
+)]
 
 pub(super) mod admit;
 mod bill;
@@ -40,22 +45,18 @@ use http::{Request, Response, request};
 use self::admit::{Admitted, before_routes};
 use self::cached::lookup::Lookup;
 use self::exchange_record::ExchangeRecord;
-
-use self::cached::forward_cached;
-use self::failover::Spare;
 use self::finish::Asked;
 use self::forward::Destination;
-use self::forward::overload::send;
 use self::grpc_web::WebCall;
 use self::policies::ResponseHeaders;
 use self::policies::identity::CallerHeaders;
 use self::prepare::backend::{Backend, choose_backend};
-use self::prepare::prepare;
+use self::prepare::session::Session;
 use self::prepare::variables::Variables;
+use self::respond::Reply;
 use self::respond::body::ResponseBody;
-use self::respond::{Reply, respond};
 use self::scripts::Scripts;
-use self::serve_file::{follow_fallbacks, serve_file};
+use self::serve_file::follow_fallbacks;
 use super::connection::ClientConnection;
 use super::listener::ListenerOptions;
 use super::message::error::ProxyError;
@@ -63,47 +64,48 @@ use super::message::header_set::HeaderSet;
 use super::message::upgrade::Upgrade;
 use crate::model::Name;
 use crate::table::Matched;
-use crate::table::decision::Ending;
 use crate::upstream::ClientBody;
 
 /// Handles one request. This never fails: an error becomes a response, or closes the connection
 /// through the body.
-pub(super) async fn serve(
+pub(super) fn serve(
     connection: Rc<ClientConnection>,
     request: Request<ClientBody>,
-) -> Result<Response<ResponseBody>, Infallible> {
-    if connection.worker().is_outdated.get() {
-        // The client sees the end of an idle connection, and connects to the new process.
-        connection.close();
-        std::future::pending::<()>().await;
+) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> {
+    async move {
+        if connection.worker().is_outdated.get() {
+            // The client sees the end of an idle connection, and connects to the new process.
+            connection.close();
+            std::future::pending::<()>().await;
+        }
+        let present = HeaderSet::of(request.headers());
+        let asked = Asked::of(&connection, &request, present);
+        let mut exchange = Exchange {
+            connection: &connection,
+            record: ExchangeRecord::begin(&connection, &request, present),
+            options: &connection.listener().options,
+            response_headers: ResponseHeaders::default(),
+            caller: None,
+            scripts: None,
+            cache: None,
+            web_call: None,
+            counted: Vec::new(),
+        };
+        let (head, body) = request.into_parts();
+        let request = Incoming {
+            head,
+            body,
+            present,
+            upgrade: None,
+        };
+        let reply = match exchange.run(request).await {
+            Ok(reply) => reply,
+            Err(Early::Responds(reply)) => *reply,
+            Err(Early::Fails(error)) => exchange.error_reply(error, &asked),
+        };
+        connection.interim_responses_sent().await;
+        Ok(exchange.finish(reply, &asked))
     }
-    let present = HeaderSet::of(request.headers());
-    let asked = Asked::of(&connection, &request, present);
-    let mut exchange = Exchange {
-        connection: &connection,
-        record: ExchangeRecord::begin(&connection, &request, present),
-        options: &connection.listener().options,
-        response_headers: ResponseHeaders::default(),
-        caller: None,
-        scripts: None,
-        cache: None,
-        web_call: None,
-        counted: Vec::new(),
-    };
-    let (head, body) = request.into_parts();
-    let request = Incoming {
-        head,
-        body,
-        present,
-        upgrade: None,
-    };
-    let reply = match exchange.run(request).await {
-        Ok(reply) => reply,
-        Err(Early::Responds(reply)) => *reply,
-        Err(Early::Fails(error)) => exchange.error_reply(error, &asked),
-    };
-    connection.interim_responses_sent().await;
-    Ok(exchange.finish(reply, &asked))
 }
 
 /// The state that the phases of one exchange share.
@@ -163,10 +165,6 @@ impl From<ProxyError> for Early {
 impl Exchange<'_> {
     /// Runs the phases in the module's table, except the last. The futures of optional phases are
     /// boxed, so that other requests do not pay for their size.
-    #[expect(
-        clippy::manual_async_fn,
-        reason = "an async fn would copy the request once more"
-    )]
     fn run(&mut self, mut request: Incoming) -> impl Future<Output = Result<Reply, Early>> {
         async move {
             let connection = self.connection;
@@ -194,105 +192,78 @@ impl Exchange<'_> {
             if let Some(session) = &mut session {
                 session.restore(&mut request.head.headers);
             }
-            let mut passed = 0;
-            loop {
-                let mut decision = routed.resolve(&request.head, choice, passed);
-                let mut disk_error = None;
-                if decision.files_with_fallback().is_some() {
-                    disk_error = Box::pin(follow_fallbacks(
-                        routed,
-                        &request.head,
-                        choice,
-                        &mut decision,
-                    ))
-                    .await
-                    .err()
-                    .map(Box::new);
-                }
-                let mut spare = None;
-                if matched.rule.is_grpc()
-                    || decision
-                        .target
-                        .is_none_or(|target| target.options.is_some())
-                {
-                    spare = Spare::keep(&decision, &mut request);
-                    self.web_call = WebCall::translate(&matched, &decision, &mut request);
-                }
-                self.begin(routed, &mut request.head, &decision)?;
-                let mut backend = Backend::of(&matched, &decision, session.as_deref());
-
-                // Guard and script. Only clients that pass learn about a problem of the backend.
-                if policies::apply(&matched, &decision, &request) {
-                    Box::pin(self.guard(routed, &mut request, &decision, backend.as_mut())).await?;
-                }
-                if self.scripts.is_some() {
-                    Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
-                }
-                if let Some(error) = disk_error {
-                    return Err((*error).into());
-                }
-                let Some(backend) = backend.as_mut().filter(|_| decision.reached().is_some())
-                else {
-                    return Err(self.own_response(
-                        routed,
-                        &request.head,
-                        &decision,
-                        backend.as_ref(),
-                    ));
-                };
-
-                // Respond from a file, the cache or an endpoint.
-                if !backend.is_plain() || backend.service.awaits_registry {
-                    Box::pin(self.complete_backend(routed, &request, backend)).await;
-                }
-                let mut prepared =
-                    prepare(routed, request, backend, self.caller.take(), &self.record)?;
-                if let Some(sub_path) = &mut backend.sub_path {
-                    sub_path.send(prepared.request.headers_mut())?;
-                }
-                let record = &mut self.record;
-                let reply = if let Ending::Files(files) = decision.ending {
-                    Box::pin(serve_file(routed, backend, files, prepared)).await
-                } else if let Some(lookup) = self.cache.take() {
-                    Box::pin(forward_cached(routed, lookup, backend, prepared, record)).await
-                } else {
-                    let options = &prepared.options;
-                    let forwarded = send(
-                        routed.destination(backend),
-                        prepared.request,
-                        options,
-                        record,
-                    )
-                    .await;
-                    forwarded.and_then(|forwarded| {
-                        respond(
-                            connection,
-                            backend,
-                            forwarded,
-                            prepared.takes_trailers,
-                            options.upgrade.as_ref(),
-                        )
-                    })
-                };
-                if let Some(next) =
-                    spare.and_then(|spare| self.fail_over(routed, &decision, *spare, &reply))
-                {
-                    (request, passed) = next;
-                    continue;
-                }
-                let reply = reply?;
-                if let Some(bill) = &mut self.record.bill {
-                    bill.is_served = true;
-                }
-                return match self.scripts.take() {
-                    None => Ok(reply),
-                    Some(scripts) => {
-                        Ok(Box::pin(scripts.on_response(routed, reply, &mut self.record)).await?)
-                    }
-                };
-            }
+            let course = Course {
+                routed,
+                choice,
+                session: session.as_deref(),
+                passed: 0,
+            };
+            self.call_service(&course, request).await
         }
     }
+
+    /// Runs the phases that depend on the service.
+    fn call_service(
+        &mut self,
+        course: &Course<'_>,
+        mut request: Incoming,
+    ) -> impl Future<Output = Result<Reply, Early>> {
+        async move {
+            let routed = course.routed;
+
+            // Decide.
+            let mut decision = routed.resolve(&request.head, course.choice, course.passed);
+            let mut disk = Ok(());
+            if decision.files_with_fallback().is_some() {
+                let search = follow_fallbacks(routed, &request.head, course.choice, &mut decision);
+                disk = Box::pin(search).await.map_err(Box::new);
+            }
+            let spare = self.adapt(routed, &mut request, &decision);
+            self.begin(routed, &mut request.head, &decision)?;
+            let mut backend = Backend::of(routed.matched, &decision, course.session);
+
+            // Guard and script. Only clients that pass learn about a problem of the backend.
+            if policies::apply(routed.matched, &decision, &request) {
+                Box::pin(self.guard(routed, &mut request, &decision, backend.as_mut())).await?;
+            }
+            if self.scripts.is_some() {
+                Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
+            }
+            disk.map_err(|error| *error)?;
+
+            // Respond.
+            let Some(backend) = backend.as_mut().filter(|_| decision.reached().is_some()) else {
+                return Err(self.own_response(routed, &request.head, &decision, backend.as_ref()));
+            };
+            if !backend.is_plain() || backend.service.awaits_registry {
+                Box::pin(self.complete_backend(routed, &request, backend)).await;
+            }
+            let prepared = self.prepare(routed, request, backend)?;
+            let reply = self.fetch(&routed, &decision, backend, prepared).await;
+            let next = spare.and_then(|spare| self.fail_over(course, &decision, *spare, &reply));
+            if let Some(next) = next {
+                drop(reply);
+                return self.call_fallback(next).await;
+            }
+            let reply = reply?;
+            self.record.note_served();
+            let Some(scripts) = self.scripts.take() else {
+                return Ok(reply);
+            };
+            Ok(Box::pin(scripts.on_response(routed, reply, &mut self.record)).await?)
+        }
+    }
+}
+
+/// The way from a rule to one service.
+#[derive(Clone, Copy)]
+struct Course<'a> {
+    routed: Routed<'a>,
+    /// The index of the chosen backend.
+    choice: Option<usize>,
+    session: Option<&'a Session<'a>>,
+    /// The number of services to skip in that backend's chain of fallbacks.
+    passed: usize,
 }
 
 /// The facts that are fixed once a request has matched a rule.

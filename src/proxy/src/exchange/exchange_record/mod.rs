@@ -5,12 +5,14 @@ pub(crate) mod counters;
 mod entry;
 mod failure;
 mod judged;
+mod policies;
+mod service;
 pub(crate) mod trace;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use http::header::{REFERER, USER_AGENT};
@@ -20,18 +22,17 @@ use self::counters::{Counters, Labels, method_label};
 use self::failure::FailureFacts;
 use self::trace::TraceParent;
 use super::bill::Bill;
-use super::forward::outcome::{Outcome, PassiveCheck, is_unavailable};
-use super::forward::overload::note_outcome;
+use super::forward::outcome::Outcome;
 use crate::connection::ClientConnection;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
+use crate::model::Revision;
 use crate::model::trial::TrialId;
-use crate::model::{Name, Revision};
-use crate::observe::{AccessOptions, Completed, LogThrottle, Trace};
-use crate::policy::{Caller, Refusal, Section, client_address};
+use crate::observe::{AccessOptions, Completed, Trace};
+use crate::policy::client_address;
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
 use crate::time;
-use crate::upstream::{Admission, ClientBody, Endpoint, InFlight};
+use crate::upstream::{Admission, ClientBody, InFlight};
 use crate::worker::sampler::PendingShape;
 use crate::worker::trials::Part;
 use crate::worker::watched::Watched;
@@ -225,177 +226,9 @@ impl ExchangeRecord {
         self.request_id.value()
     }
 
-    /// Records the service that the request is routed to.
-    pub(crate) fn note_service(&mut self, service: &Arc<Service>) {
-        self.service = Some(Arc::clone(service));
-    }
-
-    /// Frees the request's share of a service that has failed.
-    pub(super) fn leave_service(&mut self) {
-        self.end_call(false);
-        self.admission = None;
-        self.in_flight = None;
-        self.outcome = Outcome::Failure;
-        self.may_be_processed = false;
-    }
-
-    /// Records the authenticated caller.
-    pub(crate) fn note_caller(&mut self, caller: &Caller) {
-        if let Some(consumer) = &caller.consumer {
-            let mut uses = self.connection.worker().consumer_uses.borrow_mut();
-            uses.note(&consumer.name, &caller.credential);
-            self.note_consumer(&consumer.name);
-        }
-        if let Some(log) = &mut self.log {
-            log.consumer = caller
-                .consumer
-                .as_ref()
-                .map(|consumer| consumer.name.to_string());
-            log.credential = Some(caller.credential.to_string());
-        }
-    }
-
-    /// Records that a policy rejected the request.
-    pub(crate) fn note_refusal(&mut self, refusal: &Refusal) {
-        let section = refusal.section.map_or("missing", Section::as_str);
-        let consumer = refusal
-            .caller
-            .as_ref()
-            .and_then(|caller| caller.consumer.as_ref())
-            .map_or("", |consumer| consumer.name.as_str());
-        let metrics = &self.connection.worker().metrics;
-        let consumer = if consumer.is_empty() {
-            consumer
-        } else {
-            metrics.counted_consumers.label(consumer)
-        };
-        metrics
-            .policy_refusals
-            .with_label_values(&[refusal.policy.as_str(), section, consumer])
-            .inc();
-        self.note_policy(&refusal.policy);
-        if let Some(caller) = &refusal.caller {
-            self.note_caller(caller);
-        }
-        if let Some(log) = &mut self.log {
-            log.policy = Some(refusal.policy.to_string());
-            log.refusal = Some(refusal.reason.detail().into_owned());
-        }
-    }
-
-    /// Records that a script has ended the exchange.
-    pub(crate) fn note_script(&mut self, policy: &Name, cause: impl FnOnce() -> String) {
-        self.note_policy(policy);
-        if let Some(log) = &mut self.log {
-            log.policy = Some(policy.to_string());
-            log.refusal = Some(cause());
-        }
-    }
-
-    /// Records the cache's result.
-    pub(crate) fn note_cache(&mut self, cache: AccessOptions) {
-        if let Some(log) = &mut self.log {
-            log.cache = cache;
-        }
-    }
-
-    /// Records that a script has sent its own response.
-    pub(crate) fn note_script_refusal(&mut self, policy: &Name, status: StatusCode) {
-        self.note_late_refusal(policy, "script", || {
-            format!("responds with {}", status.as_str())
-        });
-    }
-
-    /// Records that a script or a quota has refused the request.
-    pub(super) fn note_late_refusal(
-        &mut self,
-        policy: &Name,
-        section: &str,
-        cause: impl FnOnce() -> String,
-    ) {
-        let refusals = &self.connection.worker().metrics.policy_refusals;
-        refusals
-            .with_label_values(&[policy.as_str(), section, ""])
-            .inc();
-        self.note_script(policy, cause);
-    }
-
-    #[cold]
-    fn settle(&mut self) {
-        let bill = self
-            .bill
-            .take()
-            .filter(|bill| bill.is_served || self.may_be_processed);
-        let cost = bill.and_then(|bill| bill.settle(self.connection.worker()));
-        if let Some(log) = &mut self.log {
-            log.cache.cost = cost;
-        }
-    }
-
-    /// Keeps the request counted against the service's limits until the exchange ends.
-    pub(crate) fn keep_admission(&mut self, admission: Admission) {
-        self.admission = Some(Box::new(admission));
-    }
-
     /// Returns the trial whose table serves the request.
     fn served_by(&self) -> Option<TrialId> {
         self.trial.as_ref()?.served_by
-    }
-
-    /// Counts a gRPC call by the status in the backend's trailers.
-    pub(crate) fn note_trailers(&mut self, trailers: &HeaderMap) {
-        if let Some(watched) = &self.watched {
-            watched.note_trailers(trailers);
-        }
-        if let Some(bill) = &mut self.bill {
-            bill.note_headers(trailers);
-        }
-        self.end_call(is_unavailable(trailers));
-    }
-
-    fn end_call(&mut self, is_unavailable: bool) {
-        let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else {
-            return;
-        };
-        let check = PassiveCheck {
-            upstreams: &self.connection.worker().upstreams,
-            service,
-            is_shielded: self.served_by().is_some() && service.id.trial().is_none(),
-        };
-        check.note_call(endpoint, is_unavailable);
-        if let Some(admission) = self.admission.as_mut().filter(|_| !check.is_shielded) {
-            note_outcome(admission, service, is_unavailable);
-        }
-        self.outcome = if is_unavailable {
-            Outcome::Failure
-        } else {
-            Outcome::Success
-        };
-    }
-
-    /// Records an attempt to send the request to an endpoint.
-    pub(crate) fn note_try(&mut self, endpoint: &Rc<Endpoint>) {
-        self.attempts += 1;
-        self.failure.endpoint = Some(Rc::clone(endpoint));
-        if let Some(log) = &mut self.log {
-            log.endpoint = endpoint.address().to_owned();
-        }
-    }
-
-    /// Returns the time until the last response's headers arrived.
-    pub(crate) fn upstream_seconds(&self) -> Option<f64> {
-        self.upstream_seconds
-    }
-
-    /// Records the time from `sent_at` until the backend's response headers arrived.
-    pub(crate) fn note_upstream(&mut self, sent_at: Instant) {
-        let seconds = time::since(sent_at).as_secs_f64();
-        self.connection
-            .worker()
-            .metrics
-            .upstream_duration
-            .observe(seconds);
-        self.upstream_seconds = Some(seconds);
     }
 
     /// Records the response status.
@@ -434,14 +267,6 @@ impl ExchangeRecord {
         self.error.is_some()
     }
 
-    /// Records why a policy has refused the request, in more detail than its client may see.
-    pub(crate) fn note_refusal_cause(&mut self, cause: String) {
-        if let Some(log) = &mut self.log {
-            log.refusal = Some(cause.clone());
-        }
-        (self.failure.detail, self.failure.has_cause) = (cause, true);
-    }
-
     /// Records a human-readable cause for the gateway's error.
     pub(crate) fn note_error_detail(&mut self, detail: &str) {
         if !self.failure.has_cause {
@@ -449,18 +274,6 @@ impl ExchangeRecord {
         }
         if let Some(log) = &mut self.log {
             log.error_detail = Some(detail.to_owned());
-        }
-    }
-
-    /// Logs that a backend's response was rejected, at most once a minute per service.
-    #[cold]
-    pub(crate) fn log_bad_response(&self, cause: &str) {
-        static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
-        let Some(service) = self.service.as_ref().map(|service| &service.id.name) else {
-            return;
-        };
-        if let Some(times) = LOGGED.note(service.clone(), time::now()) {
-            tracing::warn!(%service, cause, times, "a backend's response was refused");
         }
     }
 

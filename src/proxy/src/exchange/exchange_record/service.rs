@@ -1,0 +1,105 @@
+//! Records the attempts at a service, and passes their outcome to its health checks and its breaker.
+
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+use std::time::Instant;
+
+use http::HeaderMap;
+
+use super::ExchangeRecord;
+use crate::exchange::forward::outcome::{Outcome, PassiveCheck, is_unavailable};
+use crate::exchange::forward::overload::note_outcome;
+use crate::model::Name;
+use crate::observe::LogThrottle;
+use crate::table::Service;
+use crate::time;
+use crate::upstream::{Admission, Endpoint};
+
+impl ExchangeRecord {
+    /// Records the service that the request is routed to.
+    pub(crate) fn note_service(&mut self, service: &Arc<Service>) {
+        self.service = Some(Arc::clone(service));
+    }
+
+    /// Frees the request's share of a service that has failed.
+    pub(crate) fn leave_service(&mut self) {
+        self.end_call(false);
+        self.admission = None;
+        self.in_flight = None;
+        self.outcome = Outcome::Failure;
+        self.may_be_processed = false;
+    }
+
+    /// Keeps the request counted against the service's limits until the exchange ends.
+    pub(crate) fn keep_admission(&mut self, admission: Admission) {
+        self.admission = Some(Box::new(admission));
+    }
+
+    /// Records an attempt to send the request to an endpoint.
+    pub(crate) fn note_try(&mut self, endpoint: &Rc<Endpoint>) {
+        self.attempts += 1;
+        self.failure.endpoint = Some(Rc::clone(endpoint));
+        if let Some(log) = &mut self.log {
+            log.endpoint = endpoint.address().to_owned();
+        }
+    }
+
+    /// Returns the time until the last response's headers arrived.
+    pub(crate) fn upstream_seconds(&self) -> Option<f64> {
+        self.upstream_seconds
+    }
+
+    /// Records the time from `sent_at` until the backend's response headers arrived.
+    pub(crate) fn note_upstream(&mut self, sent_at: Instant) {
+        let seconds = time::since(sent_at).as_secs_f64();
+        self.connection
+            .worker()
+            .metrics
+            .upstream_duration
+            .observe(seconds);
+        self.upstream_seconds = Some(seconds);
+    }
+
+    /// Counts a gRPC call by the status in the backend's trailers.
+    pub(crate) fn note_trailers(&mut self, trailers: &HeaderMap) {
+        if let Some(watched) = &self.watched {
+            watched.note_trailers(trailers);
+        }
+        if let Some(bill) = &mut self.bill {
+            bill.note_headers(trailers);
+        }
+        self.end_call(is_unavailable(trailers));
+    }
+
+    pub(super) fn end_call(&mut self, is_unavailable: bool) {
+        let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else {
+            return;
+        };
+        let check = PassiveCheck {
+            upstreams: &self.connection.worker().upstreams,
+            service,
+            is_shielded: self.served_by().is_some() && service.id.trial().is_none(),
+        };
+        check.note_call(endpoint, is_unavailable);
+        if let Some(admission) = self.admission.as_mut().filter(|_| !check.is_shielded) {
+            note_outcome(admission, service, is_unavailable);
+        }
+        self.outcome = if is_unavailable {
+            Outcome::Failure
+        } else {
+            Outcome::Success
+        };
+    }
+
+    /// Logs that a backend's response was rejected, at most once a minute per service.
+    #[cold]
+    pub(crate) fn log_bad_response(&self, cause: &str) {
+        static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
+        let Some(service) = self.service.as_ref().map(|service| &service.id.name) else {
+            return;
+        };
+        if let Some(times) = LOGGED.note(service.clone(), time::now()) {
+            tracing::warn!(%service, cause, times, "a backend's response was refused");
+        }
+    }
+}
