@@ -27,6 +27,8 @@ const SYMBOLS: [(u32, u64); 21] = [
 ];
 /// The exclusive upper bound of the codes of each length, left-aligned in 32 bits.
 const ENDS: [(u32, u64); SYMBOLS.len()] = ends();
+/// The length of the code that starts with each byte, or 0 if the code is longer.
+const SHORT_LENGTHS: [u8; 256] = short_lengths();
 /// All bytes in the order of their codes.
 const CHARACTERS: &[u8; 256] =
     b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz&*,;XZ!\"()?'+|#>\0$@[]~^}<`{\\\
@@ -55,6 +57,25 @@ const fn ends() -> [(u32, u64); SYMBOLS.len()] {
         index += 1;
     }
     ends
+}
+
+const fn short_lengths() -> [u8; 256] {
+    let mut lengths = [0; 256];
+    let mut byte = 0;
+    let mut index = 0;
+    while ENDS[index].0 <= u8::BITS {
+        lengths[byte] = ENDS[index].0 as u8;
+        byte += 1;
+        if (byte as u64) << 24 == ENDS[index].1 {
+            index += 1;
+        }
+    }
+    lengths
+}
+
+/// Returns an upper bound for the decoded length.
+pub(super) fn length_max(bytes: &[u8]) -> usize {
+    bytes.len() * 8 / SYMBOLS[0].0 as usize
 }
 
 /// One encoded byte.
@@ -116,15 +137,20 @@ pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize>
     let mut bits = 0_u64;
     let mut held = 0;
     loop {
-        while held <= u64::BITS - u8::BITS
-            && let Some(byte) = rest.next()
-        {
-            bits |= u64::from(*byte) << (u64::BITS - u8::BITS - held);
-            held += u8::BITS;
+        if held < END.bits {
+            while held <= u64::BITS - u8::BITS
+                && let Some(byte) = rest.next()
+            {
+                bits |= u64::from(*byte) << (u64::BITS - u8::BITS - held);
+                held += u8::BITS;
+            }
         }
-        // The last byte is padded with ones (RFC 7541 §5.2), so extend the input with ones too.
-        let next = (bits | u64::MAX.checked_shr(held).unwrap_or(0)) >> 32;
-        let (length, _) = ENDS.into_iter().find(|(_, end)| next < *end)?;
+        let next = bits >> 32;
+        let length = match SHORT_LENGTHS[(next >> 24) as usize] {
+            0 => ENDS.iter().find(|(_, end)| next < *end)?.0,
+            short => u32::from(short),
+        };
+        // The remaining bits are padding (RFC 7541 §5.2).
         if length > held {
             return Some(count);
         }
@@ -144,7 +170,7 @@ pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize>
 
 /// Decodes a string, or returns `None` if it or its padding is invalid.
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
-    let mut text = Vec::with_capacity(bytes.len() * 8 / 5);
+    let mut text = Vec::with_capacity(length_max(bytes));
     let mut padding = bytes.len() * 8;
     scan(bytes, |symbol| {
         padding -= symbol.bits as usize;

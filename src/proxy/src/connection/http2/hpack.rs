@@ -23,6 +23,8 @@ const FIELD_OVERHEAD: usize = 32;
 const NUMBER_BYTES_MAX: u32 = 4;
 /// The length of the name `:path`. No other pseudo-header name has this length.
 const PATH_BYTES: usize = 5;
+/// The coded length from which an estimate is cheaper than counting the symbols.
+const ESTIMATED_BYTES_MIN: usize = 16;
 
 /// The static table (RFC 7541 appendix A).
 const STATIC: [(&str, &str); 61] = [
@@ -94,7 +96,7 @@ const STATIC: [(&str, &str); 61] = [
 pub(super) struct Outline {
     /// The number of fields.
     pub(super) fields: usize,
-    /// The total size of the fields, as defined in RFC 9113 §6.5.2.
+    /// The total size of the fields, as defined in RFC 9113 §6.5.2. Below the reader's limit, this is an upper bound.
     pub(super) bytes: usize,
     /// Whether the block contains a pseudo-header.
     pub(super) has_pseudo: bool,
@@ -145,19 +147,26 @@ pub(super) struct Reader {
     table: VecDeque<Field>,
     table_bytes: usize,
     table_bytes_max: usize,
+    /// The lowest size of a block that must be known exactly.
+    limit: usize,
 }
 
 impl Default for Reader {
     fn default() -> Reader {
-        Reader {
-            table: VecDeque::new(),
-            table_bytes: 0,
-            table_bytes_max: TABLE_BYTES_MAX,
-        }
+        Reader::new(0)
     }
 }
 
 impl Reader {
+    pub(super) fn new(limit: usize) -> Reader {
+        Reader {
+            table: VecDeque::new(),
+            table_bytes: 0,
+            table_bytes_max: TABLE_BYTES_MAX,
+            limit,
+        }
+    }
+
     /// Summarises the next block. Returns `None` if the block is invalid, in which case later
     /// blocks cannot be decoded either.
     pub(super) fn read(&mut self, block: &[u8]) -> Option<Outline> {
@@ -175,12 +184,13 @@ impl Reader {
     }
 
     fn read_into(&mut self, mut block: &[u8], outline: &mut Outline) -> Option<()> {
+        let mut estimated = Vec::new();
         while let Some(&first) = block.first() {
             // RFC 7541 §6.
             let field = match first {
                 0x80.. => self.field(number(&mut block, 7)?)?,
                 0x40.. => {
-                    let field = self.literal(&mut block, 6, outline)?;
+                    let field = self.literal(&mut block, 6, outline, |value| value.scan(|_| {}))?;
                     self.insert(field.clone());
                     field
                 }
@@ -190,7 +200,14 @@ impl Reader {
                     self.shrink(self.table_bytes_max);
                     continue;
                 }
-                _ => self.literal(&mut block, 4, outline)?,
+                // The table does not depend on this field's size, and h2 rejects an invalid code.
+                _ => self.literal(&mut block, 4, outline, |value| {
+                    if !value.is_coded || value.bytes.len() < ESTIMATED_BYTES_MIN {
+                        return value.scan(|_| {});
+                    }
+                    estimated.push(value);
+                    Some(huffman::length_max(value.bytes))
+                })?,
             };
             outline.is_disordered |= field.name.is_pseudo && outline.has_regular;
             outline.has_regular |= !field.name.is_pseudo;
@@ -202,10 +219,21 @@ impl Reader {
                 outline.escaped = field.escaped;
             }
         }
+        if outline.bytes >= self.limit {
+            for value in estimated {
+                outline.bytes -= huffman::length_max(value.bytes) - value.scan(|_| {})?;
+            }
+        }
         Some(())
     }
 
-    fn literal(&self, block: &mut &[u8], prefix: u32, outline: &mut Outline) -> Option<Field> {
+    fn literal<'b>(
+        &self,
+        block: &mut &'b [u8],
+        prefix: u32,
+        outline: &mut Outline,
+        length: impl FnOnce(Text<'b>) -> Option<usize>,
+    ) -> Option<Field> {
         let name = match number(block, prefix)? {
             0 => {
                 let name = Text::take(block)?;
@@ -223,7 +251,7 @@ impl Reader {
         if !name.is_path() {
             return Some(Field {
                 name,
-                value_bytes: value.scan(|_| {})?,
+                value_bytes: length(value)?,
                 has_hash: false,
                 escaped: None,
             });
@@ -447,6 +475,28 @@ mod tests {
         assert_eq!(has("be"), Some((true, true)));
         // The same indexed name with a different value.
         assert_eq!(has("0f 2f 01 2f"), Some((true, false)));
+    }
+
+    #[test]
+    fn an_estimate_decides_no_limit_and_does_not_enter_the_table() {
+        // These have codes of 5, 8 and 13 bits.
+        for character in *b"aX~" {
+            let value = huffman::encode(&[character; 60]);
+            let field = |kind| [&[kind, 1, b'x', 0x80 | value.len() as u8][..], &value].concat();
+            let block = [field(0), field(0x40), field(0x10), vec![0xbe]].concat();
+            let exact = 4 * 93;
+            for limit in 0..600 {
+                let mut reader = Reader::new(limit);
+                let bytes = reader.read(&block).unwrap().bytes;
+                assert!(
+                    bytes == exact || (exact..limit).contains(&bytes),
+                    "{limit}: {bytes}"
+                );
+                assert_eq!(reader.table_bytes, 93);
+            }
+            let far = Reader::new(600).read(&block).unwrap();
+            assert_eq!(far.bytes > exact, character != b'a');
+        }
     }
 
     #[test]

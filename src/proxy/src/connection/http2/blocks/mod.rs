@@ -175,7 +175,7 @@ impl Blocks {
     ) -> Blocks {
         let payload = Vec::new();
         let block = Vec::new();
-        let reader = Reader::default();
+        let reader = Reader::new(head_bytes_max.min(trailers_bytes_max));
         let last_stream = 0;
         let is_open = false;
         let has_ended = false;
