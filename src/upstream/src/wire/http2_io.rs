@@ -32,8 +32,9 @@ use crate::time;
 
 /// The maximum number of buffered bytes.
 const BYTES_MAX: usize = 64 * 1024;
-/// The minimum size of a write that bypasses the buffer.
-const DIRECT_BYTES_MIN: usize = 8 * 1024;
+/// The minimum size of a write that bypasses the buffer. Frames of the usual 16 KiB are collected, because
+/// each would need a system call, and with its header two TLS records.
+const DIRECT_BYTES_MIN: usize = 32 * 1024;
 /// The time limit for reading in one turn. A single 8 KiB read can exceed this limit if it contains
 /// 900 small frames, whereas 8 KiB of body data takes only a hundredth of the limit.
 const TURN: Duration = Duration::from_micros(250);
@@ -147,7 +148,8 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
             }
             self.waiting.advance(sent);
         }
-        if self.waiting.capacity() > KEPT_BYTES_MAX {
+        // The capacity alone omits the part that was sent.
+        if self.waiting.try_reclaim(KEPT_BYTES_MAX + 1) {
             self.waiting = BytesMut::new();
         } else {
             self.waiting.clear();
@@ -176,10 +178,22 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
     /// Makes room for a write of `bytes` bytes. Returns true if it should bypass the buffer.
     fn poll_room(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<io::Result<bool>> {
         let is_direct = bytes >= DIRECT_BYTES_MIN;
-        if is_direct || self.waiting.len() + bytes > BYTES_MAX {
+        if is_direct || self.waiting.len() >= BYTES_MAX {
             ready!(self.poll_send(cx))?;
         }
         Poll::Ready(Ok(is_direct))
+    }
+
+    /// Buffers as much as fits, and returns that number of bytes.
+    fn collect(&mut self, bytes: &[u8]) -> usize {
+        let room = BYTES_MAX - self.waiting.len();
+        let bytes = &bytes[..bytes.len().min(room)];
+        if self.waiting.len() + bytes.len() > self.waiting.capacity().max(KEPT_BYTES_MAX) {
+            // More frames of this size usually follow, and each growth copies the buffer.
+            self.waiting.reserve(room.min(4 * bytes.len()));
+        }
+        self.waiting.extend_from_slice(bytes);
+        bytes.len()
     }
 }
 
@@ -223,8 +237,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Http2Io<I> {
             let count = ready!(Pin::new(&mut inner.io).poll_write(cx, bytes))?;
             return inner.written(cx, count);
         }
-        inner.waiting.extend_from_slice(bytes);
-        Poll::Ready(Ok(bytes.len()))
+        Poll::Ready(Ok(inner.collect(bytes)))
     }
 
     fn poll_write_vectored(
@@ -238,10 +251,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Http2Io<I> {
             let count = ready!(Pin::new(&mut inner.io).poll_write_vectored(cx, slices))?;
             return inner.written(cx, count);
         }
-        slices
-            .iter()
-            .for_each(|slice| inner.waiting.extend_from_slice(slice));
-        Poll::Ready(Ok(bytes))
+        Poll::Ready(Ok(slices.iter().map(|slice| inner.collect(slice)).sum()))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -401,6 +411,21 @@ mod tests {
         outbox.shutdown().await.unwrap();
         assert_eq!(outbox.0.borrow().io.0.concat().len(), 20 * small.len());
         assert!(outbox.0.borrow().waiting.capacity() <= KEPT_BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn full_frames_go_out_in_whole_records_and_leave_no_buffer() {
+        let mut outbox = Http2Io::new(Writes::default(), 0);
+        let bytes = Vec::from_iter((0..=250).cycle().take(2 * BYTES_MAX));
+        for frame in bytes.chunks(9 + 16_384) {
+            outbox
+                .write_all_buf(&mut Buf::chain(&frame[..9], &frame[9..]))
+                .await
+                .unwrap();
+        }
+        send(&outbox).await;
+        assert!(outbox.0.borrow().io.0.iter().eq(bytes.chunks(BYTES_MAX)));
+        assert!(!outbox.0.borrow_mut().waiting.try_reclaim(1));
     }
 
     #[tokio::test]

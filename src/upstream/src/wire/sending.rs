@@ -10,6 +10,9 @@ use http_body::Body;
 
 use super::fields::keep_out_of_tables;
 
+/// The size from which a piece of a body is sent before the next one is read.
+const LARGE_BYTES: usize = 8 * 1024;
+
 /// A future that sends a body as fast as the peer accepts it. It holds at most one unsent chunk,
 /// which applies backpressure to the body's source.
 #[derive(Debug)]
@@ -49,31 +52,42 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
     type Output = Result<(), h2::Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
-        let this = &mut *self;
+        let sent = self.poll_send(cx);
+        // A reset must wake the task, whatever it waits for. Polled earlier, this would also let the
+        // task wake itself by reserving capacity.
+        if sent.is_pending() {
+            return self.stream.poll_reset(cx).map(|reason| Err(reason?.into()));
+        }
+        sent
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Sending<B> {
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         loop {
-            // Poll for a reset each time, so that a reset wakes the task regardless of what it is
-            // waiting for.
-            if let Poll::Ready(reason) = this.stream.poll_reset(cx)? {
-                return Poll::Ready(Err(reason.into()));
-            }
-            if this
+            if self
                 .waiting
                 .as_ref()
                 .is_some_and(|(bytes, _)| !bytes.is_empty())
             {
-                ready!(poll_room(&mut this.stream, cx))?;
+                ready!(poll_room(&mut self.stream, cx))?;
             }
-            if let Some((bytes, is_last)) = this.waiting.take() {
-                this.stream.send_data(bytes, is_last)?;
+            if let Some((bytes, is_last)) = self.waiting.take() {
+                let is_large = bytes.len() >= LARGE_BYTES;
+                self.stream.send_data(bytes, is_last)?;
                 if is_last {
                     return Poll::Ready(Ok(()));
                 }
-                continue;
+                if is_large {
+                    // Once the connection has written this piece, the body can reuse its buffer for a larger read.
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
             }
-            let frame = match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
-                None => return Poll::Ready(this.stream.send_data(Bytes::new(), true)),
+            let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+                None => return Poll::Ready(self.stream.send_data(Bytes::new(), true)),
                 Some(Err(error)) => {
-                    this.stream.send_reset((this.reason_of)(&error));
+                    self.stream.send_reset((self.reason_of)(&error));
                     return Poll::Ready(Ok(()));
                 }
                 Some(Ok(frame)) => frame,
@@ -83,16 +97,16 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
                     // Reserve capacity only when there is data, so that an idle stream does not use
                     // any of the connection's window. h2 itself reserves the remaining capacity
                     // that this chunk needs.
-                    this.stream.reserve_capacity(usize::from(!bytes.is_empty()));
-                    this.waiting = Some((bytes, this.body.is_end_stream()));
+                    self.stream.reserve_capacity(usize::from(!bytes.is_empty()));
+                    self.waiting = Some((bytes, self.body.is_end_stream()));
                 }
                 Err(frame) => {
                     let Ok(mut trailers) = frame.into_trailers() else {
                         continue;
                     };
                     keep_out_of_tables(&mut trailers);
-                    this.stream.reserve_capacity(0);
-                    return Poll::Ready(this.stream.send_trailers(trailers));
+                    self.stream.reserve_capacity(0);
+                    return Poll::Ready(self.stream.send_trailers(trailers));
                 }
             }
         }
