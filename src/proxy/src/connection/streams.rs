@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use http::header::{DATE, TE};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -71,19 +71,25 @@ pub(super) async fn linger(exchanging: Pin<&mut impl Future>) {
 /// Routing such a request and connecting to a backend would slow down other clients. On a
 /// connection with many resets, this function therefore yields first so that the caller can detect
 /// the reset.
-pub(super) async fn run_exchange(
+#[expect(
+    clippy::manual_async_fn,
+    reason = "an async fn would copy the request once more"
+)]
+pub(super) fn run_exchange(
     stream: Rc<ClientConnection>,
     request: Request<ClientBody>,
-) -> Response<ResponseBody> {
-    if stream
-        .parent
-        .as_ref()
-        .is_some_and(|connection| connection.abandoned.get() >= ABANDONED_MIN)
-    {
-        tokio::task::yield_now().await;
+) -> impl Future<Output = Response<ResponseBody>> {
+    async move {
+        if stream
+            .parent
+            .as_ref()
+            .is_some_and(|connection| connection.abandoned.get() >= ABANDONED_MIN)
+        {
+            tokio::task::yield_now().await;
+        }
+        let Ok(response) = exchange::serve(stream, request).await;
+        response
     }
-    let Ok(response) = exchange::serve(stream, request).await;
-    response
 }
 
 /// Counts a stream that started at `begun` and was cancelled before its response started. Returns true
@@ -108,22 +114,8 @@ pub(super) fn complete(headers: &mut HeaderMap) {
 
 /// Removes the headers that a response on a stream must not have.
 pub(super) fn clear(headers: &mut HeaderMap) {
-    // Few responses have any of these, and one pass costs less than their lookups.
-    let is_of_connection = |name: &HeaderName| {
-        matches!(
-            name.as_str(),
-            "connection"
-                | "keep-alive"
-                | "proxy-connection"
-                | "te"
-                | "transfer-encoding"
-                | "upgrade"
-        )
-    };
-    if headers.keys().any(is_of_connection) {
-        remove_of_connections(headers);
-        headers.remove(TE);
-    }
+    remove_of_connections(headers);
+    headers.remove(TE);
     keep_out_of_tables(headers);
 }
 

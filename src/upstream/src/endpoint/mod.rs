@@ -324,6 +324,12 @@ impl Endpoint {
         {
             return Ok(Connection(Channel::Http1(kept)));
         }
+        if self.protocol.carries_grpc()
+            && reuse != Reuse::No
+            && let Some(slot) = self.shared.take()
+        {
+            return Ok(Connection(Channel::Http2(slot)));
+        }
         // This path is rare and its future is large, so it is boxed.
         Box::pin(self.open(connect_timeout, reuse)).await
     }

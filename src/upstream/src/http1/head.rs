@@ -3,7 +3,10 @@
 use std::mem::MaybeUninit;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE, SERVER, TRANSFER_ENCODING};
+use http::header::{
+    CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, SERVER,
+    TRANSFER_ENCODING, VARY,
+};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version};
 use httparse::{ParserConfig, Status};
@@ -155,11 +158,15 @@ pub(super) fn parse(
             continue;
         }
         let name = match field.name {
-            // Nearly every response has these, in this spelling.
+            // Most responses have these, in this spelling.
             "Date" => DATE,
             "Server" => SERVER,
             "Content-Type" => CONTENT_TYPE,
             "Content-Length" => CONTENT_LENGTH,
+            "Cache-Control" => CACHE_CONTROL,
+            "ETag" => ETAG,
+            "Last-Modified" => LAST_MODIFIED,
+            "Vary" => VARY,
             name => {
                 HeaderName::from_bytes(name.as_bytes()).map_err(|_| httparse::Error::HeaderName)?
             }

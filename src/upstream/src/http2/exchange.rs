@@ -237,17 +237,15 @@ impl ResponseStream {
 /// Merges repeated `Content-Length` headers, and returns false if they are invalid or differ (RFC
 /// 9110 8.6). h2 accepts an empty value and checks only the first.
 fn normalize_length(headers: &mut HeaderMap) -> bool {
-    let Some(first) = headers.get(CONTENT_LENGTH).cloned() else {
+    let mut lengths = headers.get_all(CONTENT_LENGTH).iter().peekable();
+    let Some(first) = lengths.next() else {
         return true;
     };
     let is_number = !first.is_empty() && first.as_bytes().iter().all(u8::is_ascii_digit);
-    let is_one = is_number
-        && headers
-            .get_all(CONTENT_LENGTH)
-            .iter()
-            .all(|length| *length == first);
-    if is_one {
-        headers.insert(CONTENT_LENGTH, first);
+    let is_repeated = lengths.peek().is_some();
+    let is_one = is_number && lengths.all(|length| length == first);
+    if is_one && is_repeated {
+        headers.insert(CONTENT_LENGTH, first.clone());
     }
     is_one
 }

@@ -130,7 +130,7 @@ impl Http2Pool {
         self.connections.borrow().len() + self.fresh.get() >= CONNECTIONS_MAX
     }
 
-    fn take(self: &Rc<Self>) -> Option<Slot> {
+    pub(super) fn take(self: &Rc<Self>) -> Option<Slot> {
         self.connections
             .borrow_mut()
             .retain(|connection| connection.begun.is_open());

@@ -45,18 +45,14 @@ pub fn keep_out_of_tables(fields: &mut HeaderMap) {
 /// Removes the connection-specific headers that HTTP/2 forbids (RFC 9113 §8.2.2), even if a filter
 /// set them. `TE: trailers` is kept, because it is allowed in requests.
 pub fn remove_of_connections(fields: &mut HeaderMap) {
-    const NAMES: [HeaderName; 5] = [
-        CONNECTION,
-        HeaderName::from_static("keep-alive"),
-        HeaderName::from_static("proxy-connection"),
-        TRANSFER_ENCODING,
-        UPGRADE,
-    ];
-    for name in &NAMES {
+    // Few messages have any of these, and one pass costs less than their lookups.
+    let is_forbidden = |name: &&HeaderName| match name.as_str() {
+        "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade" => true,
+        "te" => fields[TE] != "trailers",
+        _ => false,
+    };
+    for name in Vec::from_iter(fields.keys().filter(is_forbidden).cloned()) {
         fields.remove(name);
-    }
-    if fields.get(TE).is_some_and(|value| value != "trailers") {
-        fields.remove(TE);
     }
 }
 

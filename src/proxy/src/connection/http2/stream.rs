@@ -10,7 +10,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
-use http::header::{CONTENT_LENGTH, EXPECT};
+use http::header::{CONTENT_LENGTH, EXPECT, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, request};
 use http_body::Body;
 use tokio::time::timeout;
@@ -25,85 +25,99 @@ use crate::exchange::respond::body::BodyError;
 use crate::upstream::{ClientBody, GoAhead, StreamBody};
 use crate::wire::Sending;
 
+/// The number of headers that the gateway usually adds to a request.
+const ADDED_HEADERS: usize = 7;
+/// The number of recent header values that a worker keeps, and their maximum size.
+const RECENT_VALUES: usize = 127;
+const RECENT_BYTES_MAX: usize = 512;
+
 /// Serves one request. Returns the stream if it becomes a tunnel.
-pub(super) async fn serve(
+#[expect(
+    clippy::manual_async_fn,
+    reason = "an async fn would copy the request once more"
+)]
+pub(super) fn serve(
     stream: Rc<ClientConnection>,
     request: Request<RecvStream>,
     reply: SendResponse<Bytes>,
     findings: Rc<Findings>,
-) -> Option<TunnelStream> {
-    let reply = Rc::new(Reply {
-        sender: RefCell::new(reply),
-        has_begun: Cell::new(false),
-    });
-    let begun = stream.worker().now();
-    let is_head = request.method() == Method::HEAD;
-    let (head, receiving) = request.into_parts();
-    // The data after CONNECT belongs to the tunnel and is not a body.
-    let (body, receiving) = match head.method == Method::CONNECT {
-        true => (ClientBody::Empty, Some(receiving)),
-        false => (
-            body_of(&head, receiving, &reply, Rc::clone(&findings)),
-            None,
-        ),
-    };
-    let remainder = body.stream().map(StreamBody::remainder);
-    let response = {
-        let mut exchanging = pin!(run_exchange(
-            Rc::clone(&stream),
-            Request::from_parts(head, body)
-        ));
-        let response = reply.unless_reset(&stream, exchanging.as_mut()).await;
-        if response.is_none() {
-            if note_cancelled(&stream, begun) {
-                findings.note_cancelled();
+) -> impl Future<Output = Option<TunnelStream>> {
+    async move {
+        let reply = Rc::new(Reply {
+            sender: RefCell::new(reply),
+            has_begun: Cell::new(false),
+        });
+        let begun = stream.worker().now();
+        let is_head = request.method() == Method::HEAD;
+        let (mut head, receiving) = request.into_parts();
+        // This fails only for a request that has too many headers anyway.
+        let _ = head.headers.try_reserve(ADDED_HEADERS);
+        // The data after CONNECT belongs to the tunnel and is not a body.
+        let (body, receiving) = match head.method == Method::CONNECT {
+            true => (ClientBody::Empty, Some(receiving)),
+            false => (
+                body_of(&head, receiving, &reply, Rc::clone(&findings)),
+                None,
+            ),
+        };
+        let remainder = body.stream().map(StreamBody::remainder);
+        let response = {
+            let mut exchanging = pin!(run_exchange(
+                Rc::clone(&stream),
+                Request::from_parts(head, body)
+            ));
+            let response = reply.unless_reset(&stream, exchanging.as_mut()).await;
+            if response.is_none() {
+                if note_cancelled(&stream, begun) {
+                    findings.note_cancelled();
+                }
+                if stream.phase.get() == Phase::Exchange {
+                    linger(exchanging).await;
+                }
             }
-            if stream.phase.get() == Phase::Exchange {
-                linger(exchanging).await;
+            response?
+        };
+        let (mut head, body) = response.into_parts();
+        complete(&mut head.headers);
+        let has_tunnel = stream.tunnel.borrow().is_some();
+        if has_tunnel {
+            let sending = reply.begin(Response::from_parts(head, ()), false)?;
+            return receiving.map(|receiving| TunnelStream::new(sending, receiving));
+        }
+        if let Some(length) = body.size_hint().exact().filter(|_| !body.is_end_stream()) {
+            head.headers
+                .entry(CONTENT_LENGTH)
+                .or_insert_with(|| HeaderValue::from(length));
+        }
+        let is_whole = is_head || body.is_end_stream();
+        let sending = reply.begin(Response::from_parts(head, ()), is_whole)?;
+        let mut remainder = remainder.filter(|remainder| !remainder.is_empty());
+        let sent = match &mut remainder {
+            _ if is_whole => {
+                drop(body);
+                Ok(())
             }
+            None => Sending::new(sending, body, reason_of).await,
+            Some(remainder) => {
+                Box::pin(while_draining(
+                    Sending::new(sending, body, reason_of),
+                    remainder,
+                ))
+                .await
+            }
+        };
+        if let Err(error) = sent {
+            tracing::debug!(%error, "stream ended before its response was complete");
+            return None;
         }
-        response?
-    };
-    let (mut head, body) = response.into_parts();
-    complete(&mut head.headers);
-    let has_tunnel = stream.tunnel.borrow().is_some();
-    if has_tunnel {
-        let sending = reply.begin(Response::from_parts(head, ()), false)?;
-        return receiving.map(|receiving| TunnelStream::new(sending, receiving));
-    }
-    if let Some(length) = body.size_hint().exact().filter(|_| !body.is_end_stream()) {
-        head.headers
-            .entry(CONTENT_LENGTH)
-            .or_insert_with(|| HeaderValue::from(length));
-    }
-    let is_whole = is_head || body.is_end_stream();
-    let sending = reply.begin(Response::from_parts(head, ()), is_whole)?;
-    let mut remainder = remainder.filter(|remainder| !remainder.is_empty());
-    let sent = match &mut remainder {
-        _ if is_whole => {
-            drop(body);
-            Ok(())
+        if let Some(mut remainder) = remainder.filter(|remainder| !remainder.is_empty()) {
+            stream.enter(Phase::Ending);
+            // Boxed because this path is rare. Dropping `remainder` resets the stream unless the
+            // request has ended.
+            let _ = Box::pin(timeout(RESET_AFTER, remainder.discard())).await;
         }
-        None => Sending::new(sending, body, reason_of).await,
-        Some(remainder) => {
-            Box::pin(while_draining(
-                Sending::new(sending, body, reason_of),
-                remainder,
-            ))
-            .await
-        }
-    };
-    if let Err(error) = sent {
-        tracing::debug!(%error, "stream ended before its response was complete");
-        return None;
+        None
     }
-    if let Some(mut remainder) = remainder.filter(|remainder| !remainder.is_empty()) {
-        stream.enter(Phase::Ending);
-        // Boxed because this path is rare. Dropping `remainder` resets the stream unless the
-        // request has ended.
-        let _ = Box::pin(timeout(RESET_AFTER, remainder.discard())).await;
-    }
-    None
 }
 
 /// Returns the body of a request. If the client expects a 100 (Continue) response, it is sent when
@@ -208,21 +222,55 @@ fn reason_of(error: &BodyError) -> Reason {
 }
 
 /// Copies the values that h2 may keep in the connection's HPACK table. Each would otherwise keep the whole
-/// buffer into which its response was read.
+/// buffer into which its response was read. Most values recur, so responses share their copies.
 fn detach(headers: &mut HeaderMap) {
-    for (name, value) in headers.iter_mut() {
-        if name != CONTENT_LENGTH
-            && !value.is_sensitive()
-            && let Ok(copy) = HeaderValue::from_bytes(value.as_bytes())
-        {
-            *value = copy;
-        }
+    thread_local! {
+        static RECENT: RefCell<Vec<Option<HeaderValue>>> = RefCell::new(vec![None; RECENT_VALUES]);
     }
+    RECENT.with_borrow_mut(|recent| {
+        for (name, value) in headers.iter_mut() {
+            if name == CONTENT_LENGTH || value.is_sensitive() {
+                continue;
+            }
+            let bytes = value.as_bytes();
+            let slot = &mut recent[(name.as_str().len() * 31 + bytes.len()) % RECENT_VALUES];
+            if let Some(copy) = slot.as_ref().filter(|copy| copy.as_bytes() == bytes) {
+                *value = copy.clone();
+            } else if let Ok(copy) = HeaderValue::from_bytes(bytes) {
+                if bytes.len() <= RECENT_BYTES_MAX && name != SET_COOKIE {
+                    *slot = Some(copy.clone());
+                }
+                *value = copy;
+            }
+        }
+    });
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_equal_values_are_shared_and_cookies_never() {
+        let sent = |name, value: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(name, value.parse().unwrap());
+            detach(&mut headers);
+            assert_eq!(headers[name], value);
+            headers
+        };
+        for (name, second, is_shared) in [
+            ("etag", "a", true),
+            ("etag", "b", false),
+            ("set-cookie", "a", false),
+        ] {
+            let both = [sent(name, "a"), sent(name, second)];
+            assert_eq!(
+                std::ptr::eq(both[0][name].as_bytes(), both[1][name].as_bytes()),
+                is_shared
+            );
+        }
+    }
 
     #[tokio::test]
     async fn an_idle_connection_does_not_keep_the_buffer_of_a_response() {
