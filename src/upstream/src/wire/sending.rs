@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use h2::{Reason, SendStream};
@@ -52,9 +52,13 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
     type Output = Result<(), h2::Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        // The body of a refused request must stay unread. With the real waker, reserving capacity would wake this task.
+        let mut quiet = Context::from_waker(Waker::noop());
+        if let Poll::Ready(reason) = self.stream.poll_reset(&mut quiet)? {
+            return Poll::Ready(Err(reason.into()));
+        }
         let sent = self.poll_send(cx);
-        // A reset must wake the task, whatever it waits for. Polled earlier, this would also let the
-        // task wake itself by reserving capacity.
+        // A reset must wake the task, whatever it waits for.
         if sent.is_pending() {
             return self.stream.poll_reset(cx).map(|reason| Err(reason?.into()));
         }
