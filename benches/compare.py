@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
-"""Measures raftgate next to HAProxy, nginx, Envoy, Traefik and Caddy, which must be in PATH.
+"""Measures raftgate next to HAProxy, nginx, Envoy, Traefik and Caddy, which must be in PATH. The peer "floor" is a bare relay with only h2.
 
-Each proxy runs on core 0 with one worker. The backend and the load generator share core 1. The proxies take turns, and start anew in
+Each proxy runs on core 0 with one worker. The backend and the load generator share core 1. The proxies take turns, and restart in
 every round, so that a slow phase of the machine affects all of them. Also needs wrk, h2load and openssl, and raftgate-load in PATH
 (`cargo install --path benches/load --locked`).
 """
@@ -15,26 +15,25 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from peers import report
-from peers.loads import CASES, LOAD_PROGRAM, Case
+from peers.loads import CASES, Case
 from peers.processes import (
     LOAD_CORE,
+    LOAD_PROGRAM,
     PROXY_CORE,
     BenchmarkError,
+    backend,
     running,
-    status,
 )
 from peers.proxies import PEERS, Proxy, Raftgate, create_certificates
-from ports import reserve_ports
 
 
 def measure(proxy: Proxy, cases: list[Case], seconds: int) -> Iterator[tuple[str, float]]:
     """Starts the proxy, and yields one figure per row."""
     with running(proxy.configure(), PROXY_CORE, proxy.directory) as process:
         proxy.complete(process)
-        process.await_ok(proxy.port, proxy.prefixes[-1])
-        if status(proxy.port, "/nowhere/") != 404:
-            raise BenchmarkError(f"{proxy.program} does not respond with 404 to a path without a route")
-        for case in cases:
+        proxy.await_routes(process)
+        # The memory is read before any other load.
+        for case in sorted(cases, key=lambda case: case is not CASES["get"]):
             # This warms up connections, caches and allocators.
             case.load(proxy, 1, process.cpu_seconds)
             figure = case.load(proxy, seconds, process.cpu_seconds)
@@ -45,24 +44,24 @@ def measure(proxy: Proxy, cases: list[Case], seconds: int) -> Iterator[tuple[str
                 yield report.MEMORY, process.memory_mib()
 
 
-def run_round(proxies: dict[str, type[Proxy]], options: argparse.Namespace, work: Path, backend: int) -> Iterator[tuple[str, str, float]]:
-    for routes in sorted({CASES[key].routes for key in options.cases}):
+def run_round(proxies: dict[str, type[Proxy]], options: argparse.Namespace, work: Path) -> Iterator[tuple[str, str, float]]:
+    for routes, is_http2 in sorted({CASES[key].setup for key in options.cases}):
         for name, kind in proxies.items():
-            cases = [CASES[key] for key in options.cases if CASES[key].routes == routes and (kind.has_tls or not CASES[key].needs_tls)]
-            with tempfile.TemporaryDirectory(dir=work) as directory:
-                for row, figure in measure(kind(Path(directory), backend, routes), cases, options.seconds):
+            cases = [CASES[key] for key in options.cases if CASES[key].setup == (routes, is_http2) and CASES[key].suits(kind)]
+            if not cases:
+                continue
+            with tempfile.TemporaryDirectory(dir=work) as directory, backend(is_http2, work) as port:
+                for row, figure in measure(kind(Path(directory), port, routes, is_http2), cases, options.seconds):
                     yield row, name, figure
 
 
 def compare(proxies: dict[str, type[Proxy]], options: argparse.Namespace) -> report.Figures:
     figures: report.Figures = {}
-    [port] = reserve_ports(1)
-    with tempfile.TemporaryDirectory() as work, running([LOAD_PROGRAM, "backend", port], LOAD_CORE, Path(work)) as backend:
-        backend.await_ok(port, "/")
+    with tempfile.TemporaryDirectory() as work:
         create_certificates(Path(work))
         for number in range(1, options.rounds + 1):
             print(f"round {number} of {options.rounds}", file=sys.stderr)
-            for row, name, figure in run_round(proxies, options, Path(work), port):
+            for row, name, figure in run_round(proxies, options, Path(work)):
                 figures.setdefault(row, {}).setdefault(name, []).append(figure)
     return figures
 
@@ -96,7 +95,7 @@ def main() -> None:
     figures = compare(proxies, options)
     print(report.absolute(figures, list(proxies)), report.relative(figures, list(own)), sep="\n\n")
     if options.chart:
-        options.chart.write_text(report.chart(figures, list(proxies), list(own)))
+        options.chart.write_text(report.chart(figures, [name for name in proxies if name != "floor"], list(own)))
 
 
 if __name__ == "__main__":

@@ -13,8 +13,8 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from peers.loads import LOAD_PROGRAM, PATH
-from peers.processes import LOAD_CORE, PROXY_CORE, BenchmarkError, running
+from peers.loads import PATH
+from peers.processes import LOAD_CORE, LOAD_PROGRAM, PROXY_CORE, BenchmarkError, running
 from peers.proxies import Haproxy, Proxy, Raftgate, create_certificates
 from ports import reserve_ports
 

@@ -9,15 +9,19 @@ need wrk h2load nginx curl openssl
 [ "$1" != --check ] || exit 0
 program=$(realpath "$1")
 raftgate() { "$program" --server "127.0.0.1:$ADMIN_PORT" --timeout 30s "$@"; }
+mapfile -t browser < <(sed 's/^/-H/' "$(dirname "$0")/peers/browser.headers")
+mapfile -t sdk < <(sed 's/^/-H/' "$(dirname "$0")/peers/sdk.headers")
 cd "$work"
 mkdir www
 head -c 1K /dev/zero | tr '\0' x >www/small
 head -c 1M /dev/urandom >www/large
+head -c 256K www/large >www/large.js
 large_json >www/large.json
 chmod -R a+rX .
 location="root $work/www; types { application/json json; } add_header Cache-Control max-age=60;
     location ~ /(large[.a-z]*)\$ { try_files /\$1 =404; } location / { return 200 $(<www/small); }"
-start_nginx "server { listen 127.0.0.1:18590; $location }" "server { listen 127.0.0.1:18589 http2; $location }"
+start_nginx "server { listen 127.0.0.1:18590; $location }" "server { listen 127.0.0.1:18589 http2; $location
+    location /two/Call { default_type application/grpc; add_trailer grpc-status 0; return 200 message; } }"
 
 "$program" secrets new-key key >/dev/null
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a -addext subjectAltName=DNS:a.test \
@@ -79,7 +83,6 @@ load() { wrk -t1 -c64 --timeout 30s -d"$1s" "${@:2}" | mostly_succeeded; }
 load_http2() { h2load -t1 -c8 -m8 -D"$1" "${@:2}" | mostly_succeeded; }
 # The third node writes an access log.
 plain=http://127.0.0.1:$PROXY_PORT secure=https://127.0.0.2:18491 logged=https://127.0.0.3:18491
-browser=(-H 'User-Agent: Mozilla/5.0 (X11; Linux x86_64)' -H 'Accept: */*' -H 'Cookie: a=b; c=d')
 load 4 "$plain/r1/"
 load 4 -s routes.lua "${browser[@]}" "$plain"
 load 3 -s post.lua "$plain/r1/"
@@ -94,7 +97,12 @@ load 2 -H "Authorization: Bearer $token" -H 'Origin: https://a.test' "$secure/to
 for coding in gzip zstd; do load 2 -H "Accept-Encoding: $coding" "$plain/compressed/large.json"; done
 for name in external cached script; do load 2 "$plain/$name/"; done
 load 2 -H 'Host: files.test' "$secure/small"
-load_http2 5 "$plain/r1/"
+load_http2 3 "$plain/r1/"
+load_http2 5 "${browser[@]}" "$secure"/r1/{1..500}
+load_http2 2 "${browser[@]}" "$secure/r1/large.js"
+load_http2 2 --h1 -m1 "${sdk[@]}" -d www/small "$secure/r1/"
+load_http2 4 "${sdk[@]}" -d www/small "$plain"/two/{1..500}
+load_http2 3 "${sdk[@]/json/grpc}" -H 'te: trailers' -d www/small "$plain/two/Call"
 load_http2 3 "${browser[@]}" "$logged/r1/"
 load_http2 2 -d www/large.json "$secure/two/"
 wrk -t1 -c8 -d1s "$plain/none" >/dev/null

@@ -7,16 +7,16 @@ import ssl
 import subprocess
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from .processes import BenchmarkError, output
+from .processes import LOAD_PROGRAM, BenchmarkError, Command, output
 from .proxies import Proxy, prefix
 
 PATH = prefix(1) + "x"
-LOAD_PROGRAM = "raftgate-load"
 Clock = Callable[[], float]
 # The requests for each of wrk's connections that are not measured.
 OPENING_REQUESTS = 10
@@ -48,16 +48,49 @@ def per_request(proxy: Proxy, seconds: float, requests: int) -> float:
     return seconds * 1e6 / requests
 
 
+def headers_of(client: str) -> list[str]:
+    return Path(__file__).with_name(f"{client}.headers").read_text().splitlines()
+
+
+@dataclass(frozen=True)
+class Traffic:
+    """Requests with the headers of a real client, for 500 different paths. `response` is a name that the backend knows."""
+
+    client: str
+    response: str
+    flags: str
+    tls: bool = True
+
+    def command(self, proxy: Proxy) -> Command:
+        origin = f"https://127.0.0.1:{proxy.tls_port}" if self.tls else f"http://127.0.0.1:{proxy.http2_port}"
+        urls = proxy.write("urls", "".join(f"{origin}{prefix(1)}{7919 * number}/{self.response}?expand=items\n" for number in range(500)))
+        headers = [f"--header={header}" for header in headers_of(self.client)]
+        body = [f"--data={proxy.write('body', 'x' * 300)}"] if self.client == "sdk" else []
+        protocol = [] if "--h1" in self.flags else ["--npn-list=h2"]
+        return ["h2load", "-i", urls, "--tls13-ciphers=TLS_AES_128_GCM_SHA256", *self.flags.split(), *protocol, *headers, *body]
+
+    def __call__(self, proxy: Proxy, seconds: int, cpu: Clock) -> float:
+        return timed(proxy, [*self.command(proxy), "--warm-up-time=300ms", f"-D{seconds}"], cpu)
+
+
 def http2(proxy: Proxy, seconds: int, cpu: Clock) -> float:
-    command = ["h2load", "-t1", "-c8", "-m8", "--warm-up-time=300ms", f"-D{seconds}", f"http://127.0.0.1:{proxy.http2_port}{PATH}"]
+    return timed(proxy, ["h2load", "-c8", "-m8", "--warm-up-time=300ms", f"-D{seconds}", f"http://127.0.0.1:{proxy.http2_port}{PATH}"], cpu)
+
+
+def grpc(proxy: Proxy, seconds: int, cpu: Clock, *, method: str) -> float:
+    token = dict(header.split(": ") for header in headers_of("sdk"))["authorization"]
+    return timed(proxy, [LOAD_PROGRAM, "grpc", proxy.http2_port, prefix(1) + method, seconds, token], cpu)
+
+
+def timed(proxy: Proxy, command: Command, cpu: Clock) -> float:
     text, readings = "", []
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as client:
+    with subprocess.Popen(list(map(str, command)), stdout=subprocess.PIPE, text=True) as client:
         for line in client.stdout or ():
             # h2load prints this when it starts to count requests, and when it stops.
             if line.startswith("Main benchmark duration"):
                 readings.append(cpu())
             text += line
-    if len(readings) != 2 or "protocol: h2c" not in text or not (requests := re.search(r"(\d+) succeeded, 0 failed", text)):
+    if len(readings) != 2 or not (requests := re.search(r"(\d+) succeeded, 0 failed", text)):
         raise BenchmarkError(f"{proxy.program}: {text}")
     return per_request(proxy, readings[1] - readings[0], int(requests[1]))
 
@@ -90,9 +123,25 @@ class Case(NamedTuple):
     load: Callable[[Proxy, int, Clock], float]
     routes: int = 1
     needs_tls: bool = False
+    to_http2: bool = False
+
+    @property
+    def setup(self) -> tuple[int, bool]:
+        """Cases with the same setup share one start of a proxy."""
+        return self.routes, self.to_http2
+
+    def suits(self, kind: type[Proxy]) -> bool:
+        return (kind.has_tls or not self.needs_tls) and (kind.to_http2 if self.to_http2 else kind.to_http1)
 
 
 CASES = {
+    "browser": Case("a browser's GET, TLS and HTTP/2", Traffic("browser", "page", "-c32 -m4"), needs_tls=True),
+    "grpc": Case("gRPC, a unary call", partial(grpc, method="Unary"), to_http2=True),
+    "grpc-stream": Case("gRPC, a message and its echo", partial(grpc, method="Stream"), to_http2=True),
+    "http2-both-sides": Case("an SDK's POST, HTTP/2 on both sides", Traffic("sdk", "receipt", "-c8 -m8", tls=False), to_http2=True),
+    "browser-256k": Case("a browser's GET of 256 KiB", Traffic("browser", "asset", "-c8 -m2"), needs_tls=True),
+    "sdk-post": Case("an SDK's POST, TLS and HTTP/1.1", Traffic("sdk", "receipt", "--h1 -c64"), needs_tls=True),
+    "browser-http1": Case("a browser's GET, TLS and HTTP/1.1", Traffic("browser", "page", "--h1 -c64"), needs_tls=True),
     "get": Case("GET, 1 route", wrk),
     "routes": Case("GET, 10,000 routes", wrk, routes=10_000),
     "post": Case("POST of 64 KiB", partial(wrk, body=65_536)),

@@ -2,14 +2,17 @@
 
 import http.client
 import os
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+from ports import reserve_ports
 from waiting import pauses
 
+LOAD_PROGRAM = "raftgate-load"
 PROXY_CORE = 0
 LOAD_CORE = 1
 START_TIMEOUT = 120
@@ -56,6 +59,13 @@ class Process:
     def await_ok(self, port: int, path: str) -> None:
         self.await_true(path, lambda: status(port, path) == 200)
 
+    def await_port(self, port: int) -> None:
+        def is_open() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        self.await_true(f"port {port}", is_open)
+
     def cpu_seconds(self) -> float:
         """Reads the clock of clock_getcpuclockid(3), which covers all threads."""
         return time.clock_gettime(~self.process.pid << 3 | 2)
@@ -77,3 +87,12 @@ def running(command: Command, core: int, directory: Path) -> Iterator[Process]:
             yield Process(process, log)
         finally:
             process.kill()
+
+
+@contextmanager
+def backend(is_http2: bool, directory: Path) -> Iterator[int]:
+    """Runs a backend, and yields its port."""
+    [port] = reserve_ports(1)
+    with running([LOAD_PROGRAM, "http2-backend" if is_http2 else "backend", port], LOAD_CORE, directory) as process:
+        process.await_port(port)
+        yield port

@@ -1,6 +1,6 @@
 """The configuration of each proxy.
 
-Every proxy has one worker, path prefixes that lead to one HTTP/1.1 backend over kept connections, and no access log. It responds with 404
+Every proxy has one worker, path prefixes that lead to one backend over kept connections, and no access log. It responds with 404
 to other paths, and uses its fastest way to match prefixes. HAProxy and nginx set the same headers as raftgate.
 """
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ports import reserve_ports
 
-from .processes import Command, Process, output
+from .processes import LOAD_PROGRAM, BenchmarkError, Command, Process, output, status
 
 KEYS = {"ecdsa": ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], "rsa": ["rsa:2048"]}
 
@@ -31,8 +31,12 @@ class Proxy:
 
     program = ""
     has_tls = False
+    # The protocols of backends for which this module can configure the proxy.
+    to_http1 = True
+    to_http2 = False
 
-    def __init__(self, directory: Path, backend: int, routes: int) -> None:
+    def __init__(self, directory: Path, backend: int, routes: int, is_http2: bool = False) -> None:
+        self.is_http2 = is_http2
         self.directory = directory
         self.backend = backend
         self.prefixes = [prefix(number) for number in range(1, routes + 1)]
@@ -46,6 +50,11 @@ class Proxy:
     def complete(self, process: Process) -> None:
         """Adds what cannot be configured before the start."""
 
+    def await_routes(self, process: Process) -> None:
+        process.await_ok(self.port, self.prefixes[-1])
+        if status(self.port, "/nowhere/") != 404:
+            raise BenchmarkError(f"{self.program} does not respond with 404 to a path without a route")
+
     def write(self, name: str, content: object) -> Path:
         (self.directory / name).write_text(content if isinstance(content, str) else json.dumps(content))
         return self.directory / name
@@ -54,6 +63,7 @@ class Proxy:
 class Raftgate(Proxy):
     program = "raftgate"
     has_tls = True
+    to_http2 = True
 
     def configure(self) -> Command:
         config = f"""
@@ -73,7 +83,8 @@ class Raftgate(Proxy):
         process.await_ok(self.admin_port, "/readyz/control")
         # Certificates are refused until the node has created its key.
         process.await_true("a key", lambda: "share an encryption key" in process.log.read_text())
-        resources = [{"kind": "Service", "name": "backend", "spec": {"endpoints": [f"127.0.0.1:{self.backend}"]}}]
+        service = {"endpoints": [f"127.0.0.1:{self.backend}"], "protocol": "h2c" if self.is_http2 else "http1"}
+        resources = [{"kind": "Service", "name": "backend", "spec": service}]
         for path in self.prefixes:
             rule = {"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "backend"}]}
             resources.append({"kind": "Route", "name": path.strip("/"), "spec": {"rules": [rule]}})
@@ -82,12 +93,13 @@ class Raftgate(Proxy):
             spec = {"certificate": certificate, "privateKey": private_key, "default": key == "ecdsa"}
             resources.append({"kind": "Certificate", "name": key, "spec": spec})
         file = self.write("resources.yaml", "\n---\n".join(map(json.dumps, resources)))
-        output([self.program, "--server", f"127.0.0.1:{self.admin_port}", "apply", "--wait", "-f", file])
+        output([self.program, "--server", f"127.0.0.1:{self.admin_port}", "--timeout", "30s", "apply", "--wait", "-f", file])
 
 
 class Haproxy(Proxy):
     program = "haproxy"
     has_tls = True
+    to_http2 = True
 
     def configure(self) -> Command:
         self.http2_port = self.other_port
@@ -113,7 +125,7 @@ class Haproxy(Proxy):
               http-request set-header X-Request-Id %[uuid()] unless {{ req.hdr(x-request-id) -m found }}
               use_backend %[path,map_beg({routes},nowhere)]
             backend backend
-              server one 127.0.0.1:{self.backend} pool-max-conn 256
+              server one 127.0.0.1:{self.backend} pool-max-conn 256 {"proto h2" * self.is_http2}
             backend nowhere
               http-request return status 404\n"""
         return [self.program, "-db", "-f", self.write("haproxy.cfg", config)]
@@ -122,10 +134,12 @@ class Haproxy(Proxy):
 class Nginx(Proxy):
     program = "nginx"
     has_tls = True
+    to_http2 = True
 
     def configure(self) -> Command:
         self.http2_port = self.other_port
-        locations = "".join(f"location {path} {{ proxy_pass http://backend; }}\n" for path in self.prefixes)
+        action = "grpc_pass grpc://backend" if self.is_http2 else "proxy_pass http://backend"
+        locations = "".join(f"location {path} {{ {action}; }}\n" for path in self.prefixes)
         config = f"""
             daemon off; master_process off; pid nginx.pid; error_log stderr;
             events {{ worker_connections 4096; }}
@@ -134,9 +148,11 @@ class Nginx(Proxy):
               proxy_http_version 1.1; proxy_max_temp_file_size 0; proxy_buffers 8 64k;
               proxy_set_header Connection ""; proxy_set_header Via "1.1 nginx"; proxy_set_header X-Request-Id $request_id;
               proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Host $host;
+              client_max_body_size 0; grpc_set_header Via "2 nginx"; grpc_set_header X-Request-Id $request_id;
+              grpc_set_header X-Forwarded-For $remote_addr; grpc_set_header X-Forwarded-Proto $scheme; grpc_set_header X-Forwarded-Host $host;
               upstream backend {{ server 127.0.0.1:{self.backend}; keepalive 256; keepalive_requests 1000000000; }}
               server {{
-                listen 127.0.0.1:{self.port}; listen 127.0.0.1:{self.http2_port} http2; listen 127.0.0.1:{self.tls_port} ssl default_server;
+                listen 127.0.0.1:{self.port}; listen 127.0.0.1:{self.http2_port} http2; listen 127.0.0.1:{self.tls_port} ssl http2 default_server;
                 ssl_certificate ../ecdsa.crt; ssl_certificate_key ../ecdsa.crt.key;
                 location / {{ return 404; }} {locations}
               }}
@@ -150,6 +166,8 @@ class Nginx(Proxy):
 
 class Envoy(Proxy):
     program = "envoy"
+    has_tls = True
+    to_http2 = True
 
     def configure(self) -> Command:
         def extension(kind: str, **fields: object) -> dict[str, object]:
@@ -171,9 +189,16 @@ class Envoy(Proxy):
             http_filters=[extension("extensions.filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False)],
         )
         endpoints = {"cluster_name": "backend", "endpoints": [{"lb_endpoints": [{"endpoint": address(self.backend)}]}]}
+        certificates = [{"certificate_chain": {"filename": f"../{key}.crt"}, "private_key": {"filename": f"../{key}.crt.key"}} for key in KEYS]
+        context = {"tls_certificates": certificates, "alpn_protocols": ["h2", "http/1.1"]}
+        tls = extension("extensions.transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=context)
+        protocol: dict[str, object] = {"http2_protocol_options": {}} if self.is_http2 else {}
         resources = {
-            "listeners": [{**address(self.port), "filter_chains": [{"filters": [manager]}]}],
-            "clusters": [{"name": "backend", "load_assignment": endpoints}],
+            "listeners": [
+                {**address(self.port), "filter_chains": [{"filters": [manager]}]},
+                {**address(self.tls_port), "filter_chains": [{"filters": [manager], "transport_socket": tls}]},
+            ],
+            "clusters": [{"name": "backend", "load_assignment": endpoints, **protocol}],
         }
         config = self.write("envoy.json", {"static_resources": resources})
         return [self.program, "-c", config, "--concurrency", 1, "--disable-hot-restart", "--log-level", "error"]
@@ -212,4 +237,18 @@ class Caddy(Proxy):
         return [self.program, "run", "--config", self.write("caddy.json", config)]
 
 
-PEERS: dict[str, type[Proxy]] = {"HAProxy": Haproxy, "nginx": Nginx, "Envoy": Envoy, "Traefik": Traefik, "Caddy": Caddy}
+class Floor(Proxy):
+    """The bare relay with only h2."""
+
+    program = LOAD_PROGRAM
+    to_http1 = False
+    to_http2 = True
+
+    def configure(self) -> Command:
+        return [self.program, "relay", self.port, self.backend]
+
+    def await_routes(self, process: Process) -> None:
+        process.await_port(self.port)
+
+
+PEERS: dict[str, type[Proxy]] = {"HAProxy": Haproxy, "nginx": Nginx, "Envoy": Envoy, "Traefik": Traefik, "Caddy": Caddy, "floor": Floor}

@@ -28,26 +28,25 @@ def absolute(figures: Figures, names: list[str]) -> str:
 
 
 def relative(figures: Figures, names: list[str]) -> str:
-    """Divides each round's figure by HAProxy's, or for TLS by that of the better of HAProxy and nginx."""
+    """Divides each round's figure by HAProxy's."""
     rows = {}
     for case in CASES.values():
         row = figures.get(case.title, {})
-        if peers := [row[name] for name in ("HAProxy", "nginx")[: 1 + case.needs_tls] if name in row]:
-            best = min(peers, key=median)
-            rows[case.title] = [spread([own / peer for own, peer in zip(row[name], best, strict=True)], 2) for name in names]
+        if "HAProxy" in row:
+            rows[case.title] = [spread([own / peer for own, peer in zip(row[name], row["HAProxy"], strict=True)], 2) for name in names]
     return table("ratio", names, rows)
 
 
 def chart(figures: Figures, names: list[str], own: list[str]) -> str:
     """Draws one panel of bars per case, each to its own scale."""
-    titles = [CASES[key].title for key in ("get", "routes", "post", "http2") if CASES[key].title in figures]
+    titles = [CASES[key].title for key in ("browser", "grpc", "get", "routes") if CASES[key].title in figures]
     panel_height = 44 + 22 * len(names)
     parts = ['<text x="16" y="26" font-size="15" font-weight="600">CPU time per request in µs; shorter is better</text>']
     for index, title in enumerate(titles):
         left, top = 16 + 400 * (index % 2), 60 + panel_height * (index // 2)
-        medians = {name: median(figures[title][name]) for name in names}
+        medians = {name: median(figures[title][name]) for name in names if name in figures[title]}
         parts.append(f'<text x="{left}" y="{top}" font-weight="600">{title}</text>')
-        for line, name in enumerate(sorted(names, key=medians.__getitem__), 1):
+        for line, name in enumerate(sorted(medians, key=medians.__getitem__), 1):
             y, width = top + 22 * line, round(260 * medians[name] / max(medians.values()))
             parts.append(f'<text x="{left}" y="{y}">{name}</text>')
             parts.append(f'<rect x="{left + 70}" y="{y - 12}" width="{width}" height="15" rx="2" fill="{"#2457c5" if name in own else "#a9b1bd"}"/>')

@@ -1,4 +1,4 @@
-//! Reads each request to its end, and responds with 1 KiB, or with 1 MiB if the path ends in `large`.
+//! Reads each request to its end, and responds as the last segment of its path says.
 
 use std::net::Ipv4Addr;
 use std::sync::LazyLock;
@@ -8,23 +8,31 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::content_length;
 
-static SMALL: LazyLock<String> = LazyLock::new(|| response(1024));
-static LARGE: LazyLock<String> = LazyLock::new(|| response(1024 * 1024));
+/// The headers of a typical application.
+const HEADERS: &str = "Server: shop\r\nDate: Fri, 01 Jan 2027 12:00:00 GMT\r\nETag: \"6b38a2c0-1000\"\r\n\
+    Last-Modified: Thu, 31 Dec 2026 09:30:00 GMT\r\nCache-Control: private, max-age=0\r\nVary: Origin\r\n\
+    X-Content-Type-Options: nosniff\r\nX-Runtime: 0.012\r\n\
+    Content-Security-Policy: default-src 'self'; img-src 'self' data:; frame-ancestors 'none'\r\n";
 
-fn response(size: usize) -> String {
+static PLAIN: LazyLock<String> = LazyLock::new(|| response(1024, ""));
+static LARGE: LazyLock<String> = LazyLock::new(|| response(1024 * 1024, ""));
+static RECEIPT: LazyLock<String> = LazyLock::new(|| response(300, HEADERS));
+static PAGE: LazyLock<String> = LazyLock::new(|| response(4096, HEADERS));
+static ASSET: LazyLock<String> = LazyLock::new(|| response(256 * 1024, HEADERS));
+
+fn response(size: usize, headers: &str) -> String {
     let body = "x".repeat(size);
-    format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {size}\r\n\r\n{body}")
+    format!(
+        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {size}\r\n{headers}\r\n{body}"
+    )
 }
 
-pub(crate) fn run(port: u16) -> anyhow::Result<()> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_io().build()?.block_on(async {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
-        loop {
-            // An error closes the connection, and the load generator counts the failed request.
-            tokio::spawn(serve(listener.accept().await?.0));
-        }
-    })
+pub(crate) async fn run(port: u16) -> anyhow::Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+    loop {
+        // An error closes the connection, and the load generator counts the failed request.
+        tokio::spawn(serve(listener.accept().await?.0));
+    }
 }
 
 async fn serve(mut stream: TcpStream) -> anyhow::Result<()> {
@@ -37,8 +45,14 @@ async fn serve(mut stream: TcpStream) -> anyhow::Result<()> {
             continue;
         };
         if buffer.len() >= start + content_length(request.headers)? {
-            let is_large = request.path.is_some_and(|path| path.ends_with("large"));
-            let response = if is_large { &LARGE } else { &SMALL };
+            let path = request.path.and_then(|target| target.split('?').next());
+            let response = match path.and_then(|path| path.rsplit('/').next()) {
+                Some("large") => &LARGE,
+                Some("receipt") => &RECEIPT,
+                Some("page") => &PAGE,
+                Some("asset") => &ASSET,
+                _ => &PLAIN,
+            };
             stream.write_all(response.as_bytes()).await?;
             buffer.clear();
         }

@@ -2,15 +2,28 @@
 //! they share the machine with the programs that they measure.
 
 mod backend;
+mod grpc;
 mod paced;
+mod relay;
 mod writes;
 
 use anyhow::bail;
 
+/// The gateway's allocator, so that the relay is comparable.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [mode, port] if mode == "backend" => backend::run(port.parse()?),
+        [mode, port] if mode == "backend" => block_on(backend::run(port.parse()?)),
+        [mode, port] if mode == "http2-backend" => block_on(grpc::serve(port.parse()?)),
+        [mode, port, backend] if mode == "relay" => {
+            block_on(relay::run(port.parse()?, backend.parse()?))
+        }
+        [mode, port, path, seconds, token] if mode == "grpc" => {
+            block_on(grpc::load(port.parse()?, path, seconds.parse()?, token))
+        }
         [mode, port, path, seconds] if mode == "paced" => {
             paced::run(port.parse()?, path, seconds.parse()?)
         }
@@ -18,9 +31,15 @@ fn main() -> anyhow::Result<()> {
             writes::run(mode == "etcd", clients.parse()?, seconds.parse()?, nodes)
         }
         _ => bail!(
-            "usage: raftgate-load backend PORT | paced PORT PATH SECONDS | routes|etcd CLIENTS SECONDS ADDRESS..."
+            "usage: raftgate-load backend|http2-backend PORT | relay PORT BACKEND_PORT | grpc PORT PATH SECONDS AUTHORIZATION \
+             | paced PORT PATH SECONDS | routes|etcd CLIENTS SECONDS ADDRESS..."
         ),
     }
+}
+
+fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build()?.block_on(work)
 }
 
 /// Returns the length of a message's body. Chunked bodies are not supported.
