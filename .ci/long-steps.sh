@@ -42,7 +42,7 @@ step_build-next() {
     must cargo build "${optimised[@]}" --workspace --bins
 }
 
-step_release() { must cargo build --locked --release -p raftgate; }
+step_release() { must cargo build --locked --release -p raftgate -p raftgate-load; }
 
 # Usage: build_old COMMIT NAME. The program is target/NAME/bin/raftgate.
 build_old() { must cargo install --locked --debug --git "file://$PWD" --rev "$1" --root "target/$2" raftgate; }
@@ -326,13 +326,16 @@ step_peers() {
     check tests/run listeners next_to_haproxy
     check benches/delay.py "$PROGRAM"
     check benches/scale.py "$PROGRAM" churn --nodes 8 --seconds 30 --ephemeral-timeout 10
-    check env PATH="$PATH:$PWD/target/long" benches/compare.py "$PROGRAM" --peers HAProxy nginx Caddy --rounds 1 --seconds 1
+    check env PATH="$PATH:$PWD/target/long" benches/compare.py "$PROGRAM" --peers HAProxy nginx Caddy floor --rounds 1 --seconds 1
 }
 
 # The fixed rates keep the timers' share the same on a busy machine.
 step_instructions() {
     after release
-    needs valgrind nginx-light
+    needs valgrind nginx-light nghttp2-client
+    local real=(env PATH="$PATH:$PWD/target/release" benches/real_instructions.py target/release/raftgate)
+    check "${real[@]}" browser --recorded 99631
+    check "${real[@]}" http2-both-sides --recorded 135758
     check env RECORDED=34371 RATE=250 benches/instructions.sh target/release/raftgate
     check env RECORDED=585500 RATE=20 WRITES=1 benches/instructions.sh target/release/raftgate
 }

@@ -48,6 +48,7 @@ fn echo<T>(request: Request<T>) -> std::future::Ready<Result<Response<T>, Status
 }
 
 /// Counts echoes, and reports the start, the end and the result as h2load does.
+#[expect(clippy::print_stdout, reason = "the benchmark reads these lines")]
 pub(crate) async fn load(port: u16, path: &str, seconds: u64, token: &str) -> anyhow::Result<()> {
     let count = Cell::new(0);
     let mut callers = Vec::new();
