@@ -8,6 +8,8 @@ const MEBIBYTE = Buffer.alloc(1 << 20, 'raftgate');
 // The handlers, by the first segment of the path. They get the second one as a number.
 const handlers = {
   '': (request, response) => response.end(request.headers.via ?? ''),
+  // Otherwise Chromium fetches it again for each page, next to the requests of the scenario.
+  'favicon.ico': (_, response) => response.writeHead(404).end(),
   bytes: (_, response, count) => response.end(MEBIBYTE.subarray(0, count)),
   after: (_, response, millis) => setTimeout(() => response.end('late'), millis),
   download: (_, response, count) => Readable.from(Array(count).fill(MEBIBYTE)).pipe(response),

@@ -32,11 +32,14 @@ const FRAME_BYTES_MAX: usize = 4096;
 /// after 30 s without a packet. quinn's own would also wake the phones that have no request.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Completes once `flag` is set. It needs no waker, because the connection's task is woken for each change.
-async fn until_set(flag: &Cell<bool>) {
-    poll_fn(|_| match flag.get() {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
+/// Completes once `is_met`. It needs no waker, because the connection's task is woken for each change.
+async fn until(is_met: impl Fn() -> bool) {
+    poll_fn(|_| {
+        if is_met() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     })
     .await;
 }
@@ -44,7 +47,7 @@ async fn until_set(flag: &Cell<bool>) {
 /// Completes when a connection that is leaving may be closed. It does not wait for [`write()`], which a
 /// client could block in order to keep a connection with outdated settings.
 pub(super) async fn leave(session: &Session) {
-    until_set(&session.connection.is_leaving).await;
+    until(|| session.connection.is_leaving.get()).await;
     sleep(DRAIN_GRACE).await;
     session.is_refusing.set(true);
     sleep(DRAIN_GRACE).await;
@@ -65,11 +68,16 @@ pub(super) async fn write(session: &Session) -> Result<(), Gone> {
     keep_alive(
         session,
         &mut control,
-        until_set(&session.connection.is_leaving),
+        until(|| session.connection.is_leaving.get()),
     )
     .await?;
+    // Chromium fails a request if GOAWAY arrives after it has chosen the connection, and before it has
+    // opened the stream. A client that waits for a response is past that point.
+    let next = session.next_stream.get();
+    let _ =
+        tokio::time::timeout(DRAIN_GRACE / 2, until(|| session.next_stream.get() != next)).await;
     send(&mut control, GOAWAY, &[LAST_STREAM]).await?;
-    until_set(&session.is_refusing).await;
+    until(|| session.is_refusing.get()).await;
     send(&mut control, GOAWAY, &[session.next_stream.get()]).await?;
     keep_alive(session, &mut control, std::future::pending()).await
 }

@@ -154,8 +154,8 @@ fn a_drain_delivers_the_responses_in_flight_and_accepts_no_more() {
         let drained = tokio::spawn(gateway.handle.take().unwrap().drain());
         tokio::task::yield_now().await;
         pass(200);
-        assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, id)) if id.len() == 8));
         let (_, mut second) = client.begin(&request("GET", "/", &[])).await.unwrap();
+        assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, id)) if id.len() == 8));
         until("the second request", || backend.seen().len() == 2).await;
         pass(1_000);
         assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, id)) if *id == [8]));
@@ -183,6 +183,33 @@ fn a_drain_delivers_the_responses_in_flight_and_accepts_no_more() {
 }
 
 #[test]
+fn goaway_waits_for_the_next_request_which_a_browser_may_be_about_to_send() {
+    let mut gateway = gateway(&Backend::responding(OK));
+    block_on(async {
+        let client = Client::connect(gateway.address).await;
+        let mut control = client.gateways_control().await;
+        gateway.set_listener(&https(), true);
+        gateway.handle.as_ref().unwrap().changes_applied().await;
+        pass(200);
+        // A GOAWAY would have arrived during this request.
+        assert_eq!(
+            Client::connect(gateway.address).await.get("/").await,
+            Status(200)
+        );
+        let mut next = std::pin::pin!(control.next());
+        assert!(
+            tokio::time::timeout(Duration::ZERO, &mut next)
+                .await
+                .is_err()
+        );
+        for _ in 0..2 {
+            assert_eq!(client.get("/").await, Status(200));
+        }
+        assert!(matches!(next.await, Ok(Event::Other(GOAWAY, id)) if id.len() == 8));
+    });
+}
+
+#[test]
 fn changes_of_the_listener_keep_the_port_and_the_requests_in_flight() {
     let (backend, go) = waiting_backend(OK.to_owned());
     let mut gateway = gateway(&backend);
@@ -195,7 +222,7 @@ fn changes_of_the_listener_keep_the_port_and_the_requests_in_flight() {
             gateway.set_listener(&https(), number % 2 == 1);
         }
         gateway.handle.as_ref().unwrap().changes_applied().await;
-        pass(200);
+        pass(700);
         assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, _))));
         (0..2).for_each(|_| go.send(()).unwrap());
         assert_eq!(
@@ -238,6 +265,7 @@ fn an_idle_connection_gets_goaway_and_a_stalled_upload_408() {
             gateway.has_metric(r#"raftgate_connections_ended_total{reason="idle_timeout"} 1"#)
         })
         .await;
+        pass(600);
         assert!(matches!(control.next().await, Ok(Event::Other(GOAWAY, _))));
         let _running = run_clock();
         assert_eq!(
