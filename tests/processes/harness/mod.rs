@@ -186,6 +186,7 @@ impl Cluster {
     }
 
     /// Calls the admin API and returns the status and body, or `None` if no response arrives.
+    /// Like the command line, it sends a key, so that an election leaves no write's outcome unknown.
     pub(crate) async fn call(
         &self,
         index: usize,
@@ -196,6 +197,7 @@ impl Cluster {
         let request = self
             .client
             .request(method, self.nodes[index].admin(path))
+            .header("idempotency-key", fastrand::u64(..))
             .json(body);
         let response = request.send().await.ok()?;
         let status = response.status();

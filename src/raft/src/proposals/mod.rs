@@ -302,6 +302,9 @@ async fn write_all(raft: &Raft, commands: Vec<Bytes>) -> Vec<Result<Outcome, Pro
                 }
                 None => not_applied(NotAppliedKind::NoQuorum, "no leader with a quorum"),
             }),
+            Err(ClientWriteError::LogEntryDiscarded(_)) => {
+                Err(unknown("the leader changed before it was confirmed"))
+            }
             Err(error) => Err(unknown(error.to_string())),
         });
     }
