@@ -2,7 +2,7 @@
 //!
 //! h2 writes each frame with a separate system call. An [`Http2Io`] collects the frames from one
 //! poll of the connection, and the caller sends them with one call. The buffer is bounded, and
-//! large frames are written immediately.
+//! a frame of at least [`DIRECT_BYTES_MIN`] is not copied into it.
 //!
 //! h2 reads all available data before other tasks on the thread can run, and small frames are
 //! expensive. For example, eight connections that sent a flood of SETTINGS frames delayed other
@@ -62,6 +62,8 @@ struct Inner<I> {
     waiting: BytesMut,
     /// Whether written bytes may still be buffered in the layer below.
     is_unflushed: bool,
+    /// Whether the socket has refused a part of `waiting`.
+    is_blocked: bool,
 }
 
 impl<I> Clone for Http2Io<I> {
@@ -91,6 +93,7 @@ impl<I: AsyncWrite + Unpin> Http2Io<I> {
             inserted,
             waiting,
             is_unflushed,
+            is_blocked: false,
         })))
     }
 
@@ -140,6 +143,7 @@ impl<I: AsyncWrite + Unpin> Http2Io<I> {
 
 impl<I: AsyncWrite + Unpin> Inner<I> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.is_blocked = true;
         while !self.waiting.is_empty() {
             let sent = ready!(Pin::new(&mut self.io).poll_write(cx, &self.waiting))?;
             self.is_unflushed = true;
@@ -148,6 +152,7 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
             }
             self.waiting.advance(sent);
         }
+        self.is_blocked = false;
         // The capacity alone omits the part that was sent.
         if self.waiting.try_reclaim(KEPT_BYTES_MAX + 1) {
             self.waiting = BytesMut::new();
@@ -178,7 +183,9 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
     /// Makes room for a write of `bytes` bytes. Returns true if it should bypass the buffer.
     fn poll_room(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<io::Result<bool>> {
         let is_direct = bytes >= DIRECT_BYTES_MIN;
-        if is_direct || self.waiting.len() >= BYTES_MAX {
+        // Refilling a buffer that is partly sent would double its capacity.
+        let would_grow = self.is_blocked && bytes > KEPT_BYTES_MAX;
+        if is_direct || would_grow || self.waiting.len() >= BYTES_MAX {
             ready!(self.poll_send(cx))?;
         }
         Poll::Ready(Ok(is_direct))
@@ -426,6 +433,19 @@ mod tests {
         send(&outbox).await;
         assert!(outbox.0.borrow().io.0.iter().eq(bytes.chunks(BYTES_MAX)));
         assert!(!outbox.0.borrow_mut().waiting.try_reclaim(1));
+    }
+
+    #[test]
+    fn a_stalled_peer_does_not_get_its_buffer_refilled() {
+        let (socket, _peer) = tokio::io::duplex(20_000);
+        let mut outbox = Http2Io::new(socket, 0);
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        let accepted = (0..10).filter(|_| {
+            Pin::new(&mut outbox)
+                .poll_write(&mut cx, &[0; BYTES_MAX / 4])
+                .is_ready()
+        });
+        assert_eq!(accepted.count(), 4);
     }
 
     #[tokio::test]

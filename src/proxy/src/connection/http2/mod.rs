@@ -52,8 +52,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// [`SMALL_FRAMES_MAX`].
 const UPLOAD_STREAM_WINDOW_BYTES: u32 = 1536 * 1024;
 const UPLOAD_CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// The maximum number of bytes buffered for the client per response.
-const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
+/// The number of a response's buffered bytes from which its next piece waits. [`Http2Io`] buffers more.
+const SEND_BUFFER_BYTES_MAX: usize = 32 * 1024;
 /// The budget for small DATA frames that are waiting to be forwarded to a backend. Each frame costs
 /// 256 bytes minus its length, so the budget covers about 17,000 frames, which is more than fit in
 /// one stream's window. h2 closes the connection if the budget is exceeded.
