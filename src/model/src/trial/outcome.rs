@@ -62,9 +62,13 @@ impl Media {
             (Media::Data, &["json", "xml", "grpc"]),
             (Media::Stream, &["event-stream"]),
         ];
-        let class = classes
-            .iter()
-            .find(|(_, parts)| parts.iter().any(|part| name.contains(part)));
+        // For such short texts, `str::contains` spends most of its time on preparations.
+        let has = |part: &&str| {
+            let part = part.as_bytes();
+            let mut windows = name.as_bytes().windows(part.len());
+            windows.any(|window| window[0] == part[0] && window == part)
+        };
+        let class = classes.iter().find(|(_, parts)| parts.iter().any(has));
         class.map_or(Media::Other, |(media, _)| *media)
     }
 }

@@ -213,23 +213,24 @@ impl Exchange<'_> {
 
             // Decide.
             let mut decision = routed.resolve(&request.head, course.choice, course.passed);
-            let mut disk = Ok(());
+            let mut file_search = Ok(());
             if decision.files_with_fallback().is_some() {
                 let search = follow_fallbacks(routed, &request.head, course.choice, &mut decision);
-                disk = Box::pin(search).await.map_err(Box::new);
+                file_search = Box::pin(search).await.map_err(Box::new);
             }
+            // The spare is a copy of the request, if its service has a fallback.
             let spare = self.adapt(routed, &mut request, &decision);
             self.begin(routed, &mut request.head, &decision)?;
             let mut backend = Backend::of(routed.matched, &decision, course.session);
 
             // Guard and script. Only clients that pass learn about a problem of the backend.
-            if policies::apply(routed.matched, &decision, &request) {
+            if policies::are_needed(routed.matched, &decision, &request) {
                 Box::pin(self.guard(routed, &mut request, &decision, backend.as_mut())).await?;
             }
             if self.scripts.is_some() {
                 Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
             }
-            disk.map_err(|error| *error)?;
+            file_search.map_err(|error| *error)?;
 
             // Respond.
             let Some(backend) = backend.as_mut().filter(|_| decision.reached().is_some()) else {
@@ -240,6 +241,8 @@ impl Exchange<'_> {
             }
             let prepared = self.prepare(routed, request, backend)?;
             let reply = self.fetch(&routed, &decision, backend, prepared).await;
+
+            // Fail over, or let the scripts see the response.
             let next = spare.and_then(|spare| self.fail_over(course, &decision, *spare, &reply));
             if let Some(next) = next {
                 drop(reply);

@@ -76,7 +76,7 @@ impl HeaderSet {
             b"x_request_id" => HeaderSet::OTHER_HOP_BY_HOP,
             b"grpc-timeout" => HeaderSet::GRPC_TIMEOUT,
             b"x-forwarded-client-cert" => HeaderSet::CLIENT_CERTIFICATE,
-            [b'x', ..] if is_claim(name) => HeaderSet::FORWARDING,
+            [b'x', _, b'f' | b'r', ..] if is_claim(name) => HeaderSet::FORWARDING,
             [b'x', ..] if is_consumer_claim(name) => HeaderSet::CONSUMER,
             [b'r', rest @ ..] if rest.starts_with(b"aftgate-") => HeaderSet::OTHER_HOP_BY_HOP,
             _ => HeaderSet(0),

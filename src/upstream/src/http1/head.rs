@@ -21,8 +21,8 @@ pub(super) const HEAD_BYTES_MAX: usize = 80 * 1024;
 pub(super) const FIELDS_MAX: usize = 100;
 /// The error for response headers larger than [`HEAD_BYTES_MAX`].
 pub(super) const TOO_LARGE: Http1Error = Http1Error::HeadSize("the response headers exceed 80 KiB");
-/// The estimated average size of a request header.
-const FIELD_BYTES: usize = 48;
+/// The estimated average size of a request header, with a share of a cookie or a token.
+const FIELD_BYTES: usize = 80;
 
 /// Writes the request line and headers. The framing headers are derived from `form`, not copied
 /// from the request.

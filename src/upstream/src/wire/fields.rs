@@ -26,7 +26,19 @@ pub fn is_malformed(fields: &HeaderMap) -> bool {
     let has_outer_space = |value: &[u8]| is_space(value.first()) || is_space(value.last());
     fields
         .iter()
-        .any(|(name, value)| has_outer_space(value.as_bytes()) || name.as_str().contains('"'))
+        .any(|(name, value)| has_outer_space(value.as_bytes()) || has_quote(name.as_ref()))
+}
+
+/// Searches eight bytes at a time, which the standard library does only for longer texts.
+fn has_quote(name: &[u8]) -> bool {
+    let is_in = |word: &[u8; 8]| {
+        word.iter()
+            .fold(false, |is_in, byte| is_in | (*byte == b'"'))
+    };
+    match name.last_chunk() {
+        Some(last) => is_in(last) || name.as_chunks().0.iter().any(is_in),
+        None => name.contains(&b'"'),
+    }
 }
 
 /// Prevents headers that gRPC parses from being added to the HPACK tables of shared HTTP/2
@@ -176,6 +188,18 @@ mod tests {
             )
         });
         fields.collect()
+    }
+
+    #[test]
+    fn a_quote_is_found_anywhere_in_a_name() {
+        for length in 1..26 {
+            assert!(!has_quote(&vec![b'a'; length]));
+            for position in 0..length {
+                let mut name = vec![b'a'; length];
+                name[position] = b'"';
+                assert!(has_quote(&name), "{position} of {length}");
+            }
+        }
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl ResponseHeaders {
 
 /// Returns true if a request has policies, or could bring headers that only policies may set or read.
 #[inline]
-pub(super) fn apply(matched: &Matched, decision: &Decision<'_>, request: &Incoming) -> bool {
+pub(super) fn are_needed(matched: &Matched, decision: &Decision<'_>, request: &Incoming) -> bool {
     let (headers, present) = (&request.head.headers, request.present);
     let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
     let is_identified = |target: Target<'_>| matched.snapshot.identifies_callers_to(target.service);
