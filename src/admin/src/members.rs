@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use itertools::Itertools as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
@@ -209,5 +210,13 @@ impl Members {
         }
         reports.sort_by_key(|(id, _)| *id);
         reports
+    }
+}
+
+/// Names members, as in `node 3` or `nodes 1, 2`.
+pub(crate) fn node_list(ids: &[NodeId]) -> String {
+    match ids {
+        [id] => format!("node {id}"),
+        _ => format!("nodes {}", ids.iter().format(", ")),
     }
 }

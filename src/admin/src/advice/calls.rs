@@ -11,16 +11,18 @@ use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 
 use super::{Config, Dismissed, RULES, Subject, all, visible};
-use crate::handlers::invalidations::{current_state, read};
-use crate::handlers::target::Segments;
 use crate::impact::guards::listeners;
 use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges, Stored as _};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
+use crate::protocol::consistency::current_state;
+use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
+use crate::protocol::target::Segments;
 use crate::table::witness::{self, openings};
-use crate::write::{Shape, propose, result_of};
+use crate::write::failure::Shape;
+use crate::write::proposal::{propose, result_of};
 use crate::{Shared, api};
 
 /// `GET /v1/advice`

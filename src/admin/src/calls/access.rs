@@ -2,8 +2,8 @@
 
 use http::Method;
 
+use super::entry::{Entry, Group};
 use super::parameters::*;
-use super::{Entry, Group};
 use crate::api;
 use crate::api::openapi::Right;
 use crate::handlers::accounts;

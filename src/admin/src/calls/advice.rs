@@ -2,8 +2,8 @@
 
 use http::Method;
 
+use super::entry::{Entry, Group};
 use super::parameters::NAME;
-use super::{Entry, Group};
 use crate::advice::calls;
 use crate::api;
 use crate::api::openapi::Right;

@@ -2,15 +2,15 @@
 
 use http::Method;
 
+use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, CONTINUE, LIMIT, NAME, SELECTION, header, query};
-use super::{Entry, Group};
 use crate::api;
 use crate::api::openapi::{Body, Parameter, Right, Values};
 use crate::handlers::overview::{audit, recent, status, tail, traffic};
-use crate::handlers::reads::PAGE_ITEMS_MAX;
 use crate::handlers::{route_path, search};
 use crate::model::Kind;
 use crate::observe::{AccessEntry, AuditRecord, WithOptions};
+use crate::protocol::query::PAGE_ITEMS_MAX;
 
 const ROUTE_FILTERS: [Parameter; 2] = [
     query(

@@ -1,7 +1,7 @@
 //! The parameters and headers of the calls.
 
 use crate::api::openapi::{Location, Parameter, Values};
-use crate::handlers::reads::PAGE_ITEMS_MAX;
+use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::table::PUBLICATIONS_MAX;
 
 pub(super) const fn path(
@@ -244,3 +244,32 @@ pub(super) const FILE_NAME: Parameter = header(
     Values::Text,
     "A file name that contains the revision.",
 );
+
+/// The parameters of a write that becomes a trial.
+pub(super) const TRIAL_SETTINGS: [Parameter; 5] = [
+    query(
+        "trial",
+        Values::Text,
+        "Tries the change on a share of the requests for this long, from `10s` to `1h`.",
+    ),
+    query(
+        "expect",
+        Values::Text,
+        "The comma-separated statuses that the trial is meant to cause, such as `404:20%,5xx`.",
+    ),
+    query(
+        "tolerance",
+        Values::Text,
+        "The share of its requests by which the trial may be worse. The default is `0.5%`.",
+    ),
+    query(
+        "slowAfter",
+        Values::Text,
+        "The time after which the trial counts a response as slow. The default is `1s`.",
+    ),
+    query(
+        "ifQuiet",
+        Values::Choice(&["abort", "promote"]),
+        "The end of a trial that has too few requests. The default is `abort`.",
+    ),
+];

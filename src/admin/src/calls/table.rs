@@ -2,11 +2,11 @@
 
 use http::Method;
 
+use super::entry::Entry;
+use super::entry::Group;
+use super::entry::JSON;
 use super::parameters::*;
-use super::{
-    Entry, Group, JSON, access, certificates, invalidations, openapi_document, overview,
-    schema_document,
-};
+use super::{access, certificates, invalidations, openapi_document, overview, schema_document};
 use crate::api::openapi::{Body, Right};
 use crate::api::{self, WriteResult};
 use crate::handlers::{

@@ -2,40 +2,11 @@
 
 use http::Method;
 
+use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, TRIAL_ID, query};
-use super::{Entry, Group};
 use crate::api;
 use crate::api::openapi::{Parameter, Right, Values};
 use crate::trials::calls;
-
-/// The parameters of a write that becomes a trial.
-pub(super) const SETTINGS: [Parameter; 5] = [
-    query(
-        "trial",
-        Values::Text,
-        "Tries the change on a share of the requests for this long, from `10s` to `1h`.",
-    ),
-    query(
-        "expect",
-        Values::Text,
-        "The comma-separated statuses that the trial is meant to cause, such as `404:20%,5xx`.",
-    ),
-    query(
-        "tolerance",
-        Values::Text,
-        "The share of its requests by which the trial may be worse. The default is `0.5%`.",
-    ),
-    query(
-        "slowAfter",
-        Values::Text,
-        "The time after which the trial counts a response as slow. The default is `1s`.",
-    ),
-    query(
-        "ifQuiet",
-        Values::Choice(&["abort", "promote"]),
-        "The end of a trial that has too few requests. The default is `abort`.",
-    ),
-];
 
 const STATE: Parameter = query(
     "state",

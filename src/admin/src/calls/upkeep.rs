@@ -2,8 +2,8 @@
 
 use http::Method;
 
+use super::entry::{Entry, Group};
 use super::parameters::path;
-use super::{Entry, Group};
 use crate::api;
 use crate::api::openapi::{Right, Values};
 use crate::upkeep::{invitations, key_export, rotation, voters};

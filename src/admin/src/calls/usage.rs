@@ -2,8 +2,8 @@
 
 use http::Method;
 
+use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, query};
-use super::{Entry, Group};
 use crate::api;
 use crate::api::openapi::{Parameter, Right, Values};
 use crate::handlers::usage;

@@ -11,10 +11,6 @@ use http::{StatusCode, header};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
-use super::target::Segments;
-use crate::Shared;
-use crate::api;
 use crate::model::access::{
     AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountDocument,
     Credential, LIFETIME_DEFAULT, ScopeLimits, Token, account_name, deserialize, is_token_id,
@@ -24,10 +20,16 @@ use crate::model::spec::FieldError;
 use crate::model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::state_for;
 use crate::protocol::headers::{check_note, tag_of, version_condition};
 use crate::protocol::problem::Problem;
+use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::protocol::render::{json_at, now, sorted, time};
-use crate::write::{Shape, WriteOptions, propose, refused, warnings};
+use crate::protocol::target::Segments;
+use crate::write::failure::{Shape, refused};
+use crate::write::proposal::propose;
+use crate::write::{WriteOptions, warnings};
+use crate::{Shared, api};
 
 type Handled = Result<Response, Problem>;
 

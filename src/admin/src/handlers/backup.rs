@@ -20,13 +20,13 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::reads::state_for;
 use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::is_current;
 use crate::model::limits::ACME_LEVEL;
 use crate::model::{Stored, Timestamp};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::state_for;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::now;
@@ -79,7 +79,8 @@ pub(crate) async fn record(shared: &Shared) {
         return;
     }
     if let Err(error) =
-        crate::write::write_own(shared, vec![LastBackup { at }.put("")], RECORD_TIMEOUT).await
+        crate::write::proposal::write_own(shared, vec![LastBackup { at }.put("")], RECORD_TIMEOUT)
+            .await
     {
         tracing::warn!(%error, "other members may not learn the time of this backup");
     }

@@ -9,24 +9,24 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
 
-use super::reads::state_for;
 use crate::Shared;
 use crate::api::{self, CertificateState, field_names};
-use crate::model::Stored as _;
 use crate::model::acme::{Account, Budget, Order, Pause, RenewalRequest, Schedule, ordered_hosts};
 use crate::model::kinds::columns::joined;
 use crate::model::{
-    CommandBody, Kind, ResourceKey, State, Status, StatusChanges, Timestamp, hostname,
+    CommandBody, Kind, ResourceKey, State, Status, StatusChanges, Stored as _, Timestamp, hostname,
 };
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::{Call, wait_published};
+use crate::protocol::call::Call;
+use crate::protocol::consistency::{state_for, table_of};
+use crate::protocol::fields::Fields;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now, time};
 use crate::secrets::Keyring;
 use crate::table::acme::{Issuer, Wanted, open_copies};
 use crate::table::{Certificate, Snapshot};
-use crate::write::content::Fields;
-use crate::write::{Shape, propose, result_of};
+use crate::write::failure::Shape;
+use crate::write::proposal::{propose, result_of};
 
 /// The maximum number of back-offs that the replacement of an account ends.
 const RENEWALS_MAX: usize = 1_000;
@@ -181,18 +181,6 @@ fn account(table: &Snapshot, issuer: &Issuer, keyring: &Keyring) -> api::AcmeAcc
         url,
         paused_until: issuer.pause(&pauses, &[], true).map(|it| time(it.until)),
     }
-}
-
-/// Returns a table that is at least as new as `state`.
-pub(super) async fn table_of(
-    shared: &Shared,
-    call: &Call,
-    state: &State,
-) -> Result<Arc<Snapshot>, Problem> {
-    let published = wait_published(shared, state.revision(), call.deadline).await;
-    published
-        .map_err(|_| Problem::unavailable("this node does not serve the latest revision yet"))?;
-    Ok(shared.admin.live.load())
 }
 
 fn states(state: &State, table: &Snapshot) -> Vec<CertificateState> {

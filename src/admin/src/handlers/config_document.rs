@@ -18,11 +18,11 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
 
-use super::reads::state_for;
 use crate::Shared;
 use crate::api::ConfigItem;
 use crate::model::{Kind, Resource, ResourceKey, Selection, State};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::state_for;
 use crate::protocol::document::Format;
 use crate::protocol::headers::{REVISION, already_has, response_format, tag_of};
 use crate::protocol::problem::Problem;

@@ -35,7 +35,6 @@ use uuid::Uuid;
 
 use super::config_reader::{Batch, BodyReader, DesiredConfig, Reading};
 use super::step_deadlines::StepDeadlines;
-use crate::Shared;
 use crate::model::{
     Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal,
     Revision, Selection, State, Transaction, UploadId,
@@ -45,16 +44,16 @@ use crate::protocol::call::Call;
 use crate::protocol::document::Format;
 use crate::protocol::headers::{body_format, state_condition};
 use crate::protocol::problem::Problem;
-use crate::trials;
+use crate::write::failure::{Shape, refused};
+use crate::write::proposal::{attempt_key, propose, result_of};
 use crate::write::scoped::unchanged;
 use crate::write::secret_use::first_key;
 use crate::write::warnings::examine;
 use crate::write::warnings::risks::Present;
 use crate::write::warnings::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::write::write_result::{WriteResult, deleted};
-use crate::write::{
-    Shape, WriteOptions, attempt_key, await_live, dry_run, propose, refused, result_of,
-};
+use crate::write::{WriteOptions, await_live, dry_run};
+use crate::{Shared, trials};
 
 /// The maximum number of concurrent uploads on a node. Each upload keeps a few batches in memory.
 pub(crate) const CONFIGURATIONS_MAX: usize = 16;

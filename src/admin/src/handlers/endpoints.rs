@@ -9,20 +9,19 @@ use axum::response::Response;
 use http::StatusCode;
 use serde_json::Value;
 
-use super::reads::only_local;
-use super::target::Segments;
-use crate::Shared;
-use crate::api;
 use crate::members::Query;
 use crate::model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
 use crate::model::{Kind, Name, Revision, State as Resources};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now, system_time, time};
+use crate::protocol::target::Segments;
 use crate::table::{
     Service, Snapshot, has_instances, instances_of, missing_instances, registrations_of,
 };
 use crate::upstream::{EndpointStatus, Exclusion};
+use crate::{Shared, api};
 
 /// `GET /v1/services/{service}/endpoints?nodes=`
 pub(crate) async fn list(

@@ -10,14 +10,11 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{StatusCode, Uri};
 use itertools::Itertools as _;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::certificates::table_of;
-use super::target::Segments;
 use crate::Shared;
-use crate::access::accounts;
-use crate::api::{self, field_names};
+use crate::admission::at;
+use crate::api::{self};
 use crate::members::Query;
 use crate::model::limits::{CACHE_LEVEL, SITES_LEVEL, SUBJECTS_LEVEL};
 use crate::model::login::Logout;
@@ -29,15 +26,17 @@ use crate::model::{
     CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges, Stored as _, hostname,
 };
 use crate::observe::NOT_STORED;
-use crate::protocol::body::Received;
 use crate::protocol::call::Call;
+use crate::protocol::consistency::{current_state, table_of};
+use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now};
+use crate::protocol::target::Segments;
 use crate::table::trial::TrialTable;
 use crate::table::{CompiledRule, Snapshot};
-use crate::write::content::{Fields, at};
+use crate::write::failure::Shape;
+use crate::write::proposal::{propose, result_of};
 use crate::write::write_result::Served;
-use crate::write::{Shape, propose, result_of};
 
 const URL_BYTES_MAX: usize = 2048;
 const TAGS_MAX: usize = 100;
@@ -193,18 +192,6 @@ fn purge_warning(
     (!is_served).then(|| format!("route {route} does not serve the host {host}"))
 }
 
-/// Reads the state, and fails like a write if there is no quorum.
-pub(crate) async fn current_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
-    let state = shared.admin.cluster.read(call.deadline).await;
-    let state = state.map_err(|error| {
-        Problem::unavailable(format!(
-            "nothing was changed, because this needs a quorum: {error}"
-        ))
-    })?;
-    accounts::check(&call.principal, &state)?;
-    Ok(state)
-}
-
 /// `GET /v1/routes/{name}/cache`
 pub(crate) async fn cache_use(
     Shares(shared): Shares<Arc<Shared>>,
@@ -318,18 +305,6 @@ fn host_and_target(url: &str, field: &str) -> Result<(Option<String>, String), F
         uri.query()
             .map_or_else(|| path.to_string(), |query| format!("{path}?{query}")),
     ))
-}
-
-pub(crate) async fn read<T: DeserializeOwned>(
-    shared: &Shared,
-    call: &Call,
-    request: Request,
-) -> Result<T, Problem> {
-    let (parts, body) = request.into_parts();
-    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let (body, _share) = received.json().await?;
-    Fields::read(&body, "", field_names::<T>()).map_err(Problem::invalid)?;
-    T::deserialize(&body).map_err(|error| Problem::invalid(vec![at("", error.to_string())]))
 }
 
 /// Writes the documents. With `wait=live`, a silent ephemeral node counts as a failure, because it

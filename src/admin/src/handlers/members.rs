@@ -11,18 +11,20 @@ use http::{HeaderMap, StatusCode, header};
 use serde_json::Value;
 
 use super::reads::member;
-use super::target::Segments;
 use crate::Shared;
+use crate::admission::at;
 use crate::api::{self, field_names};
 use crate::model::NodeId;
 use crate::model::spec::FieldError;
 use crate::protocol::body::Received;
 use crate::protocol::call::Call;
+use crate::protocol::fields::Fields;
+use crate::protocol::fields::type_of;
 use crate::protocol::headers::IDEMPOTENCY_KEY;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
+use crate::protocol::target::Segments;
 use crate::raft::{MemberChange, MemberError};
-use crate::write::content::{Fields, at, type_of};
 
 /// `POST /v1/cluster/members`: adds a node that is waiting to join. The node becomes a learner. The
 /// body is `{"peerAddress", "id"?}`.
@@ -172,7 +174,8 @@ pub(crate) async fn put_note(
 ) -> Result<Response, Problem> {
     let body = body(&shared, &call, request).await?;
     let text = body["text"].as_str().unwrap_or_default().to_owned();
-    crate::write::propose(&shared, &call, crate::model::CommandBody::SetNote(text)).await?;
+    crate::write::proposal::propose(&shared, &call, crate::model::CommandBody::SetNote(text))
+        .await?;
     Ok(members_response(&shared, StatusCode::OK, None))
 }
 

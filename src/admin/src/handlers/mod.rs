@@ -26,7 +26,6 @@ mod rollback_plan;
 pub(super) mod route_path;
 pub(super) mod search;
 mod step_deadlines;
-pub(super) mod target;
 pub(super) mod transaction;
 pub(super) mod usage;
 pub(super) mod watch;

@@ -16,7 +16,12 @@ use crate::api;
 use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, Selection, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
+use crate::protocol::consistency::only_local;
+use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
+use crate::protocol::query::PAGE_BYTES_MAX;
+use crate::protocol::query::PAGE_ITEMS_DEFAULT;
+use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::protocol::query::Parameters;
 use crate::protocol::render::{
     Detail, Verbatim, json_at, resource_text, system_time, text, text_at,
@@ -24,29 +29,11 @@ use crate::protocol::render::{
 use crate::raft::MemberStatus;
 use crate::table::PUBLICATIONS_MAX;
 
-/// The default number of items per page.
-pub(crate) const PAGE_ITEMS_DEFAULT: usize = 100;
-/// The maximum number of items per page.
-pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
 /// The maximum number of resources scanned for one page. With a `hostname` filter, a page may
 /// therefore be short or even empty although more pages follow.
 const PAGE_SCANNED_MAX: usize = 20_000;
 /// The length of the checksum in a `continue` token, in hexadecimal digits.
 const TOKEN_CHECK_CHARS: usize = 8;
-/// The size threshold for a page, in bytes. No more items are added once it is reached.
-pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-/// Returns the state to read from. This is an up-to-date state by default, or this node's local
-/// state if the request has `?consistency=local`.
-pub(crate) async fn state_for(shared: &Shared, call: &Call) -> Result<State, Problem> {
-    if call
-        .parameters
-        .choice("consistency", "local", "linearizable")?
-    {
-        return Ok(shared.admin.cluster.state());
-    }
-    call.read(shared).await
-}
 
 /// `GET /v1/{kind-plural}?limit=&continue=&prefix=&hostname=`
 pub(crate) async fn list(
@@ -261,16 +248,6 @@ pub(crate) async fn publications(
         shared.admin.live.load().revision,
         &body,
     ))
-}
-
-/// Accepts only `consistency=local`, because a node's own view cannot be read linearizably.
-pub(super) fn only_local(call: &Call) -> Result<(), Problem> {
-    match call.parameters.get("consistency") {
-        None | Some("local") => Ok(()),
-        Some(other) => Err(Problem::malformed(format!(
-            "query parameter \"consistency\" must be local for this request, not {other:?}"
-        ))),
-    }
 }
 
 /// `GET /v1/cluster`: the cluster as this node sees it.

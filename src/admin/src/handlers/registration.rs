@@ -13,7 +13,6 @@ use http::StatusCode;
 use serde_json::Value;
 use tokio::time::timeout_at;
 
-use super::target::Segments;
 use crate::Shared;
 use crate::api::RegistrationResult;
 use crate::model::limits::FAILOVER_LEVEL;
@@ -27,8 +26,9 @@ use crate::protocol::body::Received;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
+use crate::protocol::target::Segments;
 use crate::raft::ReadError;
-use crate::write::propose;
+use crate::write::proposal::propose;
 use crate::write::scoped::check_replaced;
 use crate::write::write_result::Served;
 

@@ -8,15 +8,14 @@ use axum::extract::State;
 use axum::response::Response;
 use http::StatusCode;
 
-use super::reads::only_local;
-use crate::Shared;
-use crate::api;
 use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, system_time};
 use crate::raft::RegistryStatus;
 use crate::table::{Snapshot, has_instances, instances_of, missing_instances};
+use crate::{Shared, api};
 
 /// The maximum number of problems to list in each category: invalid routes, and services without
 /// endpoints.

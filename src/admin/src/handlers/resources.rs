@@ -7,10 +7,10 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderValue, StatusCode, header};
 
-use super::reads::state_for;
-use super::target::Target;
 use crate::Shared;
 use crate::admission::may_have_script;
+use crate::protocol::consistency::state_for;
+use crate::protocol::target::Target;
 
 use crate::model::spelling::suggested_resource;
 use crate::protocol::body::{Received, offload};
@@ -25,7 +25,8 @@ use crate::protocol::yaml::{resource_yaml, spec_as_json};
 use crate::write::content::Draft;
 use crate::write::secret_use::{SecretUse, sealer_for};
 
-use crate::write::{Shape, WriteOptions, transact};
+use crate::write::failure::Shape;
+use crate::write::{WriteOptions, transact};
 
 /// `GET /v1/{kind-plural}/{name}`
 pub(crate) async fn get(

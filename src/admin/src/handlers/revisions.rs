@@ -15,19 +15,19 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
 
-use super::reads::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
-use super::target::Segments;
-use crate::Shared;
 use crate::access::Principal;
-use crate::api;
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Change, HistoryEntry, Kind, Name, Revision, State, Version};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::state_for;
 use crate::protocol::headers::{REVISION, number};
 use crate::protocol::problem::Problem;
+use crate::protocol::query::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::protocol::render::{
     Detail, Verbatim, change_word, created_change, shown, text, text_at, time,
 };
+use crate::protocol::target::Segments;
+use crate::{Shared, api};
 
 /// The number of changes per response chunk.
 const CHUNK_CHANGES: usize = 64;

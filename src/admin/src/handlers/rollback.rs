@@ -18,18 +18,17 @@ use super::config_upload::{Basis, Upload};
 use super::rollback_plan::{Plan, Target};
 use super::step_deadlines::StepDeadlines;
 use crate::Shared;
-use crate::model::limits::ACCESS_LEVEL;
-use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
+use crate::model::limits::{ACCESS_LEVEL, TRANSACTION_OPERATIONS_MAX};
 use crate::model::{Operation, Precondition, ResourceKey, Revision, State, Transaction};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::headers::state_condition;
 use crate::protocol::problem::Problem;
-use crate::write::warnings::Warnings;
-use crate::write::warnings::examine;
+use crate::write::failure::Shape;
 use crate::write::warnings::risks::Present;
+use crate::write::warnings::{Warnings, examine};
 use crate::write::write_result::WriteResult;
-use crate::write::{Shape, WriteOptions, dry_run};
+use crate::write::{WriteOptions, dry_run};
 
 /// `POST /v1/rollback`
 pub(crate) async fn post(

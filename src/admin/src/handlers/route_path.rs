@@ -9,10 +9,7 @@ use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::policy_summary::sections;
-use super::target::Segments;
-use crate::Shared;
 use crate::access::Principal;
-use crate::api;
 use crate::listeners::Listener;
 use crate::model::secret_text::HIDDEN;
 use crate::model::spec::{BackendRef, Filter, RouteMatch, format_duration};
@@ -21,7 +18,9 @@ use crate::policy::{Section, section_against_strangers, steps};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
+use crate::protocol::target::Segments;
 use crate::table::{AttachedPolicy, Attachment, CompiledRule, Snapshot};
+use crate::{Shared, api};
 
 /// `GET /v1/{routes,grpcroutes}/{name}/path`
 pub(crate) async fn get(

@@ -15,7 +15,6 @@ use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
 
 use super::overview::report::{NodeReport, endpoint_count};
-use super::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
 use super::route_path::protection;
 use crate::Shared;
 use crate::api::{self, Page, SearchHit};
@@ -24,7 +23,9 @@ use crate::model::schema::walk::references_in;
 use crate::model::{Kind, Name, Resource, ResourceKey, Selection, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
+use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
+use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::protocol::render::{Detail, json_at, shown_value, time};
 
 /// The time after which a search returns the hits so far.

@@ -10,7 +10,7 @@ use http::StatusCode;
 use serde_json::Value;
 
 use crate::Shared;
-use crate::admission::may_have_script;
+use crate::admission::{at, may_have_script};
 use crate::api::{self, field_names};
 use crate::model::access::Scope;
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
@@ -19,12 +19,14 @@ use crate::model::{Precondition, Revision};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::document::read_json;
+use crate::protocol::fields::{Fields, type_of};
 use crate::protocol::headers::no_conditions;
 use crate::protocol::problem::Problem;
-use crate::write::content::{Content, Draft, Fields, at, type_of};
+use crate::write::content::{Content, Draft};
 use crate::write::secret_use::{SecretUse, sealer_for, secret_use};
 
-use crate::write::{Shape, WriteOptions, transact};
+use crate::write::failure::Shape;
+use crate::write::{WriteOptions, transact};
 
 /// `POST /v1/transactions`
 pub(crate) async fn post(

@@ -8,16 +8,17 @@ use axum::response::Response;
 use http::StatusCode;
 use itertools::Itertools as _;
 
-use super::certificates::table_of;
-use super::invalidations::{current_state, read};
 use crate::model::usage::{Amount, Callers, ENTRY_ACCOUNTS_MAX, Entry, Totals};
 use crate::model::{Kind, Name, Status, Stored as _};
 use crate::policy::{Caller, Step};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::{current_state, table_of};
+use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now};
 use crate::table::{AttachedPolicy, Snapshot};
-use crate::write::{Shape, propose, result_of};
+use crate::write::failure::Shape;
+use crate::write::proposal::{propose, result_of};
 use crate::{Shared, api};
 
 const PAGE_ACCOUNTS: usize = 1_000;

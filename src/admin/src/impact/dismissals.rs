@@ -8,15 +8,16 @@ use axum::response::Response;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use crate::Shared;
-use crate::api;
-use crate::handlers::invalidations::{current_state, read};
+use crate::admission::at;
 use crate::model::{CommandBody, Revision, State, StatusChanges, Stored};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::current_state;
+use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
-use crate::write::content::at;
-use crate::write::{Shape, propose, result_of};
+use crate::write::failure::Shape;
+use crate::write::proposal::{propose, result_of};
+use crate::{Shared, api};
 
 /// The number of dismissals that are kept. A node follows far fewer revisions at one time.
 const KEPT_MAX: usize = 256;

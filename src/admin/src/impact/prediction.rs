@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 use itertools::Itertools as _;
 
 use super::wording::{former_route, predicted, sees, sees_requests, subject};
-use crate::Shared;
 use crate::access::Principal;
-use crate::api;
 use crate::members::{Query, Reports, ShapeQuery};
 use crate::model::hostname::intersect;
 use crate::model::{Kind, ResourceKey, State};
@@ -22,6 +20,7 @@ use crate::table::impact::{
     Assessment, Comparison, Effect, HARM_SHARE_MIN, Line, REQUESTS_MIN, Samples, Shape,
 };
 use crate::table::{RouteOutline, Snapshot};
+use crate::{Shared, api};
 
 /// The number of shapes from all members together, which is about 16 MiB of JSON.
 const SHAPES_MAX: usize = 32_000;
@@ -170,7 +169,7 @@ fn gaps(reports: &Reports<Samples>, period: Period, changed: &[ResourceKey]) -> 
         .map(|(id, samples)| (*id, samples.recorded_seconds))
         .unzip();
     let restart = seconds.into_iter().min().map(|seconds| {
-        let nodes = crate::handlers::overview::problems::node_list(&ids);
+        let nodes = crate::members::node_list(&ids);
         format!(
             "the records of {nodes} do not cover the period; the shortest covers only {}",
             humantime::format_duration(Duration::from_secs(seconds))

@@ -16,16 +16,16 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api::{self, Alert};
 use crate::handlers::overview::problems::Rule;
-use crate::handlers::reads::state_for;
-use crate::handlers::target::Segments;
 use crate::impact::wording::{named, percent};
 use crate::model::access::Role;
 use crate::model::managed::ManagedBy;
 use crate::model::trial::{Outcome, Sender, Symptom};
 use crate::model::{Kind, Revision, State};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, time};
+use crate::protocol::target::Segments;
 use crate::table::impact::Way;
 
 /// The number of effects that a notice or a verdict describes.

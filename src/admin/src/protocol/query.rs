@@ -7,6 +7,15 @@ use http::Uri;
 use super::problem::Problem;
 use crate::model::{Kind, Selection, check_prefix};
 
+/// The size threshold for a page, in bytes. No more items are added once it is reached.
+pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The maximum number of items per page.
+pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
+
+/// The default number of items per page.
+pub(crate) const PAGE_ITEMS_DEFAULT: usize = 100;
+
 /// The parameters of one request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Parameters(Vec<(String, String)>);

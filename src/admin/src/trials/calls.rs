@@ -10,20 +10,18 @@ use futures_util::future::join_all;
 use http::StatusCode;
 
 use super::conclusion::{Decision, check_scope, conclude};
-use crate::Shared;
 use crate::access::Principal;
-use crate::api;
-use crate::handlers::invalidations::current_state;
-use crate::handlers::reads::state_for;
-use crate::handlers::target::Segments;
 use crate::members::Query;
 use crate::model::trial::{
     Cause, Counts, Ended, Judged, Point, Progress, Record, Running, TrialId, Verdict,
 };
 use crate::model::{State, Stored as _};
 use crate::protocol::call::Call;
+use crate::protocol::consistency::{current_state, state_for};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, time};
+use crate::protocol::target::Segments;
+use crate::{Shared, api};
 
 /// The number of requests below which a promotion warns.
 const FEW_REQUESTS: u64 = 1_000;

@@ -25,8 +25,9 @@ use crate::protocol::problem::{Problem, unreadable};
 use crate::protocol::render::now;
 use crate::table::RouteOutline;
 use crate::write::claims::Claims;
+use crate::write::failure::{Shape, not_proposed};
+use crate::write::proposal::{check_command, propose, result_of};
 use crate::write::scoped::{check_displaced, check_replaced};
-use crate::write::{Shape, check_command, not_proposed, propose, result_of};
 
 /// The time for which the verdict waits until all members serve the new revision.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(1);

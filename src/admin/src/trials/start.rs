@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::calls::{find, of_running};
 use crate::Shared;
+use crate::admission::at;
 use crate::model::limits::TRIAL_LEVEL;
 use crate::model::schema::walk::references_in;
 use crate::model::trial::{
@@ -19,10 +20,10 @@ use crate::model::{
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{change_word, now};
-use crate::write::content::at;
+use crate::write::failure::Shape;
+use crate::write::proposal::{preview, propose, result_of};
 use crate::write::scoped::unchanged;
 use crate::write::write_result::WriteResult;
-use crate::write::{Shape, preview, propose, result_of};
 
 const CHANGES_LISTED: usize = 50;
 const EXPECTATIONS_MAX: usize = 20;

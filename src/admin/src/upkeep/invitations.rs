@@ -8,14 +8,13 @@ use axum::response::Response;
 use http::StatusCode;
 
 use super::{Documents, checked_state, duration, signing_node, write};
-use crate::handlers::invalidations::read;
-use crate::handlers::target::Segments;
 use crate::model::upkeep::Invitation;
 use crate::model::{NodeId, State, Stored as _};
 use crate::protocol::call::Call;
+use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
-use crate::protocol::render::{now, time};
+use crate::protocol::render::{json_at, now, time};
+use crate::protocol::target::Segments;
 use crate::tls::Ticket;
 use crate::{Shared, api};
 

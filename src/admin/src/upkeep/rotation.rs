@@ -10,11 +10,11 @@ use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::{checked_state, invitations, signing_node, write};
-use crate::handlers::invalidations::read;
-use crate::handlers::overview::problems::node_list;
+use crate::members::node_list;
 use crate::model::Stored as _;
 use crate::model::upkeep::{Rotation, SoleAuthority};
 use crate::protocol::call::Call;
+use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
 use crate::raft::{Node, RotationStep};

@@ -8,11 +8,11 @@ use axum::response::Response;
 use http::StatusCode;
 
 use super::{checked_state, duration, write};
-use crate::handlers::invalidations::read;
 use crate::model::Stored as _;
 use crate::model::spec::format_duration;
 use crate::model::upkeep::VoterGoal;
 use crate::protocol::call::Call;
+use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
 use crate::{Shared, api};

@@ -5,11 +5,19 @@
 //! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries
 //! whenever it is safe to do so.
 
-use super::Shape;
 use crate::model::spec::FieldError;
 use crate::model::{Refusal, ResourceKey, Revision};
 use crate::protocol::problem::Problem;
 use crate::raft::{NotAppliedKind, ProposeError};
+
+/// The style in which errors refer to the parts of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shape {
+    /// A single resource, named by the URL path.
+    Single,
+    /// JSON pointers such as `/operations/3` and `/preconditions/0`.
+    Transaction,
+}
 
 pub(crate) fn not_proposed(error: &ProposeError) -> Problem {
     match error {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use itertools::Itertools as _;
 use serde_json::Value;
 
-use super::content::at;
+use crate::admission::at;
 use crate::model::schema::walk::references_in;
 use crate::model::{CommandBody, Kind, Name, Operation, ResourceKey, State};
 use crate::protocol::problem::Problem;

@@ -7,7 +7,7 @@
 //! | validate each spec, and protect its secrets | the crate `admission`, through `document` and `secret_use` |
 //! | check a scoped write against the current configuration | `scoped` and `claims`; `growth` for its limits |
 //! | warn about effects across resources | `warnings`, with one module for each subject |
-//! | propose, and wait | this module; `first_reports` waits for registries, and `ports` for listeners |
+//! | propose, and wait | `proposal`; `first_reports` waits for registries, and `ports` for listeners |
 //! | respond | `write_result`, or `failure` |
 
 pub(super) mod claims;
@@ -15,13 +15,14 @@ pub(super) mod content;
 #[cfg(test)]
 mod corpus;
 mod document;
-mod failure;
+pub(super) mod failure;
 mod fallbacks;
 mod first_reports;
 pub(super) mod growth;
 mod managed;
 pub(super) mod offline;
 mod ports;
+pub(super) mod proposal;
 pub(super) mod scoped;
 pub(super) mod secret_use;
 pub(super) mod warnings;
@@ -35,10 +36,10 @@ use http::request::Parts;
 use sha2::{Digest as _, Sha256};
 
 use self::content::{Content, check_limits};
-pub(crate) use self::failure::{not_proposed, refused};
-use self::warnings::Warnings;
-use self::warnings::examine;
+use self::failure::Shape;
+use self::proposal::{byte_count, preview, propose, result_of};
 use self::warnings::write_warnings::check_against_table;
+use self::warnings::{Warnings, examine};
 use self::write_result::{Served, WriteResult, deleted};
 use super::Shared;
 use super::access::Principal;
@@ -46,20 +47,14 @@ use super::protocol::body::offload;
 use super::protocol::call::{Call, wait_published};
 use super::protocol::headers::idempotency_key;
 use super::protocol::problem::Problem;
-use super::protocol::render::{Detail, change_word, created_change, now, shown_value};
-use crate::api;
+use super::protocol::render::{Detail, change_word, created_change, shown_value};
 use crate::impact::prediction::{Period, predict};
-use crate::model::access::Credential;
-use crate::model::limits::ACCESS_LEVEL;
 use crate::model::spec::FieldError;
 use crate::model::trial::Settings;
 use crate::model::{
-    Attributed, Command, CommandBody, Digest, IdempotencyKey, Outcome, Precondition, Refusal,
-    Resource, State, Transaction,
+    CommandBody, Digest, IdempotencyKey, Precondition, Resource, State, Transaction,
 };
-use crate::observe::KnownBug;
-use crate::raft::ProposeError;
-use crate::trials;
+use crate::{api, trials};
 
 /// The options of a write request.
 #[derive(Debug)]
@@ -210,15 +205,6 @@ fn fingerprint(parts: &Parts, body_sha256: &[u8; 32]) -> [u8; 32] {
     .0
 }
 
-/// The style in which errors refer to the parts of a transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
-    /// A single resource, named by the URL path.
-    Single,
-    /// JSON pointers such as `/operations/3` and `/preconditions/0`.
-    Transaction,
-}
-
 /// Checks `content` against the table, and commits or previews it as one transaction.
 pub(crate) async fn transact(
     shared: &Arc<Shared>,
@@ -302,18 +288,6 @@ async fn perform(
     .await)
 }
 
-/// Converts an outcome into a result, or into the problem that explains the rejection.
-pub(crate) fn result_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Problem> {
-    match outcome {
-        Outcome::Refused { revision, refusal } => Err(refused(revision, &refusal, shape)),
-        Outcome::Applied {
-            revision,
-            changed,
-            results,
-        } => Ok(WriteResult::applied(revision, changed, results)),
-    }
-}
-
 /// Waits until this node serves the write, so that the client can rely on the change as soon as the
 /// response arrives. With `wait=live`, waits for every member. A node that has no table yet, or
 /// whose table no longer follows the cluster, does not wait.
@@ -345,97 +319,6 @@ pub(crate) async fn await_live(
     result.with_served(served).with_warnings(warnings)
 }
 
-/// Proposes `body` on behalf of the client.
-pub(crate) async fn propose(
-    shared: &Shared,
-    call: &Call,
-    body: CommandBody,
-) -> Result<Outcome, Problem> {
-    if call.principal.is_other_node() {
-        Box::pin(call.confirm(shared)).await?;
-    }
-    call.trail.proposal(&body);
-    let cluster = &shared.admin.cluster;
-    let state = cluster.state();
-    check_command(&state, &body)?;
-    let command = command(call, body, state.feature_level());
-    drop(state);
-    let _turn = growth::admit(shared, call, &command).await?;
-    let is_late = call.deadline <= tokio::time::Instant::now();
-    let outcome = cluster.propose(command, call.deadline).await;
-    let outcome = outcome.map_err(|error| match error {
-ProposeError::NotApplied { .. } if is_late => Problem::unavailable("nothing was applied: receiving and checking the change used up its time; raise the timeout"),
-error => not_proposed(&error),
-})?;
-    call.trail.outcome(&outcome);
-    match outcome {
-        Outcome::Refused {
-            revision,
-            refusal: Refusal::Access(refusal),
-        } => Err(Problem::from(refusal).at(revision)),
-        outcome => Ok(outcome),
-    }
-}
-
-/// Writes status documents in the node's own name.
-pub(crate) async fn write_own(
-    shared: &Shared,
-    documents: Vec<(String, Option<bytes::Bytes>)>,
-    timeout: std::time::Duration,
-) -> Result<(), ProposeError> {
-    let command = Command {
-        proposed_at: crate::protocol::render::now(),
-        actor: "raftgate".to_owned(),
-        body: CommandBody::ChangeStatus(crate::model::StatusChanges {
-            term: None,
-            documents,
-        }),
-    };
-    shared
-        .admin
-        .cluster
-        .propose(command, tokio::time::Instant::now() + timeout)
-        .await
-        .map(drop)
-}
-
-/// Runs the checks that the writes of all accounts must pass.
-pub(crate) fn check_command(state: &State, body: &CommandBody) -> Result<(), Problem> {
-    fallbacks::check(state, body)?;
-    managed::check(state, body)
-}
-
-/// Builds the client's command for a cluster at feature `level`. Below [`ACCESS_LEVEL`] there are no
-/// accounts, and a command with a message is refused.
-fn command(call: &Call, mut body: CommandBody, level: u32) -> Command {
-    if level >= ACCESS_LEVEL || call.message.is_some() {
-        let credential = match KnownBug::RevocationUnchecked.is_on() {
-            true => Credential::Node,
-            false => call.principal.credential.clone(),
-        };
-        body = CommandBody::Attributed(Box::new(Attributed {
-            credential,
-            message: call.message.clone(),
-            body,
-        }));
-    }
-    Command {
-        proposed_at: now(),
-        actor: call.principal.actor(),
-        body,
-    }
-}
-
-/// Returns the idempotency key for one attempt. Rejected attempts are also recorded, so if all
-/// attempts shared a key, every later attempt would get the same rejection. A retried request
-/// replays the same sequence of attempts and stops at the attempt that was applied.
-pub(crate) fn attempt_key(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey {
-    IdempotencyKey {
-        scoped_key: format!("{}\0{attempt}", key.scoped_key),
-        request_sha256: key.request_sha256,
-    }
-}
-
 /// Describes the effect of `transaction` on `state`.
 pub(crate) async fn dry_run(
     shared: &Shared,
@@ -459,50 +342,6 @@ pub(crate) async fn dry_run(
         Some(period) => Ok(result.with_impact(predict(shared, call, period, state, after).await?)),
         None => Ok(result),
     }
-}
-
-/// Returns the result that `transaction` would have in `state`, and the state after it.
-pub(crate) async fn preview(
-    shared: &Shared,
-    call: &Call,
-    mut transaction: Transaction,
-    state: State,
-    shape: Shape,
-) -> Result<(WriteResult, State), Problem> {
-    // If the idempotency key were kept, the preview would return a recorded outcome instead of the
-    // current one.
-    transaction.idempotency = None;
-    let bytes = byte_count(&transaction);
-    let body = CommandBody::Transaction(transaction);
-    check_command(&state, &body)?;
-    let command = command(call, body, state.feature_level());
-    if let Some(reason) = command.body.refused_at(state.feature_level()) {
-        return Err(Problem::conflict(reason));
-    }
-    let client = Arc::clone(&call.principal);
-    let table = shared.admin.live.load();
-    offload(bytes, move || match state.preview(&command) {
-        (Outcome::Refused { revision, refusal }, _) => Err(refused(revision, &refusal, shape)),
-        (
-            Outcome::Applied {
-                revision,
-                changed,
-                results,
-            },
-            after,
-        ) => {
-            growth::check(&client, &table, &state, &after)?;
-            let result = WriteResult::applied(revision, changed, results)
-                .with_deleted(|key| after.get(key).is_none());
-            Ok((result, after))
-        }
-    })
-    .await
-}
-
-fn byte_count(transaction: &Transaction) -> usize {
-    let operations = transaction.operations.iter();
-    operations.map(crate::model::Operation::byte_count).sum()
 }
 
 /// Lists the resources that differ between `before` and `after`.

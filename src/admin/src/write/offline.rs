@@ -5,17 +5,16 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::content::{Fields, at};
 use super::document::document;
 use super::warnings::findings::Findings;
 use super::warnings::guards;
-use crate::admission::Sealer;
-use crate::admission::{check_placeholders, under};
+use crate::admission::{Sealer, at, check_placeholders, under};
 use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::schema::respell::respelled;
 use crate::model::schema::walk::secrets;
 use crate::model::spec::FieldError;
 use crate::model::{Kind, Operation, ResourceKey, State};
+use crate::protocol::fields::Fields;
 use crate::secrets::Keyring;
 use crate::table::Snapshot;
 

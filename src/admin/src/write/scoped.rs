@@ -3,7 +3,7 @@
 
 use tokio::time::Instant;
 
-use super::{attempt_key, propose};
+use super::proposal::{attempt_key, propose};
 use crate::Shared;
 use crate::model::access::{Scope, ScopeError};
 use crate::model::{

@@ -9,13 +9,14 @@ use super::question::{revision, source};
 use super::{backends, https, policy_steps, snapshot_at};
 use crate::Shared;
 use crate::access::Principal;
+use crate::admission::at;
 use crate::api::{self, field_names};
 use crate::model::spec::{FieldError, StreamMode};
 use crate::model::{Kind, hostname};
 use crate::policy::Connection;
+use crate::protocol::fields::Fields;
 use crate::protocol::problem::Problem;
 use crate::table::{OpenListener, Snapshot};
-use crate::write::content::{Fields, at};
 
 /// Returns true if the URL in a request's body describes a connection.
 pub(super) fn is_asked(body: &Value) -> bool {

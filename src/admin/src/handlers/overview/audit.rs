@@ -9,11 +9,11 @@ use http::StatusCode;
 
 use crate::Shared;
 use crate::api::{AuditGap, AuditLine, AuditLines};
-use crate::handlers::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::members::Query;
 use crate::observe::AuditRecord;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
+use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::protocol::render::json_at;
 
 /// `GET /v1/audit?limit=`

@@ -2,7 +2,7 @@
 
 use itertools::Itertools as _;
 
-use super::problems::node_list;
+use crate::members::node_list;
 use crate::model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
 use crate::model::{EPHEMERAL_IDS, NodeId};
 

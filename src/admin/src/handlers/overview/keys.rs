@@ -7,10 +7,11 @@ use std::time::Duration;
 use itertools::Itertools as _;
 use tokio::time::Instant;
 
-use super::problems::{DAY_MILLIS, Rule, expiry_phrase, is_near, node_list};
+use super::problems::{DAY_MILLIS, Rule, expiry_phrase, is_near};
 use crate::Shared;
 use crate::api::Alert;
 use crate::cluster::Phase;
+use crate::members::node_list;
 use crate::model::Kind;
 use crate::protocol::render::now;
 use crate::secrets::rotation::{Holder, unreadable};

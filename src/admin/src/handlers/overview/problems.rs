@@ -1,10 +1,8 @@
 //! The kinds of problems. Each has a Prometheus alert with the same name in
 //! `cluster/monitoring/alerts.yml`.
 
-use itertools::Itertools as _;
-
 use crate::api::Alert;
-use crate::model::{NodeId, Timestamp};
+use crate::model::Timestamp;
 use crate::protocol::render::now;
 
 const HOUR_MILLIS: u64 = 3_600_000;
@@ -95,13 +93,5 @@ pub(super) fn expiry_phrase(expiry: Timestamp) -> String {
         Some(0..2) => "expires within 2 hours".to_owned(),
         Some(hours @ 2..48) => format!("expires in {hours} hours"),
         Some(hours) => format!("expires in {} days", hours / 24),
-    }
-}
-
-/// Names members, as in `node 3` or `nodes 1, 2`.
-pub(crate) fn node_list(ids: &[NodeId]) -> String {
-    match ids {
-        [id] => format!("node {id}"),
-        _ => format!("nodes {}", ids.iter().format(", ")),
     }
 }

@@ -11,11 +11,8 @@ use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::traffic::route_filter;
-use crate::Shared;
 use crate::access::Principal;
-use crate::api;
 use crate::api::openapi::Right;
-use crate::handlers::target::Segments;
 use crate::members::Query;
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Kind, Name, ResourceKey, Timestamp};
@@ -23,6 +20,8 @@ use crate::observe::{CredentialUses, ErrorExample, ErrorGroup};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, time};
+use crate::protocol::target::Segments;
+use crate::{Shared, api};
 
 const GROUPS_MAX: usize = 50;
 const REQUESTS_MAX: usize = 10;

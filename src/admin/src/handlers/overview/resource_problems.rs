@@ -4,16 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools as _;
 
-use super::problems::{
-    CERTIFICATE_WARNING_DAYS, DAY_MILLIS, Rule, expiry_phrase, is_near, node_list,
-};
+use super::problems::{CERTIFICATE_WARNING_DAYS, DAY_MILLIS, Rule, expiry_phrase, is_near};
 use super::report::{Exclusions, NodeReport, endpoint_count};
 use crate::Shared;
 use crate::access::Principal;
 use crate::api::Alert;
 use crate::handlers::certificates::fallback_note;
 use crate::judge::harm::Harm;
-use crate::members::Reports;
+use crate::members::{Reports, node_list};
 use crate::model::kinds::columns::joined;
 use crate::model::schema::walk::references_in;
 use crate::model::trial::{Class, Ended, Running, Symptom, TrialId};

@@ -1,7 +1,8 @@
 //! Counts the voters that may fail before writes stop.
 
-use super::problems::{Rule, node_list};
+use super::problems::Rule;
 use crate::api::Alert;
+use crate::members::node_list;
 use crate::model::NodeId;
 use crate::raft::{ClusterStatus, MemberStatus, Role, Trouble};
 

@@ -11,17 +11,16 @@ use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::report::NodeReport;
-use crate::Shared;
 use crate::access::Principal;
-use crate::api;
-use crate::handlers::reads::PAGE_ITEMS_MAX;
 use crate::members::{Query, Reports};
 use crate::model::{Kind, Name, NodeId, ResourceKey, Timestamp};
 use crate::observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
+use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::protocol::render::{json_at, now, time};
 use crate::table::Snapshot;
+use crate::{Shared, api};
 
 const TOP_DEFAULT: usize = 10;
 /// The number of routes whose history is included.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
 use serde_json::Value;
 
+use crate::admission::at;
 use crate::api::{self, field_names};
 use crate::config::LocalConfig;
 use crate::listeners::Listener;
@@ -17,9 +18,9 @@ use crate::model::redirect::HttpsRedirect;
 use crate::model::spec::FieldError;
 use crate::model::{MethodRefusal, Name, Revision, hostname};
 use crate::policy::client_address;
+use crate::protocol::fields::{Fields, type_of};
 use crate::table::decision::Facts;
 use crate::table::{OpenListener, RequestView, Snapshot};
-use crate::write::content::{Fields, at, type_of};
 
 /// The client address to assume if `sourceAddress` is absent.
 const SOURCE_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

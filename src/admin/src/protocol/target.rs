@@ -4,9 +4,9 @@ use axum::extract::{FromRequestParts, Path};
 use http::request::Parts;
 use serde::de::DeserializeOwned;
 
+use crate::admission::at;
 use crate::model::{Kind, Name, ResourceKey};
 use crate::protocol::problem::Problem;
-use crate::write::content::at;
 
 /// The parameters of a path. Unlike [`Path`], it reports an error as a problem.
 pub(crate) struct Segments<T>(pub(crate) T);

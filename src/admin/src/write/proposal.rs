@@ -1,0 +1,168 @@
+//! Proposes or previews a command on behalf of a client.
+
+use std::sync::Arc;
+
+use sha2::Digest as _;
+
+use super::failure::{Shape, not_proposed, refused};
+use super::write_result::WriteResult;
+use super::{fallbacks, growth, managed};
+use crate::Shared;
+use crate::model::access::Credential;
+use crate::model::limits::ACCESS_LEVEL;
+use crate::model::{
+    Attributed, Command, CommandBody, IdempotencyKey, Outcome, Refusal, State, Transaction,
+};
+use crate::observe::KnownBug;
+use crate::protocol::body::offload;
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::now;
+use crate::raft::ProposeError;
+
+/// Converts an outcome into a result, or into the problem that explains the rejection.
+pub(crate) fn result_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Problem> {
+    match outcome {
+        Outcome::Refused { revision, refusal } => Err(refused(revision, &refusal, shape)),
+        Outcome::Applied {
+            revision,
+            changed,
+            results,
+        } => Ok(WriteResult::applied(revision, changed, results)),
+    }
+}
+
+/// Proposes `body` on behalf of the client.
+pub(crate) async fn propose(
+    shared: &Shared,
+    call: &Call,
+    body: CommandBody,
+) -> Result<Outcome, Problem> {
+    if call.principal.is_other_node() {
+        Box::pin(call.confirm(shared)).await?;
+    }
+    call.trail.proposal(&body);
+    let cluster = &shared.admin.cluster;
+    let state = cluster.state();
+    check_command(&state, &body)?;
+    let command = command(call, body, state.feature_level());
+    drop(state);
+    let _turn = growth::admit(shared, call, &command).await?;
+    let is_late = call.deadline <= tokio::time::Instant::now();
+    let outcome = cluster.propose(command, call.deadline).await;
+    let outcome = outcome.map_err(|error| match error {
+ProposeError::NotApplied { .. } if is_late => Problem::unavailable("nothing was applied: receiving and checking the change used up its time; raise the timeout"),
+error => not_proposed(&error),
+})?;
+    call.trail.outcome(&outcome);
+    match outcome {
+        Outcome::Refused {
+            revision,
+            refusal: Refusal::Access(refusal),
+        } => Err(Problem::from(refusal).at(revision)),
+        outcome => Ok(outcome),
+    }
+}
+
+/// Writes status documents in the node's own name.
+pub(crate) async fn write_own(
+    shared: &Shared,
+    documents: Vec<(String, Option<bytes::Bytes>)>,
+    timeout: std::time::Duration,
+) -> Result<(), ProposeError> {
+    let command = Command {
+        proposed_at: crate::protocol::render::now(),
+        actor: "raftgate".to_owned(),
+        body: CommandBody::ChangeStatus(crate::model::StatusChanges {
+            term: None,
+            documents,
+        }),
+    };
+    shared
+        .admin
+        .cluster
+        .propose(command, tokio::time::Instant::now() + timeout)
+        .await
+        .map(drop)
+}
+
+/// Runs the checks that the writes of all accounts must pass.
+pub(crate) fn check_command(state: &State, body: &CommandBody) -> Result<(), Problem> {
+    fallbacks::check(state, body)?;
+    managed::check(state, body)
+}
+
+/// Builds the client's command for a cluster at feature `level`. Below [`ACCESS_LEVEL`] there are no
+/// accounts, and a command with a message is refused.
+fn command(call: &Call, mut body: CommandBody, level: u32) -> Command {
+    if level >= ACCESS_LEVEL || call.message.is_some() {
+        let credential = match KnownBug::RevocationUnchecked.is_on() {
+            true => Credential::Node,
+            false => call.principal.credential.clone(),
+        };
+        body = CommandBody::Attributed(Box::new(Attributed {
+            credential,
+            message: call.message.clone(),
+            body,
+        }));
+    }
+    Command {
+        proposed_at: now(),
+        actor: call.principal.actor(),
+        body,
+    }
+}
+
+/// Returns the idempotency key for one attempt. Rejected attempts are also recorded, so if all
+/// attempts shared a key, every later attempt would get the same rejection. A retried request
+/// replays the same sequence of attempts and stops at the attempt that was applied.
+pub(crate) fn attempt_key(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey {
+    IdempotencyKey {
+        scoped_key: format!("{}\0{attempt}", key.scoped_key),
+        request_sha256: key.request_sha256,
+    }
+}
+
+/// Returns the result that `transaction` would have in `state`, and the state after it.
+pub(crate) async fn preview(
+    shared: &Shared,
+    call: &Call,
+    mut transaction: Transaction,
+    state: State,
+    shape: Shape,
+) -> Result<(WriteResult, State), Problem> {
+    // If the idempotency key were kept, the preview would return a recorded outcome instead of the
+    // current one.
+    transaction.idempotency = None;
+    let bytes = byte_count(&transaction);
+    let body = CommandBody::Transaction(transaction);
+    check_command(&state, &body)?;
+    let command = command(call, body, state.feature_level());
+    if let Some(reason) = command.body.refused_at(state.feature_level()) {
+        return Err(Problem::conflict(reason));
+    }
+    let client = Arc::clone(&call.principal);
+    let table = shared.admin.live.load();
+    offload(bytes, move || match state.preview(&command) {
+        (Outcome::Refused { revision, refusal }, _) => Err(refused(revision, &refusal, shape)),
+        (
+            Outcome::Applied {
+                revision,
+                changed,
+                results,
+            },
+            after,
+        ) => {
+            growth::check(&client, &table, &state, &after)?;
+            let result = WriteResult::applied(revision, changed, results)
+                .with_deleted(|key| after.get(key).is_none());
+            Ok((result, after))
+        }
+    })
+    .await
+}
+
+pub(super) fn byte_count(transaction: &Transaction) -> usize {
+    let operations = transaction.operations.iter();
+    operations.map(crate::model::Operation::byte_count).sum()
+}
