@@ -115,7 +115,17 @@ pub struct MemberLive {
 /// The [`MemberLive::reason`] of an ephemeral node that does not respond.
 pub(super) const SILENT_EPHEMERAL: &str = "no response, but the node is ephemeral";
 
+/// The start of the reason of every silent member. [`MemberLive`] is released, so it cannot gain a field.
+pub(super) const SILENT: &str = "no response";
+
 impl MemberLive {
+/// Returns true if the wait has ended because the member does not respond.
+#[doc(hidden)]
+pub fn is_silent(&self) -> bool {
+self.reason.as_ref().is_some_and(|reason| reason.starts_with(SILENT))
+}
+
+
     /// Returns true if the member is live, or is a silent ephemeral node, which no wait depends on.
     pub fn is_settled(&self) -> bool {
         self.live || self.reason.as_deref() == Some(SILENT_EPHEMERAL)

@@ -116,6 +116,7 @@ pub use crate::model::spec::{CertificateError, Chain};
 pub use aliases::CODINGS;
 pub use bypass::Bypass;
 pub use certificate::Certificate;
+pub use conflicts::Conflict;
 pub use consumers::{Consumer, Consumers, Credential, credentials};
 pub use endpoints::{has_instances, instances_of, missing_instances, registrations_of};
 pub use explain::{CANDIDATES_MAX, CLOSEST_MAX, CandidateReport, Explanation, PassedOver};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::status::SILENT;
 use crate::model::{NodeId, Published, Revision};
 use crate::pb::peer as pb;
 use crate::peers::call;
@@ -123,7 +124,7 @@ impl Shared {
                 Some(SILENT_EPHEMERAL.to_owned())
             } else if is_silent {
                 Some(format!(
-                    "no response for {} s",
+                    "{SILENT} for {} s",
                     (now - responded_at).as_secs()
                 ))
             } else {

@@ -43,6 +43,24 @@ use super::index::key::HostPattern;
 use super::index::rule::{CompiledRoute, CompiledRule};
 use crate::model::ResourceKey;
 
+/// The reason why a route is inactive.
+#[derive(Debug, Default)]
+pub struct Conflict {
+    /// The routes that win, each with the words that follow its name.
+    pub blockers: Vec<(ResourceKey, String)>,
+    /// Whether one of them has no `hostnames`.
+    pub has_catch_all: bool,
+    /// The words that follow the last of them.
+    pub effect: String,
+}
+
+impl Conflict {
+    pub(crate) fn text(self) -> String {
+        let parts = self.blockers.iter().map(|(route, claim)| format!("{route}{claim}"));
+        Vec::from_iter(parts).join(", and ") + &self.effect
+    }
+}
+
 /// An attachment that is inactive because of a conflict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Waiting {
@@ -215,8 +233,7 @@ impl RouteConflicts {
     }
 
     /// Describes the conflicts that block a route, or returns `None` if there are none.
-    pub(super) fn reason(&self, route: &CompiledRoute) -> Option<String> {
-        let mut reasons = Vec::new();
+    pub(super) fn reason(&self, route: &CompiledRoute) -> Option<Conflict> { let mut conflict = Conflict::default();
         let mut is_partial = false;
         for attachment in Attachment::all_of(route) {
             let Some((_, claim)) = self.blocker(route, &attachment) else {
@@ -228,10 +245,9 @@ impl RouteConflicts {
                 EVERY_LISTENER => "on a listener that both share".to_owned(),
                 listener => format!("on listener {listener:?}"),
             };
-            reasons.push(format!(
-                "{blocker} is older, or first by name, and has hostname {:?} {place}",
-                claim.host()
-            ));
+            let text = format!(" is older, or first by name, and has hostname {:?} {place}", claim.host());
+conflict.blockers.push((blocker, text));
+conflict.has_catch_all |= claim.host() == crate::index::key::ANY_HOST;
         }
         let suffix = if is_partial {
             "; the route remains active on its other listeners"
@@ -239,7 +255,8 @@ impl RouteConflicts {
             ""
         };
         let reason = "a Route and a GRPCRoute cannot share a hostname on one listener";
-        (!reasons.is_empty()).then(|| format!("{}: {reason}{suffix}", reasons.join(", and ")))
+        conflict.effect = format!(": {reason}{suffix}");
+(!conflict.blockers.is_empty()).then_some(conflict)
     }
 
     /// Re-evaluates the `undecided` attachments, and all attachments that they affect, from oldest

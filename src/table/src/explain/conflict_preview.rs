@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::compile::compile_route;
-use crate::conflicts::RouteConflicts;
+use crate::conflicts::{Conflict, RouteConflicts};
 use crate::index::rule::CompiledRoute;
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::{Resource, ResourceKey, Timestamp};
@@ -66,7 +66,14 @@ impl Snapshot {
         written: &[RouteOutline],
         others: Others<'_>,
     ) -> Vec<(ResourceKey, String)> {
-        if !self.conflicts.is_open() && !self.opens_contest(written) {
+        let conflicts = self.conflicts_after(written, others).into_iter();
+conflicts.map(|(route, conflict)| (route, conflict.text())).collect()
+}
+
+/// Works like [`Snapshot::waiting_after`], but keeps the names apart from the text.
+#[doc(hidden)]
+pub fn conflicts_after(&self, written: &[RouteOutline], others: Others<'_>) -> Vec<(ResourceKey, Conflict)> {
+if !self.conflicts.is_open() && !self.opens_contest(written) {
             return Vec::new();
         }
         match others {
@@ -112,7 +119,13 @@ impl Snapshot {
 
     /// Returns the reason why a route is inactive, or `None` if it has no conflict.
     pub fn reason_waiting(&self, key: &ResourceKey) -> Option<String> {
-        self.conflicts.reason(self.routes.get(key)?)
+        self.conflict_of(key).map(Conflict::text)
+}
+
+/// Works like [`Snapshot::reason_waiting`], but keeps the names apart from the text.
+#[doc(hidden)]
+pub fn conflict_of(&self, key: &ResourceKey) -> Option<Conflict> {
+self.conflicts.reason(self.routes.get(key)?)
     }
 
     /// Adds `written` to the conflict state of the remaining routes, and returns the routes that
@@ -122,7 +135,7 @@ impl Snapshot {
         mut conflicts: RouteConflicts,
         written: &[RouteOutline],
         is_untouched: &dyn Fn(&ResourceKey) -> bool,
-    ) -> Vec<(ResourceKey, String)> {
+    ) -> Vec<(ResourceKey, Conflict)> {
         // No routes are tracked before the first gRPC route, so in that case all must be added.
         let is_open = conflicts.is_open();
         let mut judged = Vec::with_capacity(written.len());

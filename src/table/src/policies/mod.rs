@@ -222,7 +222,25 @@ impl Snapshot {
         self.policies.get(name)
     }
 
-    /// Returns all policies, ordered by name.
+    /// Returns all sections of a policy.
+#[doc(hidden)]
+pub fn sections(&self, name: &Name) -> Option<Sections<'_>> {
+Some(self.policies.sections(self.policy(name)?))
+}
+
+/// Returns the rules of all HTTP routes, including the generated ones.
+#[doc(hidden)]
+pub fn all_rules(&self) -> impl Iterator<Item = &Arc<CompiledRule>> {
+self.routes.values().flat_map(|route| &route.rules)
+}
+
+/// Returns false if only a listener can attach policies to the rule.
+#[doc(hidden)]
+pub fn may_have_own_guard(&self, rule: &CompiledRule) -> bool {
+self.guards.may_have_guards(rule)
+}
+
+/// Returns all policies, ordered by name.
     pub fn all_policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.policies.by_name.values()
     }
@@ -428,7 +446,8 @@ impl Snapshot {
 
     /// Returns a rule's policies, as one chain for each service that receives a share of the
     /// requests.
-    pub(super) fn policy_chains(
+    #[doc(hidden)]
+pub fn policy_chains(
         &self,
         rule: &CompiledRule,
         listener: &str,

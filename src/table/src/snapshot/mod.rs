@@ -442,7 +442,7 @@ impl Snapshot {
     pub fn waiting(&self) -> impl Iterator<Item = (ResourceKey, String)> {
         self.conflicts
             .waiting()
-            .filter_map(|route| Some((route.key.clone(), self.conflicts.reason(route)?)))
+            .filter_map(|route| Some((route.key.clone(), self.conflicts.reason(route)?.text())))
     }
 
     /// Returns the resource's compilation error, if it has one.
