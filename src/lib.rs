@@ -45,6 +45,7 @@
 //! | `controllers` | [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates |
 //! | `raft` | [`raft`]: proposals, linearizable reads, peers; [`store`]: the data directory; `controller`: the runner for work that only the leader does, and leases |
 //! | `admission` | the checks of one resource before it is written, for the admin API and for Kubernetes |
+//! | `checks` | the checks of a configuration and of its changes, and the statistics of the judge |
 //! | `ingress`, `script` | the translation of Ingresses into resources; the engine that runs the scripts of policies |
 //! | `upstream` | [`upstream`]: endpoints, load balancing, connections; [`wire`]: HTTP framing; `dns`: hostnames |
 //! | `table` | [`table`]: the state compiled for matching; [`policy`]: access control |

@@ -6,7 +6,7 @@ use raftgate_testing::in_repository;
 use toml::{Table, Value};
 
 /// Each crate, with the crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 16] = [
+const LAYERS: [(&str, &[&str]); 17] = [
     ("features", &[]),
     ("testing", &[]),
     ("model", &[]),
@@ -32,9 +32,11 @@ const LAYERS: [(&str, &[&str]); 16] = [
             "raft",
             "script",
             "admission",
+            "checks",
         ],
     ),
     ("admission", &["model", "base", "table", "script"]),
+    ("checks", &["model", "base", "api", "table", "admission"]),
     ("ingress", &["model"]),
     (
         "kubernetes",
@@ -42,6 +44,7 @@ const LAYERS: [(&str, &[&str]); 16] = [
             "model",
             "admission",
             "ingress",
+            "checks",
             "base",
             "api",
             "table",

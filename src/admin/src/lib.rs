@@ -66,6 +66,7 @@ use tokio_util::task::TaskTracker;
 use raftgate_admission as admission;
 use raftgate_api::{self as api, documents};
 use raftgate_base::{config, descriptors, limits, observe, secrets, tls};
+use raftgate_checks as checks;
 use raftgate_model as model;
 use raftgate_raft::{self as raft, controller, store};
 use raftgate_script as script;
@@ -171,7 +172,7 @@ struct Shared {
     /// The lock that keeps calls of `status` from blocking one thread each during a long check of the guards.
     guard_turn: Arc<tokio::sync::Mutex<()>>,
     losses: Losses,
-    watch: std::sync::Mutex<judge::watch::Watch>,
+    watch: std::sync::Mutex<checks::judge::watch::Watch>,
     trials: trials::controller::Figures,
     arrival: handlers::health::Arrival,
     key_check: handlers::overview::keys::StartCheck,

@@ -6,10 +6,10 @@ use axum::Extension;
 use axum::extract::{Request, State as Shares};
 use axum::response::Response;
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
 
 use crate::admission::at;
-use crate::model::{CommandBody, Revision, State, StatusChanges, Stored};
+use crate::checks::judge::dismissals::{Dismissed, id};
+use crate::model::{CommandBody, Revision, StatusChanges, Stored};
 use crate::protocol::call::Call;
 use crate::protocol::consistency::current_state;
 use crate::protocol::fields::read;
@@ -21,37 +21,6 @@ use crate::{Shared, api};
 
 /// The number of dismissals that are kept. A node follows far fewer revisions at one time.
 const KEPT_MAX: usize = 256;
-
-/// The status document of a dismissed revision. Older nodes store it without reading it.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Dismissed {
-    expected_share: f64,
-    #[serde(default)]
-    covers_guards: bool,
-}
-
-impl Stored for Dismissed {
-    const PREFIX: &'static str = "transient/dismissed/";
-}
-
-/// Returns the ID of a revision's document. The IDs sort like the revisions.
-fn id(revision: Revision) -> String {
-    format!("{:020}", revision.0)
-}
-
-/// Returns true if the revision is dismissed, and its harm is not clearly larger than was expected.
-pub(crate) fn is_dismissed(state: &State, revision: Revision, share: f64, samples: f64) -> bool {
-    // A share of few requests is imprecise.
-    let tolerance = 0.05 + 1.5 / samples.max(1.0).sqrt();
-    let dismissed = Dismissed::read(state.status(), &id(revision));
-    dismissed.is_some_and(|dismissed| share.min(1.0) <= 1.25 * dismissed.expected_share + tolerance)
-}
-
-/// Returns true if a person has dismissed the revision itself, and not only confirmed its predicted harm.
-pub(super) fn is_wholly_dismissed(state: &State, revision: Revision) -> bool {
-    Dismissed::read(state.status(), &id(revision)).is_some_and(|dismissed| dismissed.covers_guards)
-}
 
 /// `POST /v1/dismissals`
 pub(crate) async fn post(

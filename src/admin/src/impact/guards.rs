@@ -6,10 +6,10 @@ use std::time::Duration;
 use itertools::Itertools as _;
 use tokio::sync::Mutex;
 
-use super::dismissals::is_wholly_dismissed;
 use crate::Shared;
 use crate::access::Principal;
 use crate::api::Alert;
+use crate::checks::judge::dismissals::is_wholly_dismissed;
 use crate::handlers::overview::problems::Rule;
 use crate::listeners::Listener;
 use crate::model::access::Scope;

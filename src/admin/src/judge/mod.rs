@@ -1,27 +1,8 @@
-//! Judges each revision by what happens to its requests, with the time before it as the control group.
+//! Feeds the [judge](crate::checks::judge) with this node's requests, and collects the counts of all members.
 //!
-//! ```text
-//! observations -> Watch (each node) -> Evidence (summed) -> Harm -> notice, verdict, event
-//! ```
-//!
-//! | module | purpose |
-//! |---|---|
-//! | `changes` | finds the recent revisions that a request depends on |
-//! | `track`, `watch` | keep the outcomes of one cohort, and of all cohorts of a node |
-//! | `evidence` | the counts that members exchange |
-//! | `suspect` | says what a revision can cause, and what its undo would open |
-//! | `harm` | compares the counts, and names the revision |
-//! | `report` | words the notices, and responds to `GET /v1/revisions/{revision}/verdict` |
-//!
-//! Only this module and `report` use the clock or the network. The cluster never undoes a revision.
+//! `report` words the notices, and responds to `GET /v1/revisions/{revision}/verdict`. The cluster never undoes a revision.
 
-mod changes;
-pub(crate) mod evidence;
-pub(crate) mod harm;
 pub(crate) mod report;
-pub(crate) mod suspect;
-mod track;
-pub(crate) mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError, Weak};
@@ -29,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
 
-use self::evidence::Cases;
-use self::harm::Harm;
-use self::watch::{SUSPECTS_MAX, Watch};
 use crate::Shared;
 use crate::api::MissingNode;
+use crate::checks::judge::evidence::Cases;
+use crate::checks::judge::harm::Harm;
+use crate::checks::judge::watch::{SUSPECTS_MAX, Watch};
+use crate::checks::judge::{evidence, harm, suspect};
 use crate::members::Query;
 use crate::model::{NodeId, Revision};
 use crate::protocol::render::now;

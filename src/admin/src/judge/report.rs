@@ -9,12 +9,12 @@ use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::Hearing;
-use super::evidence::{Coverage, Evidence};
-use super::harm::{Harm, SAMPLES_MIN, is_comparable};
-use super::suspect::{is_managed, undo_risk};
 use crate::Shared;
 use crate::access::Principal;
 use crate::api::{self, Alert};
+use crate::checks::judge::evidence::{Coverage, Evidence};
+use crate::checks::judge::harm::{Harm, SAMPLES_MIN, is_comparable};
+use crate::checks::judge::suspect::{is_managed, undo_risk};
 use crate::handlers::overview::problems::Rule;
 use crate::impact::wording::{named, percent};
 use crate::model::access::Role;
@@ -35,112 +35,105 @@ fn sees(way: &Way, client: &Principal) -> bool {
     client.scope.is_none() || way.route.as_ref().is_some_and(|route| client.sees(route))
 }
 
-impl Harm {
-    fn is_visible(&self, client: &Principal) -> bool {
-        sees(&self.former_way, client) || sees(&self.way, client) || self.is_caused_by_own(client)
-    }
+fn is_visible(harm: &Harm, client: &Principal) -> bool {
+    sees(&harm.former_way, client) || sees(&harm.way, client) || is_caused_by_own(harm, client)
+}
 
-    fn is_caused_by_own(&self, client: &Principal) -> bool {
-        self.is_blamed
-            && (client.scope.is_none()
-                || self.causes.iter().any(|key| client.sees(key.name.as_str())))
-    }
+fn is_caused_by_own(harm: &Harm, client: &Principal) -> bool {
+    harm.is_blamed
+        && (client.scope.is_none() || harm.causes.iter().any(|key| client.sees(key.name.as_str())))
+}
 
-    /// Returns a phrase such as `get 403 from Policy office`.
-    fn effect(&self, client: &Principal) -> String {
-        let name =
-            |kind, name: &Option<String>| name.as_ref().map(|name| named(kind, name, client));
-        let [route, former] =
-            [&self.way, &self.former_way].map(|way| name(Kind::Route, &way.route));
-        let service = name(Kind::Service, &self.way.service);
-        let is_status = matches!(self.symptom, Symptom::Status(_));
-        let is_closed = is_status && self.cohort.0.has_connections();
-        let effect = if is_closed {
-            "are closed".to_owned()
-        } else {
-            self.symptom.describe(&self.example)
-        };
-        let origin = match (self.symptom, self.example.sender) {
-            (Symptom::Moved, _) => {
-                return format!(
-                    "go to {} instead of {}",
-                    route.unwrap_or_default(),
-                    former.unwrap_or_default()
-                );
-            }
-            (Symptom::Unconnected | Symptom::Unshared | Symptom::Broken | Symptom::Retried, _) => {
-                None
-            }
-            (_, Sender::Policy) => name(Kind::Policy, &self.way.policy)
-                .map(|policy| format!(" {} {policy}", if is_closed { "by" } else { "from" })),
-            (_, Sender::Backend) => service.map(|service| format!(" from {service}")),
-            _ if route.is_none() && self.example.response.0 == 404 => {
-                Some(", because no route matches any more".to_owned())
-            }
-            _ if self.example.response.0 >= 500 && service.is_some() => {
-                service.map(|service| format!(" because of {service}"))
-            }
-            _ => (!is_closed).then(|| " from the gateway".to_owned()),
-        };
-        effect + &origin.unwrap_or_default()
-    }
-
-    /// Describes the harm by its host, without a path.
-    fn summary(&self, client: &Principal) -> String {
-        format!(
-            "{} of the {} {}",
-            percent(self.recent.value()),
-            self.cohort.0.audience(),
-            self.effect(client)
-        )
-    }
-
-    /// Describes the harm by its worst cohort, if the client may see that.
-    fn detail(&self, client: &Principal) -> String {
-        let (cohort, [before, after]) = &self.cohort;
-        let owner = if self.former_way.route.is_some() {
-            &self.former_way
-        } else {
-            &self.way
-        };
-        if !matches!(client.role, Role::Editor | Role::Admin) || !sees(owner, client) {
-            return self.summary(client);
-        }
-        let earlier = if before.all > 0.0 {
-            format!("{:.0}% before; ", 100.0 * before.value())
-        } else {
-            String::new()
-        };
-        format!(
-            "{} of {cohort} now {} ({earlier}{} sampled)",
-            percent(after.value()),
-            self.effect(client),
-            after.all
-        )
-    }
-
-    /// Returns the revision that the client could undo, and the sentences that it should know first.
-    pub(crate) fn advice(&self, state: &State, client: &Principal) -> (Option<Revision>, String) {
-        if self.is_over {
-            return (None, "That harm has ended. ".to_owned());
-        }
-        if !self.is_caused_by_own(client) {
-            return (None, "The change is outside your scope. ".to_owned());
-        }
-        if state.history_at(self.revision).is_some_and(is_managed) {
-            let objects = if self.objects.is_empty() || client.scope.is_some() {
-                "an object".to_owned()
-            } else {
-                self.objects.iter().join(", ")
-            };
-            return (
-                None,
-                format!("The change came from {objects}; correct it in Kubernetes. "),
+/// Returns a phrase such as `get 403 from Policy office`.
+fn effect(harm: &Harm, client: &Principal) -> String {
+    let name = |kind, name: &Option<String>| name.as_ref().map(|name| named(kind, name, client));
+    let [route, former] = [&harm.way, &harm.former_way].map(|way| name(Kind::Route, &way.route));
+    let service = name(Kind::Service, &harm.way.service);
+    let is_status = matches!(harm.symptom, Symptom::Status(_));
+    let is_closed = is_status && harm.cohort.0.has_connections();
+    let effect = if is_closed {
+        "are closed".to_owned()
+    } else {
+        harm.symptom.describe(&harm.example)
+    };
+    let origin = match (harm.symptom, harm.example.sender) {
+        (Symptom::Moved, _) => {
+            return format!(
+                "go to {} instead of {}",
+                route.unwrap_or_default(),
+                former.unwrap_or_default()
             );
         }
-        let risk = risk(state, self.revision, client).map(|risk| format!("An undo would {risk}. "));
-        (Some(self.revision), risk.unwrap_or_default())
+        (Symptom::Unconnected | Symptom::Unshared | Symptom::Broken | Symptom::Retried, _) => None,
+        (_, Sender::Policy) => name(Kind::Policy, &harm.way.policy)
+            .map(|policy| format!(" {} {policy}", if is_closed { "by" } else { "from" })),
+        (_, Sender::Backend) => service.map(|service| format!(" from {service}")),
+        _ if route.is_none() && harm.example.response.0 == 404 => {
+            Some(", because no route matches any more".to_owned())
+        }
+        _ if harm.example.response.0 >= 500 && service.is_some() => {
+            service.map(|service| format!(" because of {service}"))
+        }
+        _ => (!is_closed).then(|| " from the gateway".to_owned()),
+    };
+    effect + &origin.unwrap_or_default()
+}
+
+/// Describes the harm by its host, without a path.
+fn summary(harm: &Harm, client: &Principal) -> String {
+    format!(
+        "{} of the {} {}",
+        percent(harm.recent.value()),
+        harm.cohort.0.audience(),
+        effect(harm, client)
+    )
+}
+
+/// Describes the harm by its worst cohort, if the client may see that.
+fn detail(harm: &Harm, client: &Principal) -> String {
+    let (cohort, [before, after]) = &harm.cohort;
+    let owner = if harm.former_way.route.is_some() {
+        &harm.former_way
+    } else {
+        &harm.way
+    };
+    if !matches!(client.role, Role::Editor | Role::Admin) || !sees(owner, client) {
+        return summary(harm, client);
     }
+    let earlier = if before.all > 0.0 {
+        format!("{:.0}% before; ", 100.0 * before.value())
+    } else {
+        String::new()
+    };
+    format!(
+        "{} of {cohort} now {} ({earlier}{} sampled)",
+        percent(after.value()),
+        effect(harm, client),
+        after.all
+    )
+}
+
+/// Returns the revision that the client could undo, and the sentences that it should know first.
+pub(crate) fn advice(harm: &Harm, state: &State, client: &Principal) -> (Option<Revision>, String) {
+    if harm.is_over {
+        return (None, "That harm has ended. ".to_owned());
+    }
+    if !is_caused_by_own(harm, client) {
+        return (None, "The change is outside your scope. ".to_owned());
+    }
+    if state.history_at(harm.revision).is_some_and(is_managed) {
+        let objects = if harm.objects.is_empty() || client.scope.is_some() {
+            "an object".to_owned()
+        } else {
+            harm.objects.iter().join(", ")
+        };
+        return (
+            None,
+            format!("The change came from {objects}; correct it in Kubernetes. "),
+        );
+    }
+    let risk = risk(state, harm.revision, client).map(|risk| format!("An undo would {risk}. "));
+    (Some(harm.revision), risk.unwrap_or_default())
 }
 
 fn risk(state: &State, revision: Revision, client: &Principal) -> Option<String> {
@@ -166,7 +159,7 @@ pub(super) fn events(harm: &Harm) -> impl Iterator<Item = (ManagedBy, String)> {
 pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<Alert> {
     let reported = harms
         .iter()
-        .filter(|harm| harm.is_reported() && harm.is_visible(client));
+        .filter(|harm| harm.is_reported() && is_visible(harm, client));
     let (blamed, others): (Vec<&Harm>, Vec<&Harm>) = reported.partition(|harm| harm.is_blamed);
     let of_revisions = blamed
         .chunk_by(|one, other| one.revision == other.revision)
@@ -176,16 +169,16 @@ pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<
                 .iter()
                 .take(EFFECTS_MAX)
                 .skip(1)
-                .map(|harm| format!("Also, {}. ", harm.summary(client)))
+                .map(|harm| format!("Also, {}. ", summary(harm, client)))
                 .join("");
-            let (undone, advice) = harms[0].advice(state, client);
-            let is_own = harms[0].is_caused_by_own(client);
+            let (undone, advice) = advice(harms[0], state, client);
+            let is_own = is_caused_by_own(harms[0], client);
             let hint = if is_own {
                 format!("If this is intended, run `raftgate dismiss {revision}`.")
             } else {
                 "Ask its author.".to_owned()
             };
-            let text = format!("Since revision {revision}, {}", harms[0].summary(client));
+            let text = format!("Since revision {revision}, {}", summary(harms[0], client));
             Alert {
                 nodes: harms
                     .iter()
@@ -202,7 +195,7 @@ pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<
     let unexplained = others.iter().map(|harm| Alert {
         nodes: harm.nodes.clone(),
         ..Rule::RouteFailing.notice(
-            harm.summary(client),
+            summary(harm, client),
             "They used to succeed, and no revision explains it.",
         )
     });
@@ -258,7 +251,7 @@ pub(crate) async fn get(
     let evidence = cases.remove(&revision).unwrap_or_default();
     let own = harms
         .iter()
-        .filter(|harm| harm.revision == revision && harm.is_visible(client));
+        .filter(|harm| harm.revision == revision && is_visible(harm, client));
     let harmful = own
         .clone()
         .filter(|harm| harm.is_blamed && harm.symptom.is_harm());
@@ -276,7 +269,7 @@ pub(crate) async fn get(
     });
     let (result, summary) = match (harmful.clone().next(), evidence.coverage) {
         _ if !current.is_empty() => ("harm", "it harms its requests".to_owned()),
-        (Some(harm), _) if harm.is_dismissed => ("accepted", format!("its effect was accepted: {}", harm.summary(client))),
+        (Some(harm), _) if harm.is_dismissed => ("accepted", format!("its effect was accepted: {}", summary(harm, client))),
         (Some(harm), _) => ("ended", format!("its harm has ended; it made {} {}", harm.cohort.0.audience(), harm.symptom.describe(&harm.example))),
         _ if is_foreign && requests == 0.0 => ("unjudged", "its resources and requests are outside your scope".to_owned()),
         (_, Coverage::Unknown) => ("unjudged", "it was not judged, or no longer is: a node follows its recent revisions for an hour, and until it restarts".to_owned()),
@@ -288,14 +281,14 @@ pub(crate) async fn get(
         !harm.is_over && !harm.is_dismissed && (!harm.is_blamed || !harm.symptom.is_harm())
     });
     let note = |harm: &Harm| {
-        harm.detail(client)
+        detail(harm, client)
             + if harm.is_blamed {
                 ""
             } else {
                 ", but this revision does not explain it"
             }
     };
-    let advice = current.first().map(|harm| harm.advice(&state, client));
+    let advice = current.first().map(|harm| advice(harm, &state, client));
     let verdict = api::RevisionVerdict {
         revision,
         result: result.to_owned(),
@@ -305,7 +298,7 @@ pub(crate) async fn get(
         harm: current
             .iter()
             .take(EFFECTS_MAX)
-            .map(|harm| harm.detail(client))
+            .map(|harm| detail(harm, client))
             .collect(),
         notes: notes.take(EFFECTS_MAX).map(note).collect(),
         can_undo: advice.as_ref().is_some_and(|(undone, _)| undone.is_some()),

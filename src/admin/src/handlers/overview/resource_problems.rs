@@ -9,8 +9,8 @@ use super::report::{Exclusions, NodeReport, endpoint_count};
 use crate::Shared;
 use crate::access::Principal;
 use crate::api::Alert;
+use crate::checks::judge::harm::Harm;
 use crate::handlers::certificates::fallback_note;
-use crate::judge::harm::Harm;
 use crate::members::{Reports, node_list};
 use crate::model::kinds::columns::joined;
 use crate::model::schema::walk::references_in;
@@ -128,7 +128,7 @@ fn failing_route(
     let trial = since.and_then(|since| trial_at(state, key, since));
     let nodes: Vec<NodeId> = total.failing_nodes.into_iter().collect();
     let (revision, advice) = cause
-        .map(|harm| harm.advice(state, client))
+        .map(|harm| crate::judge::report::advice(harm, state, client))
         .unwrap_or_default();
     let mut detail = match (cause, trial) {
         (Some(harm), _) => {

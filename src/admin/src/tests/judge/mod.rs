@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use self::world::{World, catalogue, outcome};
 use crate::Cluster as _;
-use crate::judge::evidence::{self, Coverage};
-use crate::judge::harm;
-use crate::judge::suspect::undo_risk;
-use crate::judge::watch::Watch;
+use crate::checks::judge::evidence::{self, Coverage};
+use crate::checks::judge::harm;
+use crate::checks::judge::suspect::undo_risk;
+use crate::checks::judge::watch::Watch;
 use crate::model::trial::Symptom;
 use crate::table::impact::Observation;
 

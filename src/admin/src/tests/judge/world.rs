@@ -7,9 +7,9 @@ use http::{HeaderMap, Method};
 use serde_json::{Map, Value, json};
 
 use crate::Cluster as _;
-use crate::judge::evidence::{self, Cases};
-use crate::judge::harm::{self, Harm};
-use crate::judge::watch::Watch;
+use crate::checks::judge::evidence::{self, Cases};
+use crate::checks::judge::harm::{self, Harm};
+use crate::checks::judge::watch::Watch;
 use crate::model::trial::{Media, Outcome, Response, Sender};
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::table::RequestView;

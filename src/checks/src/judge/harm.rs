@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
 
+use super::dismissals::is_dismissed;
 use super::evidence::{Cases, Counts, Evidence, PERIOD_ENDS};
 use super::suspect::Suspect;
-use crate::impact::dismissals::is_dismissed;
 use crate::model::managed::ManagedBy;
 use crate::model::trial::{Class, Norm, Outcome, Outcomes, Sender, Share, Symptom};
 use crate::model::{NodeId, ResourceKey, Revision, State};
 use crate::table::impact::{Cohort, HARM_SHARE_MIN, Way};
 
 /// The number of recorded requests that must show a symptom. The alert has the same number.
-pub(super) const SAMPLES_MIN: f64 = 10.0;
+pub const SAMPLES_MIN: f64 = 10.0;
 const DEVIATIONS: f64 = 4.0;
 /// The deviations for one cohort, of which a host may have many.
 const COHORT_DEVIATIONS: f64 = 5.0;
@@ -29,36 +29,46 @@ const LASTING_PERIOD: usize = 5;
 
 /// One symptom of the requests to one host after a revision.
 #[derive(Debug)]
-pub(crate) struct Harm {
-    pub(crate) revision: Revision,
-    pub(crate) symptom: Symptom,
+pub struct Harm {
+    /// The revision after which it began.
+    pub revision: Revision,
+    /// The way in which the requests are worse.
+    pub symptom: Symptom,
     /// Whether the revision is the cause.
-    pub(crate) is_blamed: bool,
-    pub(crate) is_over: bool,
-    pub(crate) is_dismissed: bool,
+    pub is_blamed: bool,
+    /// Whether the requests have recovered.
+    pub is_over: bool,
+    /// Whether a person has accepted it.
+    pub is_dismissed: bool,
     /// Whether the harm is more than a backend's brief failure at the time of the revision.
     is_lasting: bool,
     /// The changed resources that the requests depend on.
-    pub(crate) causes: Vec<ResourceKey>,
-    pub(crate) objects: Vec<ManagedBy>,
+    pub causes: Vec<ResourceKey>,
+    /// The Kubernetes objects behind `causes`.
+    pub objects: Vec<ManagedBy>,
     /// The routes of the harmed requests.
-    pub(crate) routes: BTreeSet<String>,
+    pub routes: BTreeSet<String>,
     /// The cohort with the most harmed requests, and its shares before and after the revision.
-    pub(super) cohort: (Cohort, [Share; 2]),
-    pub(super) example: Outcome,
-    pub(super) way: Way,
-    pub(super) former_way: Way,
+    pub cohort: (Cohort, [Share; 2]),
+    /// A typical bad outcome.
+    pub example: Outcome,
+    /// The route, service and policy of that outcome.
+    pub way: Way,
+    /// The same before the revision.
+    pub former_way: Way,
     pub(super) before: Share,
-    pub(super) after: Share,
+    /// The share of the requests since the revision.
+    pub after: Share,
     /// The part of the host's recent requests.
-    pub(super) recent: Share,
-    pub(super) nodes: Vec<NodeId>,
+    pub recent: Share,
+    /// The members with harmed requests.
+    pub nodes: Vec<NodeId>,
 }
 
 impl Harm {
     /// Returns true if the harm deserves a notice. The 5xx of a route that has never worked, or that fails
     /// for another reason, have their own problem.
-    pub(crate) fn is_reported(&self) -> bool {
+    pub fn is_reported(&self) -> bool {
         let has_problem = self.symptom == Symptom::Status(Class::ServerError)
             && (!self.is_blamed || self.before.all == 0.0);
         let is_large = self.symptom.is_harm() && self.before.all > 0.0 && self.recent.value() > 0.5;
@@ -79,7 +89,7 @@ impl Harm {
 }
 
 /// Returns true if a cohort has a control group that has mostly succeeded.
-pub(super) fn is_comparable(cohort: &Cohort, counts: &Counts) -> bool {
+pub fn is_comparable(cohort: &Cohort, counts: &Counts) -> bool {
     let successes = counts.before.share(Outcome::is_success);
     if cohort.is_others() {
         return successes.part >= 2.0 * SAMPLES_MIN && successes.value() > 0.5;
@@ -89,7 +99,7 @@ pub(super) fn is_comparable(cohort: &Cohort, counts: &Counts) -> bool {
 }
 
 /// Returns the harm after each revision, newest first.
-pub(crate) fn find(cases: &Cases, state: &State) -> Vec<Harm> {
+pub fn find(cases: &Cases, state: &State) -> Vec<Harm> {
     let mut harms = Vec::new();
     for (revision, evidence) in cases.iter().rev() {
         let mut own = after_revision(*revision, evidence, state);

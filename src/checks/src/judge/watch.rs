@@ -19,7 +19,7 @@ use crate::table::Snapshot;
 use crate::table::impact::{Cohort, Observation};
 
 /// The number of revisions that a node reports as suspects.
-pub(super) const SUSPECTS_MAX: usize = 16;
+pub const SUSPECTS_MAX: usize = 16;
 /// The number of cohorts in a node's evidence about a revision.
 const COHORTS_MAX: usize = 100;
 const BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -29,7 +29,7 @@ const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 
 /// The cohorts and the recent revisions of one node.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub struct Watch {
     /// The latest known revision, once there is a table.
     revision: Option<Revision>,
     changes: Changes,
@@ -38,7 +38,7 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Adds the `observations`, and the revisions up to that of `table`.
-    pub(crate) fn advance(
+    pub fn advance(
         &mut self,
         table: &Snapshot,
         state: &State,
@@ -149,7 +149,7 @@ impl Watch {
     }
 
     /// Returns an estimate of the cohorts' memory.
-    pub(crate) fn byte_count(&self) -> usize {
+    pub fn byte_count(&self) -> usize {
         self.tracks
             .iter()
             .map(|(cohort, track)| cohort.byte_count() + track.byte_count())
@@ -157,7 +157,7 @@ impl Watch {
     }
 
     /// Returns the revisions after which a cohort is worse by more than `deviations`. Clear and new ones come first.
-    pub(crate) fn suspects(&self, deviations: f64, now: Instant) -> Vec<Revision> {
+    pub fn suspects(&self, deviations: f64, now: Instant) -> Vec<Revision> {
         let active = self
             .tracks
             .values()
@@ -178,7 +178,7 @@ impl Watch {
     }
 
     /// Returns the suspects that share a cohort with `revision`.
-    pub(crate) fn rivals(&self, revision: Revision) -> Vec<Revision> {
+    pub fn rivals(&self, revision: Revision) -> Vec<Revision> {
         let shared = self
             .tracks
             .values()
@@ -194,7 +194,7 @@ impl Watch {
     }
 
     /// Returns this node's counts about the `revisions`.
-    pub(crate) fn evidence(
+    pub fn evidence(
         &self,
         revisions: &BTreeSet<Revision>,
         table: &Arc<Snapshot>,

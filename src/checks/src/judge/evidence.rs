@@ -14,7 +14,7 @@ pub(super) const PERIOD_ENDS: [f64; 9] = [0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 6
 /// The outcomes of one cohort around a revision.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Counts {
+pub struct Counts {
     /// The IDs of the changed resources that the cohort depends on.
     pub(super) causes: BTreeSet<u64>,
     pub(super) before: Outcomes,
@@ -30,18 +30,20 @@ pub(super) struct Counts {
     pub(super) is_superseded: bool,
     /// The number of nodes on which such a revision has ended the harm.
     pub(super) repairs: usize,
-    pub(super) former_way: Way,
+    /// The route, service and policy before the revision.
+    pub former_way: Way,
     /// Whether any cohort still has the former route.
     pub(super) is_former_route_used: bool,
     /// The way of the last request with each result.
-    pub(super) ways: BTreeMap<Response, Way>,
+    pub ways: BTreeMap<Response, Way>,
     /// The outcomes after the revision on each node.
     #[serde(skip)]
     pub(super) nodes: Vec<(NodeId, Outcomes)>,
 }
 
 impl Counts {
-    pub(super) fn all_after(&self) -> Outcomes {
+    /// Returns the sum of all periods.
+    pub fn all_after(&self) -> Outcomes {
         let mut sum = Outcomes::default();
         self.after.iter().for_each(|period| sum += period);
         sum
@@ -72,10 +74,11 @@ impl Counts {
 
 /// How far a node has followed a revision. The greatest value of all nodes is that of the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Coverage {
+pub enum Coverage {
     /// The revision is too old, or not live yet.
     #[default]
     Unknown,
+    /// All sampled requests were counted.
     Complete,
     /// The node has lacked the room for some of the revision's requests.
     Partial,
@@ -84,20 +87,22 @@ pub(crate) enum Coverage {
 /// The counts about one revision, of one node or of all.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Evidence {
-    pub(crate) coverage: Coverage,
-    pub(super) cohorts: Vec<(Cohort, Counts)>,
+pub struct Evidence {
+    /// The extent to which the revision was followed.
+    pub coverage: Coverage,
+    /// The affected cohorts, in order.
+    pub cohorts: Vec<(Cohort, Counts)>,
     /// The recent requests of each [`Cohort::audience`], including those that the revision has not affected.
     pub(super) audiences: BTreeMap<String, f64>,
     /// Whether an affected cohort has had a request in the last seconds.
-    pub(super) has_traffic: bool,
+    pub has_traffic: bool,
 }
 
 /// The evidence about each revision.
-pub(crate) type Cases = BTreeMap<Revision, Evidence>;
+pub type Cases = BTreeMap<Revision, Evidence>;
 
 /// Sums the counts of the nodes, so that many nodes notice harm as quickly as one.
-pub(crate) fn sum(reports: Vec<(NodeId, Cases)>) -> Cases {
+pub fn sum(reports: Vec<(NodeId, Cases)>) -> Cases {
     let mut sums = Cases::new();
     for (node, cases) in reports {
         for (revision, evidence) in cases {

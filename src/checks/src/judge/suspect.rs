@@ -37,7 +37,7 @@ const GRADUAL: [&str; 6] = [
 const LISTENER_SECONDS: f64 = 4.0;
 
 /// Returns true if the controller of Kubernetes has written a revision, and would revert its undo.
-pub(super) fn is_managed(entry: &HistoryEntry) -> bool {
+pub fn is_managed(entry: &HistoryEntry) -> bool {
     entry.actor.starts_with("kubernetes:")
 }
 
@@ -180,7 +180,7 @@ impl<'s> Edit<'s> {
 }
 
 /// Returns the first resource whose protection an undo may lessen, with a phrase that says how.
-pub(crate) fn undo_risk(state: &State, revision: Revision) -> Option<(&'static str, &ResourceKey)> {
+pub fn undo_risk(state: &State, revision: Revision) -> Option<(&'static str, &ResourceKey)> {
     let mut changes = state.history_at(revision)?.changes.iter();
     changes.find_map(|change| Some((Edit::of(change).undo_risk(state)?, &change.key)))
 }
