@@ -247,6 +247,12 @@ groups:
         annotations:
           summary: "Listener {{ $labels.listener }} is {{ $labels.state }} on {{ $labels.instance }}"
           remedy: docs/reference/listener.md#states
+      - alert: RaftgateHandshakesFailing
+        expr: increase(raftgate_tls_handshake_failures_total{reason="no_certificate"}[10m]) > 0 unless on (instance) raftgate_certificate_expiry_seconds
+        labels: {severity: warning}
+        annotations:
+          summary: "Every TLS handshake on {{ $labels.instance }} fails, because there is no certificate"
+          remedy: docs/guides/https.md#serve-https
       - alert: RaftgateResourceNotServed
         expr: raftgate_table_not_compiled > 0
         for: 1m

@@ -21,6 +21,7 @@ mod cluster;
 pub mod documents;
 mod endpoints;
 mod explain;
+pub mod findings;
 mod impact;
 mod invalidations;
 mod node;

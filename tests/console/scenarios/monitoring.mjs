@@ -58,6 +58,7 @@ const CASES = {
   CredentialExpiring: [['raftgate_credentials_expiring', '0+0x20', '1+0x20']],
   ReloadIncomplete: [['raftgate_reload_incomplete', '0+0x20', '1+0x20']],
   FallbackInUse: [['raftgate_fallbacks_in_use', '0+0x20', '1+0x20']],
+  HandshakesFailing: [['raftgate_tls_handshake_failures_total{reason="no_certificate"}', '0+0x20', '0+1x20']],
   QuotaFull: [['raftgate_quotas_full', '0+0x20', '1+0x20']],
   IssuerFailing: [['raftgate_issuers_failing', '0+0x20', '1+0x20']],
   EncryptionKeysDiffer: [['raftgate_encryption_keys_differ', '0+0x20', '1+0x20']],
