@@ -18,6 +18,21 @@ use crate::table::impact::{Observation, Way};
 const SEEN_MAX: usize = 200;
 /// The number of revisions that are followed at one time.
 const CASES_MAX: usize = 6;
+/// The width of the steps in which suspicions are compared, so that noise does not decide which case is dropped.
+const SUSPICION_STEP: u32 = 2;
+/// The deviations from which a case counts as harmful enough to be repaired.
+const HARMFUL_DEVIATIONS: f64 = 2.0;
+/// The number of bad outcomes that the latest requests would have had without a repair. Fewer prove nothing.
+const EXPECTED_BAD_MIN: f64 = 1.5;
+/// The factor by which a repair must lower the share of bad outcomes.
+const REPAIR_FACTOR: f64 = 3.0;
+/// The share of bad outcomes after an undo from which the harm has another cause.
+const PERSISTING_SHARE: f64 = 0.5;
+/// The size that an empty control group is given, so that its failures are a weak suspicion instead of none.
+const CONTROL_SIZE_MIN: f64 = 0.1;
+/// The number of requests from which a configuration has a usual outcome.
+const ERA_REQUESTS_MIN: usize = 3;
+/// The time before a revision whose failures show that it is not the cause.
 const JUST_BEFORE: Duration = Duration::from_secs(2);
 /// The time whose requests show whether harm continues.
 pub(super) const LATEST: Duration = Duration::from_secs(10);
@@ -90,7 +105,7 @@ impl Case {
         let deviations = symptoms.map(|symptom| {
             let mut before = norm.share(&self.counts.before, symptom);
             // Other nodes may have the control group.
-            before.all = before.all.max(0.1);
+            before.all = before.all.max(CONTROL_SIZE_MIN);
             norm.share(&after, symptom).deviations_above(before)
         });
         deviations.fold(0.0, f64::max)
@@ -229,7 +244,7 @@ impl Track {
                     && let Some(least) = self
                         .cases
                         .iter()
-                        .position_min_by_key(|case| case.suspicion() as u32 / 2)
+                        .position_min_by_key(|case| case.suspicion() as u32 / SUSPICION_STEP)
                 {
                     changes.skip(self.cases.remove(least).revision);
                 }
@@ -260,9 +275,9 @@ impl Track {
             let norm = Norm::of(&case.counts.before);
             let [all, latest] = [&case.counts.all_after(), &latest]
                 .map(|outcomes| outcomes.share(|outcome| norm.symptom(outcome).is_some()));
-            case.is_repaired |= latest.all * all.value() >= 1.5
-                && 3.0 * latest.value() < all.value()
-                && case.suspicion() > 2.0;
+            case.is_repaired |= latest.all * all.value() >= EXPECTED_BAD_MIN
+                && REPAIR_FACTOR * latest.value() < all.value()
+                && case.suspicion() > HARMFUL_DEVIATIONS;
         }
     }
 
@@ -320,7 +335,7 @@ impl Track {
         if latest
             .share(|outcome| norm.symptom(outcome).is_some())
             .value()
-            < 0.5
+            < PERSISTING_SHARE
         {
             case.counts
                 .just_before
@@ -356,7 +371,7 @@ impl Track {
         };
         let present = eras.last().and_then(|era| usual(era));
         eras.into_iter()
-            .filter(|era| era.len() < 3 || usual(era) == present)
+            .filter(|era| era.len() < ERA_REQUESTS_MIN || usual(era) == present)
             .flatten()
             .collect()
     }
@@ -400,20 +415,21 @@ impl Track {
 
     /// Returns an estimate of the memory.
     pub(super) fn byte_count(&self) -> usize {
-        const NAMES: usize = 400;
+        /// The typical size of the names in a [`Way`].
+        const NAME_BYTES: usize = 400;
         let of_case = |Case { counts, .. }: &Case| {
             let lists = counts
                 .after
                 .iter()
                 .chain([&counts.before, &counts.just_before]);
             size_of::<Case>()
-                + NAMES * (1 + counts.ways.len())
+                + NAME_BYTES * (1 + counts.ways.len())
                 + lists
                     .map(|list| size_of::<Outcomes>() + list.byte_count())
                     .sum::<usize>()
         };
         size_of::<Track>()
-            + NAMES
+            + NAME_BYTES
             + self.seen.capacity() * size_of::<Seen>()
             + size_of_val(&*self.uses)
             + self.cases.iter().map(of_case).sum::<usize>()
