@@ -204,10 +204,9 @@ pub enum ClientCommand {
         output: Output,
     },
     /// Manage the response cache
-    #[command(subcommand, display_order = 101)]
+    #[command(subcommand)]
     Cache(CacheCommand),
     /// End the sessions of a user who has logged in through a policy
-    #[command(display_order = 102)]
     Logout(LogoutArguments),
 }
 

@@ -7,6 +7,7 @@ mod client;
 mod compare;
 mod entries;
 mod gateway;
+mod groups;
 mod impact;
 mod ingress;
 mod machine;
@@ -100,7 +101,7 @@ impl Arguments {
     /// If a command defines an option with the same ID as a global option, clap uses the command's
     /// definition and propagates the value to the global option.
     pub(super) fn definition() -> clap::Command {
-        let command = Arguments::command();
+        let command = groups::with_grouped_help(Arguments::command());
         let options: Vec<Arg> = command.get_arguments().cloned().collect();
         // Local commands accept these as hidden options, but only in order to reject them with a
         // clear error.
@@ -246,7 +247,7 @@ pub enum Command {
     Init(InitArguments),
     /// Validate a node's configuration, resource files or a backup, without a running node
     Check(CheckArguments),
-    /// Show the documentation of a kind or field, or the state of a route or service
+    /// Show the documentation of a kind, a field or a finding, or the state of a route or service
     Describe(DescribeArguments),
     /// Print the JSON Schema of resource files, for editors and validators
     Schema,
@@ -272,10 +273,10 @@ pub enum Command {
         shell: Shell,
     },
     /// Prepare the move from ingress-nginx
-    #[command(subcommand, display_order = 100)]
+    #[command(subcommand)]
     Ingress(IngressCommand),
     /// Test the scripts of policies
-    #[command(subcommand, display_order = 103)]
+    #[command(subcommand)]
     Script(ScriptCommand),
 }
 
@@ -322,7 +323,7 @@ pub struct CheckArguments {
 /// Arguments of `describe`.
 #[derive(Debug, Args)]
 pub struct DescribeArguments {
-    /// Kind or field, such as `route.rules.matches` [default: list the kinds]
+    /// Kind, field or code, such as `route.rules.matches` or `guard-lost` [default: list the kinds]
     #[arg(value_name = "KIND[.FIELD]")]
     pub path: Option<String>,
     /// A route or service, to show its traffic, endpoints and errors instead; connects like `get`
