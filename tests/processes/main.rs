@@ -25,6 +25,7 @@ mod external_auth;
 mod failover;
 mod fairness;
 mod files;
+mod findings;
 mod first_start;
 mod floods;
 mod formats;

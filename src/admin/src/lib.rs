@@ -30,7 +30,7 @@
 //! node is the leader.
 
 mod access;
-mod advice;
+
 mod calls;
 mod cluster;
 mod console;

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::model::spec::ListenerRole;
+use crate::table::witness::FileListener;
 use crate::table::{NodeListeners, OpenListener};
 use crate::{AdminState, cluster};
 
@@ -50,6 +51,16 @@ impl AdminState {
                 None => settings.clone().into(),
             };
         all.iter().map(with_role).collect()
+    }
+
+    /// Works like [`AdminState::listeners`], with only the settings that checks need.
+    pub(crate) fn http_listeners(&self) -> Vec<FileListener> {
+        let reduced = |listener: &Listener| FileListener {
+            open: listener.open.clone(),
+            is_secured: listener.tls,
+            redirects: listener.redirect_to_https.is_some(),
+        };
+        self.listeners().iter().map(reduced).collect()
     }
 
     /// Returns the listeners of all protocols, and the resources that failed.

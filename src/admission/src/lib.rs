@@ -37,7 +37,7 @@ use crate::model::schema::walk::{self, FoundReference, references};
 use crate::model::spec::{
     self, AcmeIssuerSpec, CertificateResource, FieldError, ListenerSpec, PolicySpec, Registry,
     RouteSettings, RouteSpec, ServiceSpec, canonical, check_bundle, parse_acme_issuer,
-    parse_certificate_resource, parse_consumer, parse_discovery, parse_policy, parse_service,
+    parse_certificate_resource, parse_consumer, parse_discovery, parse_policy,
 };
 use crate::model::{Kind, ResourceKey};
 use crate::table::{Credential, credentials};
@@ -70,7 +70,7 @@ pub enum Content {
     /// A listener.
     Listener(Box<ListenerSpec>),
     /// A service.
-    Service(ServiceSpec),
+    Service(ServiceSpec, Box<spec::ServiceOptions>),
     /// A certificate, and its own chain if it has one.
     Certificate(CertificateResource, Option<Box<Admitted>>),
     /// An issuer of certificates.
@@ -139,12 +139,16 @@ fn admit(
             (Content::Listener(Box::new(parsed.spec)), parsed.warnings)
         }
         Kind::Service => {
-            let parsed = parse_service(spec)?;
+            let parsed = spec::parse_service_settings(spec)?;
             services::check_kept_credentials(spec, || sealer.stored_document(key))?;
             if let Some(bundle) = spec.pointer(CA_CERTIFICATES).and_then(Value::as_str) {
                 check_bundle(bundle).map_err(|message| vec![at(CA_CERTIFICATES, message)])?;
             }
-            (Content::Service(parsed.spec), parsed.warnings)
+            let (service, options) = parsed.spec;
+            (
+                Content::Service(service, Box::new(options)),
+                parsed.warnings,
+            )
         }
         Kind::Certificate => {
             let resource = parse_certificate_resource(spec)?.spec;

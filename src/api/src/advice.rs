@@ -6,6 +6,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::findings::Rendered;
+
 /// A setting that is valid, but probably unintended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -18,6 +20,19 @@ pub struct Advice {
     pub name: String,
     /// The effect, and its fix.
     pub text: String,
+}
+
+impl Advice {
+    /// Converts a finding, if it is advice.
+    pub fn of(finding: &Rendered) -> Option<Advice> {
+        let (kind, name) = finding.resource.as_ref()?.split_once('/')?;
+        (finding.level == "advice").then(|| Advice {
+            rule: finding.code.clone(),
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            text: finding.text.clone(),
+        })
+    }
 }
 
 impl fmt::Display for Advice {
@@ -36,6 +51,19 @@ impl fmt::Display for Advice {
 pub struct AllAdvice {
     /// The advice that is not dismissed.
     pub items: Vec<Advice>,
+    /// The same advice, and the notes that do not fail `lint`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Rendered>,
+}
+
+impl AllAdvice {
+    /// Derives the items from the findings.
+    pub fn of(findings: Vec<Rendered>) -> AllAdvice {
+        AllAdvice {
+            items: findings.iter().filter_map(Advice::of).collect(),
+            findings,
+        }
+    }
 }
 
 /// A request to stop giving the advice of one rule about one resource.

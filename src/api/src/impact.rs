@@ -35,6 +35,8 @@ pub struct Impact {
     pub loses_guard: bool,
     /// The findings that deserve a confirmation.
     pub risks: Vec<String>,
+    /// The number of the first `risks` that are lost guards, one for each policy.
+    pub guard_risks: usize,
 }
 
 /// One effect of a write.

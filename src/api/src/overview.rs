@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Member;
-use crate::model::{Kind, NodeId, Revision};
+use crate::model::{NodeId, Revision};
 
 /// A member whose data is missing from a response.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -42,6 +42,8 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
     /// The first 100 problems, with the critical ones first.
     pub problems: Vec<Alert>,
+    /// The problems, with one entry for each cause, and then the warnings.
+    pub findings: Vec<crate::findings::Rendered>,
     /// The number of all problems, except those with the severity `notice`.
     pub problem_count: usize,
     /// Settings that are valid but risky. Only clients without a scope see them.
@@ -134,20 +136,6 @@ impl Alert {
     /// Returns true if the problem may be intended, so that it fails no check by default.
     pub fn is_notice(&self) -> bool {
         self.severity == "notice"
-    }
-
-    /// Names the affected resource.
-    pub fn about(mut self, kind: Kind, name: &str) -> Alert {
-        self.resource = Some(format!("{kind}/{name}"));
-        self
-    }
-
-    /// Raises the severity if `is_critical` is true.
-    pub fn critical_if(mut self, is_critical: bool) -> Alert {
-        if is_critical {
-            "critical".clone_into(&mut self.severity);
-        }
-        self
     }
 }
 

@@ -99,6 +99,9 @@ pub struct WriteResult {
     pub changed: bool,
     /// The result of each operation. Empty if the write was too large for one transaction.
     pub results: Vec<ResourceResult>,
+    /// Everything that the checks have found, with one entry for each cause. The next five fields are derived from it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<crate::findings::Rendered>,
     /// Settings that are valid but probably unintended.
     pub warnings: Vec<String>,
     /// The warnings of a prune or rollback that deserve a confirmation: it deletes a certificate in
@@ -182,4 +185,7 @@ pub struct MemberLive {
     pub live: bool,
     /// The reason why the member does not serve the change, or null if it does.
     pub reason: Option<String>,
+    /// Whether the member does not respond. Absent if it is live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silent: Option<bool>,
 }

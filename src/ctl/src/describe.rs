@@ -6,6 +6,7 @@ use itertools::Itertools as _;
 
 use super::arguments::{DescribeArguments, kind};
 use super::print::{STRONG, out, styled};
+use crate::api::findings::{Code, codes};
 use crate::model::Kind;
 use crate::model::schema::json::file_schema;
 use crate::model::schema::{Field, Type};
@@ -27,6 +28,7 @@ pub fn print_schema() {
 pub fn describe(arguments: &DescribeArguments) -> anyhow::Result<()> {
     let lines = match (&arguments.path, &arguments.name) {
         (None, _) => kind_lines(),
+        (Some(name), None) if let Some(code) = Code::named(name) => code_lines(code),
         (Some(path), None) => path_lines(path, arguments.recursive)?,
         (Some(kind), Some(name)) => bail!(
             "`describe` documents fields, as in `raftgate describe {kind}.FIELD`; to show a \
@@ -35,6 +37,23 @@ pub fn describe(arguments: &DescribeArguments) -> anyhow::Result<()> {
     };
     lines.iter().for_each(out);
     Ok(())
+}
+
+fn code_lines(code: &Code) -> Vec<String> {
+    let class = code.class;
+    let mut lines = vec![format!(
+        "{} ({}; {})",
+        styled(STRONG, code.name()),
+        class.level(),
+        class.consequences()
+    )];
+    lines.extend(wrapped(&code.outline(), 4));
+    lines.extend(
+        class
+            .alert()
+            .map(|name| format!("    Its alert is Raftgate{name}.")),
+    );
+    lines
 }
 
 fn kind_lines() -> Vec<String> {
@@ -89,7 +108,17 @@ fn path_lines(path: &str, is_recursive: bool) -> anyhow::Result<Vec<String>> {
 fn look_up(path: &str) -> anyhow::Result<(Kind, Vec<&'static Field>)> {
     let mut names = path.split(['.', '/', '[', ']']);
     let typed = names.next().unwrap_or_default();
-    let kind = kind(typed).map_err(|error| anyhow!("unknown kind {typed:?}: {error}"))?;
+    let kind = kind(typed).map_err(|error| {
+        if typed.contains('-') {
+            let names = codes::ALL.iter().map(Code::name).collect_vec();
+            anyhow!(
+                "unknown code {typed:?}{}",
+                suggestion(typed, names.iter().map(String::as_str))
+            )
+        } else {
+            anyhow!("unknown kind {typed:?}: {error}")
+        }
+    })?;
     let mut names = names
         .filter(|name| !name.bytes().all(|byte| byte.is_ascii_digit()))
         .peekable();
@@ -165,6 +194,21 @@ mod tests {
             Ok(lines) => anstream::adapter::strip_str(&lines.join("\n")).to_string(),
             Err(error) => error.to_string(),
         }
+    }
+
+    #[test]
+    fn a_code_is_explained_or_corrected() {
+        assert!(
+            code_lines(Code::named("guard-lost").unwrap())
+                .join(" ")
+                .contains("stops `--undo-on-harm`")
+        );
+        assert!(
+            look_up("guard-lots")
+                .unwrap_err()
+                .to_string()
+                .contains("did you mean \"guard-lost\"")
+        );
     }
 
     #[test]

@@ -8,9 +8,13 @@ use thiserror::Error;
 
 use super::arguments::ImpactArguments;
 use super::client::{CallError, Client};
+use super::findings::{class_of, message, messages};
+use super::older_nodes;
+use super::older_nodes::is_risk;
 use super::overview::printable;
-use super::print::{BAD, DIM, WARN, note, out, styled, warning};
+use super::print::{BAD, DIM, WARN, note, out, styled};
 use super::prompt::{confirm_warnings, should_prompt};
+use crate::api::findings::{Class, Rendered};
 use crate::api::{Dismissal, Impact, WriteResult};
 use crate::model::Revision;
 
@@ -142,22 +146,6 @@ fn lines(impact: &Impact) -> Vec<String> {
     lines
 }
 
-/// Prints the warnings, the lost guards and the notes of a write.
-pub(super) fn print_findings(response: &WriteResult) {
-    response.warnings.iter().for_each(|text| warning(text));
-    response
-        .lost_guards
-        .iter()
-        .for_each(|text| warning(&printable(text)));
-    response
-        .advice
-        .iter()
-        .for_each(|advice| crate::print_advice(&advice.to_string()));
-    for text in &response.notes {
-        note(format!("{} {}", styled(WARN, "note:"), printable(text)));
-    }
-}
-
 /// The result of the check before a write.
 #[derive(Debug, Default)]
 pub(super) struct Checked {
@@ -208,19 +196,26 @@ impl Checked {
             Err(reason) => (WriteResult::default(), Some(reason)),
         };
         let impact = preview.impact.take().unwrap_or_default();
-        let mut shown = match confirms {
-            Confirms::Risks if asks => preview.risks,
-            Confirms::Warnings if asks => preview.warnings,
-            _ => Vec::new(),
-        };
-        shown.extend(
-            preview
-                .lost_guards
-                .iter()
-                .filter(|_| asks)
-                .map(|text| printable(text)),
-        );
-        shown.extend(impact.risks.iter().map(|risk| printable(risk)));
+        let is_loss = |finding: &Rendered| class_of(finding) == Some(Class::Loss);
+        let mut shown = messages(&preview, |finding| {
+            asks && match confirms {
+                Confirms::Warnings => finding.level == "warning",
+                Confirms::Risks if is_risk(&preview, finding) => true,
+                _ => is_loss(finding),
+            }
+        });
+        // The findings already name the guards that the recent requests lose.
+        let losses = preview
+            .findings
+            .iter()
+            .filter(|finding| is_loss(finding))
+            .count();
+        let risks = impact.risks.iter().skip(if losses >= impact.guard_risks {
+            impact.guard_risks
+        } else {
+            0
+        });
+        shown.extend(risks.map(|risk| format!("{} [passes --strict]", printable(risk))));
         confirm_warnings(&shown, !asks)?;
         let is_confirmed = asks && !impact.risks.is_empty() && impact.expected_share > 0.0;
         Ok(Checked {
@@ -249,10 +244,15 @@ impl Checked {
 
     /// Removes the warnings that were shown.
     pub(super) fn hide_shown(&self, response: &mut WriteResult) {
+        response.findings = older_nodes::findings(response);
+        response
+            .findings
+            .retain(|finding| !self.shown.contains(&message(finding)));
+        // Without findings, these would be printed instead.
+        response.warnings.clear();
         response
             .lost_guards
-            .retain(|text| !self.shown.contains(text));
-        response.warnings.retain(|text| !self.shown.contains(text));
+            .retain(|_| !response.findings.is_empty());
     }
 
     /// Removes the warnings that were shown, and tells the cluster which harm was confirmed.

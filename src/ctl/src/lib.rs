@@ -31,6 +31,7 @@ mod describe;
 mod documents;
 mod endpoint;
 mod explain;
+mod findings;
 mod formats;
 mod history;
 mod impact;
@@ -41,6 +42,7 @@ mod keepalived;
 mod kubernetes;
 mod lint;
 mod node_warning;
+mod older_nodes;
 mod overview;
 mod pages;
 mod ports;
@@ -87,10 +89,9 @@ pub use secrets::run_secrets;
 pub use setup::set_up;
 
 use crate::api::ExplainRequest;
-use crate::model::Kind;
-use crate::model::Revision;
 use crate::model::schema::Protection;
 use crate::model::secret_text::HIDDEN;
+use crate::model::{Kind, Revision};
 use crate::observe::within_patience;
 
 /// The exit status of a `diff` or an `ingress check` that found differences.

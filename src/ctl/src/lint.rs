@@ -44,11 +44,11 @@ pub(super) async fn run(client: &Client, output: Output) -> anyhow::Result<ExitC
 pub fn lint_files(
     paths: &[PathBuf],
     output: Output,
-    lint: impl FnOnce(&mut dyn Iterator<Item = Value>) -> Result<Vec<Advice>, Vec<FieldError>>,
+    lint: impl FnOnce(&mut dyn Iterator<Item = Value>) -> Result<AllAdvice, Vec<FieldError>>,
 ) -> anyhow::Result<ExitCode> {
     let mut all = AllAdvice::default();
     validate_files(paths, Vec::new(), false, |resources| {
-        all.items = lint(resources)?;
+        all = lint(resources)?;
         Ok(Vec::new())
     })?;
     show(&all, output)
@@ -63,6 +63,11 @@ fn show(all: &AllAdvice, output: Output) -> anyhow::Result<ExitCode> {
                 printable(&advice.to_string())
             ));
         }
+        let notes = all
+            .findings
+            .iter()
+            .filter(|finding| finding.level != "advice");
+        notes.map(super::findings::line).for_each(out);
         if all.items.is_empty() {
             out("no advice");
         }

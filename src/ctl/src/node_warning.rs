@@ -40,7 +40,14 @@ impl NodeWarning<'_> {
 
 /// Returns `response` with each warning passed through `reword`.
 pub(super) fn reworded(mut response: WriteResult, reword: impl Fn(&str) -> String) -> WriteResult {
-    for warning in &mut response.warnings {
+    let texts = response
+        .findings
+        .iter_mut()
+        .map(|finding| &mut finding.text);
+    for warning in texts
+        .chain(&mut response.warnings)
+        .chain(&mut response.risks)
+    {
         *warning = reword(warning);
     }
     response

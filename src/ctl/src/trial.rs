@@ -15,7 +15,7 @@ use super::print::{
     BAD, GOOD, columns, note, or_dash, out, print_or_parse, styled, table, warning,
 };
 use crate::api::{Trial, TrialGroup, Trials, WriteResult};
-use crate::impact::print_findings;
+use crate::findings::print_findings;
 use crate::model::spec::format_duration;
 use crate::model::trial::percentage;
 

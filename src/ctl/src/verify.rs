@@ -8,7 +8,9 @@ use reqwest::Method;
 
 use super::arguments::Verification;
 use super::client::{CallError, Client};
+use super::findings::may_lose_guard;
 use super::impact::TooHarmful;
+use super::older_nodes;
 use super::overview::printable;
 use super::print::{BAD, WARN, note, out, styled};
 use super::prompt::is_redirected;
@@ -159,15 +161,13 @@ async fn undo(client: &Client, revision: Revision) -> anyhow::Result<String> {
     let preview = client
         .write(Method::POST, "/v1/rollback?dryRun=true", &body)
         .await?;
-    let unchecked = preview
-        .warnings
-        .iter()
-        .chain(&preview.notes)
-        .filter(|text| text.contains("not checked"));
-    if let Some(loss) = preview.lost_guards.iter().chain(unchecked).next() {
+    if let Some(loss) = older_nodes::findings(&preview)
+        .into_iter()
+        .find(may_lose_guard)
+    {
         bail!(
             "{}; if you accept that, run `raftgate undo {revision}`",
-            printable(loss)
+            printable(&loss.text)
         );
     }
     let undone = client.write(Method::POST, "/v1/rollback", &body).await?;

@@ -119,12 +119,13 @@ pub(super) const SILENT_EPHEMERAL: &str = "no response, but the node is ephemera
 pub(super) const SILENT: &str = "no response";
 
 impl MemberLive {
-/// Returns true if the wait has ended because the member does not respond.
-#[doc(hidden)]
-pub fn is_silent(&self) -> bool {
-self.reason.as_ref().is_some_and(|reason| reason.starts_with(SILENT))
-}
-
+    /// Returns true if the wait has ended because the member does not respond.
+    #[doc(hidden)]
+    pub fn is_silent(&self) -> bool {
+        self.reason
+            .as_ref()
+            .is_some_and(|reason| reason.starts_with(SILENT))
+    }
 
     /// Returns true if the member is live, or is a silent ephemeral node, which no wait depends on.
     pub fn is_settled(&self) -> bool {

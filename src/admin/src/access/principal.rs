@@ -1,15 +1,15 @@
 //! An authenticated client, and the calls and resources that it may use.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
-use regex::{Captures, Regex};
 
 use super::nodes::ClientNode;
 use crate::api::openapi::Right;
+use crate::checks::{Fact, Finding, Rendered};
 use crate::model::access::{ANONYMOUS, Credential, Role, Scope, ScopeLimits};
-use crate::model::secret_text::HIDDEN;
+use crate::model::spelling::suggestion;
 use crate::model::{Digest, Kind, Name, Revision, Selection, State, Timestamp};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::Detail;
@@ -194,31 +194,41 @@ impl Principal {
         }
     }
 
-    /// Removes the names of other teams' resources from a message, including from its suggestions.
-    /// The result does not depend on whether those resources exist.
-    pub(crate) fn censor(&self, message: &str) -> String {
-        static NAMED: LazyLock<Regex> = LazyLock::new(|| {
-            let kinds = Kind::ALL.map(Kind::as_str).join("|");
-            let pattern =
-                format!(r#"(?:; did you mean|\b(?<kind>(?i:{kinds}))) "(?<name>[^"]*)"\??"#);
-            Regex::new(&pattern).expect("a valid pattern")
-        });
-        let Some(scope) = &self.scope else {
-            return message.to_owned();
-        };
-        let censored = NAMED.replace_all(message, |found: &Captures<'_>| {
-            let name = &found["name"];
-            let word = found.name("kind").map(|word| word.as_str());
-            let kind = word.and_then(Kind::from_typed);
-            match word {
-                _ if scope.owns(name) || kind.is_some_and(|kind| scope.knows(kind, name)) => {
-                    found[0].to_owned()
-                }
-                Some(word) => format!("{word} {HIDDEN}"),
-                None => String::new(),
-            }
-        });
-        censored.into_owned()
+    /// Returns true if the client may see the findings about `KIND/NAME`, or about no resource.
+    pub(crate) fn sees_resource(&self, resource: Option<&str>) -> bool {
+        match resource.and_then(|resource| resource.split_once('/')) {
+            Some(("Certificate", name)) => self.sees_certificate(name),
+            Some((_, name)) => self.sees(name),
+            None => true,
+        }
+    }
+
+    /// Returns true if the client may learn that a resource exists.
+    pub(crate) fn knows(&self, kind: Kind, name: &str) -> bool {
+        self.scope
+            .as_ref()
+            .is_none_or(|scope| scope.knows(kind, name))
+            || (kind == Kind::Certificate && self.sees_certificate(name))
+    }
+
+    /// Describes a finding without the resources of other teams.
+    pub(crate) fn render(&self, finding: &Finding) -> Rendered {
+        finding.render(&|kind, name| self.knows(kind, name))
+    }
+
+    /// Works like [`Principal::render`] for a phrase.
+    pub(crate) fn tell(&self, fact: &Fact) -> String {
+        fact.render("", &|kind, name| self.knows(kind, name))
+    }
+
+    /// Returns a "did you mean" hint with one of the client's own resources.
+    pub(crate) fn suggest(&self, name: &Name, kind: Kind, state: &State) -> String {
+        let visible = self.visible(Selection::default());
+        let own = visible.resources_after(state, kind, None);
+        suggestion(
+            name.as_str(),
+            own.map(|resource| resource.key.name.as_str()),
+        )
     }
 }
 

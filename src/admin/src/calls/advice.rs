@@ -4,9 +4,9 @@ use http::Method;
 
 use super::entry::{Entry, Group};
 use super::parameters::NAME;
-use crate::advice::calls;
 use crate::api;
 use crate::api::openapi::Right;
+use crate::handlers::advice as calls;
 
 pub(super) fn entries() -> Vec<Entry> {
     let group = Group {

@@ -18,7 +18,6 @@ mod usage;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use axum::handler::Handler;
 use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use http::header;

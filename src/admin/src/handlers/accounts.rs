@@ -26,10 +26,10 @@ use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::protocol::render::{json_at, now, sorted, time};
 use crate::protocol::target::Segments;
+use crate::write::WriteOptions;
 use crate::write::failure::{Shape, refused};
 use crate::write::proposal::propose;
-use crate::write::{WriteOptions, warnings};
-use crate::{Shared, api};
+use crate::{Shared, api, checks};
 
 type Handled = Result<Response, Problem>;
 
@@ -153,12 +153,17 @@ pub(crate) async fn put(
     let new = AccountDocument::parse(&body).map_err(Problem::invalid)?;
     let document = new.stored().map_err(invalid)?;
     let state = call.read(&shared).await?;
-    let callers = shared.admin.callers.clone();
+    let callers = &shared.admin.callers;
+    let mut warnings = checks::accounts::unusable(
+        &new,
+        callers.oidc_keys().is_some(),
+        callers.certificates_need_account(),
+    );
     let own_name = name.clone();
-    let search = move || Ok(warnings::accounts::of(&own_name, &new, &state, &callers));
-    let warnings = offload(usize::MAX, search).await?;
+    let search = move || Ok(checks::accounts::of(&own_name, &new, &state));
+    warnings.append(offload(usize::MAX, search).await?);
     write.options.check_warnings(&warnings)?;
-    write.warnings = warnings.lines();
+    write.warnings = warnings.list().collect();
     let change = AccessChange::Put {
         document,
         expected: write.expected.take(),
@@ -178,7 +183,7 @@ pub(crate) async fn delete(
     let state = shared.admin.cluster.state();
     write
         .warnings
-        .extend(warnings::accounts::of_deletion(&name, &state));
+        .extend(checks::accounts::of_deletion(&name, &state));
     write.commit(name, AccessChange::Delete).await
 }
 
@@ -228,7 +233,7 @@ struct Write<'a> {
     options: WriteOptions,
     /// The version in the request's precondition, until the change takes it.
     expected: Option<u64>,
-    warnings: Vec<String>,
+    warnings: Vec<checks::Finding>,
 }
 
 impl<'a> Write<'a> {
@@ -297,7 +302,7 @@ impl<'a> Write<'a> {
         let state = self.shared.admin.cluster.read(self.call.deadline).await;
         let body = api::AccessResult {
             changed,
-            warnings: self.warnings,
+            warnings: self.warnings.iter().map(checks::Finding::text).collect(),
             account: state
                 .ok()
                 .and_then(|it| it.access().get(&name).map(account)),

@@ -5,7 +5,7 @@
 //! therefore grows by only a 16-byte hash and a flag per resource. The hashes are used to detect
 //! duplicate resources and resources that are missing from the document.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::io::{self, Read};
 use std::sync::Arc;
 
@@ -16,8 +16,9 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::admission::{Sealer, at};
+use crate::checks::risks::{self, Present};
+use crate::checks::{Effect, Findings, Written};
 use crate::documents::{self, Form, ReadError, ResourceLocation, Sink};
-use crate::listeners::Listener;
 use crate::model::access::Scope;
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::managed::is_controlled;
@@ -26,14 +27,13 @@ use crate::model::{Digest, Operation, ResourceKey, Selection, State};
 use crate::protocol::document::Format;
 use crate::protocol::fields::{Fields, type_of};
 use crate::protocol::problem::{ERRORS_MAX, Problem};
+use crate::protocol::render::now;
 use crate::protocol::yaml::LIMITS;
 use crate::table::Live;
-use crate::write::content::{Draft, is_referred_to};
+use crate::table::witness::FileListener;
+use crate::write::content::{Draft, check_patterns, is_referred_to};
 use crate::write::scoped::check_replaced;
 use crate::write::secret_use::{SecretUse, of_item};
-use crate::write::warnings::Warnings;
-use crate::write::warnings::findings::Findings;
-use crate::write::warnings::risks::{self, Present};
 
 /// How often, in resources read, to discard findings that can no longer produce a warning.
 const SETTLE_INTERVAL: usize = 1024;
@@ -47,7 +47,7 @@ pub(crate) struct Reading {
     /// The wait for a sealing key, until the first secret has needed it.
     pub(crate) first_key: Option<BoxFuture<'static, ()>>,
     /// This node's listeners.
-    pub(crate) listeners: Arc<[Listener]>,
+    pub(crate) listeners: Vec<FileListener>,
     /// The resources that the configuration may list.
     pub(crate) requested: Selection,
     /// The resources to delete unless the configuration lists them.
@@ -72,14 +72,12 @@ pub(crate) struct DesiredConfig {
     pub(crate) pending: Batch,
     /// The number of operations after `pending` that a dry run omits.
     pub(crate) omitted: usize,
-    /// The facts collected from the documents, used for warnings and limit checks.
-    pub(crate) findings: Findings,
-    /// The resources that will be deleted and that other resources may refer to.
-    pub(crate) gone: BTreeSet<ResourceKey>,
-    /// The resources that will be deleted, or `None` if only the listed resources remain.
-    pub(crate) removed: Option<Vec<ResourceKey>>,
+    /// The parsed documents.
+    pub(crate) written: Written,
+    /// The effect, without the operations on numerous kinds.
+    pub(crate) effect: Effect,
     /// The warnings about pruned and replaced resources.
-    pub(crate) warnings: Warnings,
+    pub(crate) warnings: Findings,
 }
 
 impl DesiredConfig {
@@ -251,10 +249,13 @@ impl Reading {
             named: ListedResources::default(),
             pending: Batch::default(),
             omitted: 0,
-            findings: Findings::default(),
-            gone: BTreeSet::new(),
-            removed: (!self.pruned.as_ref().is_some_and(Selection::is_all)).then(Vec::new),
-            warnings: Warnings::default(),
+            written: Written::default(),
+            effect: Effect {
+                is_partial: true,
+                removed: (!self.pruned.as_ref().is_some_and(Selection::is_all)).then(Vec::new),
+                ..Effect::default()
+            },
+            warnings: Findings::default(),
         };
         let sealer = Sealer::new(self.live.keyring(), self.base.clone());
         let mut reader = Reader {
@@ -305,7 +306,7 @@ impl Sink for Reader {
             let present = (!self.wanted.is_pruning()).then_some(&self.wanted.base);
             self.draft
                 .content()
-                .findings
+                .written
                 .settle(present, &self.reading.listeners);
         }
         let operations = std::mem::take(&mut self.draft.content().operations);
@@ -393,6 +394,9 @@ impl Reader {
             checked.map_err(|problem| Halt::Forbidden(Box::new(problem)))?;
         }
         self.wanted.named.change(key);
+        if !Written::is_numerous(key.kind) {
+            self.wanted.effect.operations.push(operation.clone());
+        }
         if risks::is_relevant(key) {
             self.risky.push(operation.clone());
         }
@@ -437,17 +441,17 @@ impl Reader {
         if !self.wanted.is_pruning() {
             self.wanted
                 .warnings
-                .append(risks::of_consumers(&self.wanted.base, &self.risky));
+                .add(risks::of_consumers(&self.wanted.base, &self.risky, now()));
         }
         if let Some(pruned) = self.wanted.pruned.clone()
             && let Err(halt) = self.prune(&pruned)
         {
             return Err(self.halted(halt));
         }
-        let findings = std::mem::take(&mut self.draft.content().findings);
-        findings.check_patterns(&self.reading.live.load(), self.replaced_patterns)?;
+        let written = std::mem::take(&mut self.draft.content().written);
+        check_patterns(&written, &self.reading.live.load(), self.replaced_patterns)?;
         Ok(DesiredConfig {
-            findings,
+            written,
             ..self.wanted
         })
     }
@@ -466,9 +470,9 @@ impl Reader {
             }
             deleted += 1;
             if is_referred_to(key.kind) {
-                self.wanted.gone.insert(key.clone());
+                self.wanted.effect.gone.insert(key.clone());
             }
-            if let Some(removed) = &mut self.wanted.removed {
+            if let Some(removed) = &mut self.wanted.effect.removed {
                 removed.push(key.clone());
             }
             self.queue(Operation::Delete { key: key.clone() })?;
@@ -476,16 +480,17 @@ impl Reader {
         let wanted = &self.wanted;
         let present = Present {
             state: &base,
-            table: &self.reading.live.load(),
-            listeners: &self.reading.listeners,
+            table: self.reading.live.load(),
+            listeners: self.reading.listeners.clone(),
+            now: now(),
         };
         let mut warnings = present.risks(&self.risky, |key| wanted.changes(key));
-        warnings.append(risks::of_prune(deleted, total));
+        warnings.extend(risks::of_prune(deleted, total));
         if !pruned.is_all() {
             // The listed resources get their own warnings.
-            warnings.add(present.dangling(wanted.gone.clone(), |key| wanted.names(key)));
+            warnings.extend(present.dangling(wanted.effect.gone.clone(), |key| wanted.names(key)));
         }
-        self.wanted.warnings = warnings;
+        self.wanted.warnings.add(warnings);
         Ok(())
     }
 

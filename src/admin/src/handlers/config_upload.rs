@@ -35,22 +35,21 @@ use uuid::Uuid;
 
 use super::config_reader::{Batch, BodyReader, DesiredConfig, Reading};
 use super::step_deadlines::StepDeadlines;
+use crate::checks::{Findings, codes};
 use crate::model::{
-    Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal,
-    Revision, Selection, State, Transaction, UploadId,
+    Activation, Chunk, CommandBody, IdempotencyKey, Kind, Operation, Outcome, Precondition,
+    Refusal, Revision, Selection, State, Transaction, UploadId,
 };
 use crate::protocol::body::discard;
 use crate::protocol::call::Call;
 use crate::protocol::document::Format;
 use crate::protocol::headers::{body_format, state_condition};
 use crate::protocol::problem::Problem;
+use crate::write::checking::{self, conflicts_since, examine};
 use crate::write::failure::{Shape, refused};
 use crate::write::proposal::{attempt_key, propose, result_of};
-use crate::write::scoped::unchanged;
+use crate::write::scoped::{check_routes, unchanged};
 use crate::write::secret_use::first_key;
-use crate::write::warnings::examine;
-use crate::write::warnings::risks::Present;
-use crate::write::warnings::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::write::write_result::{WriteResult, deleted};
 use crate::write::{WriteOptions, await_live, dry_run};
 use crate::{Shared, trials};
@@ -88,7 +87,7 @@ pub(crate) async fn put(
     let mut upload = Upload::new(&shared, &call);
     let (batches, received) = mpsc::channel(1);
     let live = Arc::clone(&shared.admin.live);
-    let listeners = shared.admin.listeners();
+    let listeners = shared.admin.http_listeners();
     let reading = Reading {
         first_key: Some(first_key(&shared, &call)),
         base: base.clone(),
@@ -104,34 +103,37 @@ pub(crate) async fn put(
         read_and_stage(body, format, reading, received, &mut upload, &mut pace).await?;
     let options = options
         .keyed(&parts, body_sha256)?
-        .guarded(&shared, desired.findings.had_plain_secret);
-    let rest = OtherResources {
-        state: base.clone(),
-        gone: std::mem::take(&mut desired.gone),
-        removed: desired.removed.take(),
-    };
-    let write_warnings = WriteWarnings::of(&shared, &desired.findings);
-    if write_warnings.is_some() {
+        .guarded(&shared, desired.written.had_plain_secret);
+    let mut all_warnings = std::mem::take(&mut desired.warnings);
+    let written = std::mem::take(&mut desired.written);
+    // The conflicts of so many routes are read from the table afterwards.
+    let before = Some(shared.admin.live.load()).filter(|table| {
+        written.is_large() && (written.has(Kind::GrpcRoute) || table.has_contest())
+    });
+    if before.is_some() {
         call.principal.check_unscoped(
             "write more than 10,000 routes at a time in a cluster with GRPCRoutes",
         )?;
+        all_warnings.add(
+            options
+                .strict
+                .then(codes::conflicts_unchecked)
+                .or(options.dry_run.then(codes::conflicts_pending)),
+        );
     }
-    let findings = std::mem::take(&mut desired.findings);
-    let mut all_warnings = warnings(&shared, &call, findings, rest).await?;
-    all_warnings.append(std::mem::take(&mut desired.warnings));
-    if options.strict && write_warnings.is_some() {
-        let warning = "conflicts between Routes and GRPCRoutes cannot be checked before a write of more than 10,000 routes: \
-                       write fewer at a time, or without strict";
-        all_warnings.add([warning.to_owned()]);
+    let mut effect = std::mem::take(&mut desired.effect);
+    if upload.chunk_count == 0 && desired.omitted == 0 {
+        effect.operations = desired.pending.operations().to_vec();
+        effect.is_partial = false;
     }
-    let is_whole = upload.chunk_count == 0 && desired.omitted == 0;
-    let of_guards = examine(
+    let written = check_routes(
         &shared,
         &call,
-        &base,
-        desired.pending.operations(),
-        is_whole,
-    );
+        written,
+        effect.removed.as_deref().unwrap_or_default(),
+    )
+    .await?;
+    let examined = examine(&shared, &call, base.clone(), written, effect);
     let reverted = trials::reverted::find(&base, |key| desired.keeps(key));
     let write = apply_config(
         &shared,
@@ -143,7 +145,7 @@ pub(crate) async fn put(
         &options,
     );
     let result = options
-        .write_checked(write, of_guards, &mut all_warnings)
+        .write_checked(write, examined, &mut all_warnings)
         .await?;
     let aborted = trials::reverted::abort(
         &shared,
@@ -151,7 +153,7 @@ pub(crate) async fn put(
         reverted,
         options.dry_run,
     );
-    all_warnings.notes.extend(aborted.await?);
+    all_warnings.add(aborted.await?);
     all_warnings.append(std::mem::take(&mut desired.warnings));
     // The results may come from an earlier call with the same idempotency key. Resources deleted by
     // that call appear neither in the document nor among the pending operations.
@@ -159,11 +161,12 @@ pub(crate) async fn put(
     let result = result
         .with_deleted(|key| deleted.contains(key) || !desired.names(key))
         .with_unchanged(desired.unchanged_count());
-    if let Some(write_warnings) = write_warnings {
-        let revision = (!options.dry_run).then_some(result.revision);
+    if let Some(before) = before.filter(|_| !options.dry_run) {
         let deadline = pace.step(Duration::ZERO).deadline;
-        let mut conflict_warnings = write_warnings
-            .warnings(&shared, revision, deadline, move |key| desired.names(key))
+        let mut conflict_warnings =
+            conflicts_since(&shared, before, result.revision, deadline, move |key| {
+                desired.names(key)
+            })
             .await;
         conflict_warnings.append(all_warnings);
         all_warnings = conflict_warnings;
@@ -562,12 +565,9 @@ async fn apply_config(
         let state = pace.call.read(shared).await?;
         let operations = desired.catch_up(&state)?;
         if desired.is_pruning() {
-            let present = Present {
-                state: &state,
-                table: &shared.admin.live.load(),
-                listeners: &shared.admin.listeners(),
-            };
-            let risks = present.risks(&operations, |key| desired.changes(key));
+            let risks =
+                checking::present(shared, &state).risks(&operations, |key| desired.changes(key));
+            let risks = Findings::from_iter(risks);
             options.check_warnings(&risks)?;
             desired.warnings.append(risks);
         }

@@ -2,6 +2,7 @@
 //! paths to these handlers.
 
 pub(super) mod accounts;
+pub(crate) mod advice;
 pub(super) mod backup;
 pub(super) mod certificates;
 pub(super) mod config_document;

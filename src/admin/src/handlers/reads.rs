@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use crate::Shared;
 use crate::api;
+use crate::checks::reason_of;
 use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, Selection, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
@@ -175,7 +176,7 @@ pub(crate) async fn table(
     let with_reason = |key: &ResourceKey, reason: &str| api::NotCompiled {
         kind: key.kind.to_string(),
         name: key.name.to_string(),
-        reason: call.principal.censor(reason),
+        reason: reason.to_owned(),
     };
     let elsewhere = snapshot
         .bound_elsewhere(&listeners)
@@ -185,9 +186,10 @@ pub(crate) async fn table(
                 &format!("listener {listener:?} does not exist on this node"),
             )
         });
-    let waiting = snapshot
-        .waiting()
-        .map(|(route, reason)| with_reason(&route, &reason));
+    let waiting = snapshot.waiting().filter_map(|(route, _)| {
+        let reason = reason_of(&snapshot.conflict_of(&route)?);
+        Some(with_reason(&route, &call.principal.tell(&reason)))
+    });
     let not_compiled = snapshot
         .not_compiled()
         .map(|(key, reason)| with_reason(key, reason))

@@ -17,7 +17,6 @@ use crate::Shared;
 use crate::api::RegistrationResult;
 use crate::model::limits::FAILOVER_LEVEL;
 use crate::model::spec::{canonical, format_duration, parse_registration};
-use crate::model::spelling::suggested_resource;
 use crate::model::{
     CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
     EndpointChanges, EndpointSource, Kind, Name, Outcome, ResourceKey, State as Resources,
@@ -261,9 +260,7 @@ async fn source_of(
         .await
         .map_err(not_read)?;
     let Some(source) = source(&state) else {
-        let suggestion = call
-            .principal
-            .censor(&suggested_resource(&name, Kind::Service, &state));
+        let suggestion = call.principal.suggest(&name, Kind::Service, &state);
         let advice = if suggestion.is_empty() {
             ": create the service first (it does not need any endpoints)"
         } else {

@@ -12,7 +12,6 @@ use crate::admission::may_have_script;
 use crate::protocol::consistency::state_for;
 use crate::protocol::target::Target;
 
-use crate::model::spelling::suggested_resource;
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::document::{Format, read_json};
@@ -38,9 +37,7 @@ pub(crate) async fn get(
     call.principal.check_name(key.kind, key.name.as_str())?;
     let state = state_for(&shared, &call).await?;
     let Some(resource) = state.get(&key) else {
-        let suggestion = call
-            .principal
-            .censor(&suggested_resource(&key.name, key.kind, &state));
+        let suggestion = call.principal.suggest(&key.name, key.kind, &state);
         return Err(
             Problem::not_found(format!("{key} does not exist{suggestion}")).at(state.revision()),
         );

@@ -18,15 +18,15 @@ use super::config_upload::{Basis, Upload};
 use super::rollback_plan::{Plan, Target};
 use super::step_deadlines::StepDeadlines;
 use crate::Shared;
+use crate::checks::{Effect, Finding, Findings, Written};
 use crate::model::limits::{ACCESS_LEVEL, TRANSACTION_OPERATIONS_MAX};
 use crate::model::{Operation, Precondition, ResourceKey, Revision, State, Transaction};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::headers::state_condition;
 use crate::protocol::problem::Problem;
+use crate::write::checking::{examine, present};
 use crate::write::failure::Shape;
-use crate::write::warnings::risks::Present;
-use crate::write::warnings::{Warnings, examine};
 use crate::write::write_result::WriteResult;
 use crate::write::{WriteOptions, dry_run};
 
@@ -63,7 +63,7 @@ async fn roll_back(
     target: &Target,
     expected: Option<Revision>,
     options: &WriteOptions,
-) -> Result<(WriteResult, Warnings), Problem> {
+) -> Result<(WriteResult, Findings), Problem> {
     let mut pace = StepDeadlines::new(call);
     let mut searched = None;
     for attempt in 0_u64.. {
@@ -75,8 +75,17 @@ async fn roll_back(
             dangling,
         } = planned.map_err(|problem| problem.at(state.revision()))?;
         searched = dangling;
-        let is_whole = operations.len() <= TRANSACTION_OPERATIONS_MAX;
-        warnings.append(examine(shared, call, &state, &operations, is_whole).await);
+        let is_partial = operations.len() > TRANSACTION_OPERATIONS_MAX;
+        let effect = Effect {
+            operations: if is_partial {
+                Vec::new()
+            } else {
+                operations.clone()
+            },
+            is_partial,
+            ..Effect::default()
+        };
+        warnings.append(examine(shared, call, state.clone(), Written::default(), effect).await);
         options.check_warnings(&warnings)?;
         if options.dry_run {
             return Ok((
@@ -126,23 +135,19 @@ async fn roll_back(
 }
 
 async fn plan(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     call: &Call,
     target: Target,
     state: State,
-    dangling: Option<Vec<String>>,
+    dangling: Option<Vec<Finding>>,
 ) -> Result<Plan, Problem> {
-    let table = shared.admin.live.load();
+    let shared = Arc::clone(shared);
     let keyring = shared.admin.live.keyring();
-    let listeners = shared.admin.listeners();
+
     let node = shared.admin.node_listeners();
     let client = Arc::clone(&call.principal);
     offload(usize::MAX, move || {
-        let present = Present {
-            state: &state,
-            table: &table,
-            listeners: &listeners,
-        };
+        let present = present(&shared, &state);
         target.plan(&present, &node, &client, &keyring, dangling)
     })
     .await

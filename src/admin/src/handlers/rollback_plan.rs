@@ -18,6 +18,8 @@ use super::revisions::{check_present, kept_entry, no_longer_kept};
 use crate::access::Principal;
 use crate::admission::at;
 use crate::api::{self, field_names};
+use crate::checks::risks::Present;
+use crate::checks::{Fact, Finding, Findings, codes};
 use crate::model::access::Scope;
 use crate::model::limits::{RESTORE_LEVEL, TRANSACTION_OPERATIONS_MAX};
 use crate::model::managed::{Control, ManagedBy};
@@ -32,8 +34,6 @@ use crate::table::{NodeListeners, RouteOutline};
 use crate::write::claims::Claims;
 use crate::write::content::gone;
 use crate::write::scoped::{check_displaced, check_replaced};
-use crate::write::warnings::Warnings;
-use crate::write::warnings::risks::Present;
 
 /// The maximum number of resources named in a message.
 const NAMES_MAX: usize = 5;
@@ -53,9 +53,9 @@ pub(super) enum Target {
 pub(super) struct Plan {
     /// The operations, sorted by kind and name.
     pub(super) operations: Vec<Operation>,
-    pub(super) warnings: Warnings,
+    pub(super) warnings: Findings,
     /// The warnings about references to deleted resources, which may take long to find.
-    pub(super) dangling: Option<Vec<String>>,
+    pub(super) dangling: Option<Vec<Finding>>,
 }
 
 impl Target {
@@ -96,7 +96,7 @@ impl Target {
         node: &NodeListeners,
         client: &Principal,
         keyring: &Keyring,
-        mut dangling: Option<Vec<String>>,
+        mut dangling: Option<Vec<Finding>>,
     ) -> Result<Plan, Problem> {
         let state = present.state;
         let mut changes = match self {
@@ -119,9 +119,8 @@ impl Target {
         }
         for Change { key, before, .. } in &mut changes {
             if let Some(before) = before {
-                before.spec = resealed(keyring, state, key, &before.spec).map_err(|error| {
-Problem::conflict(format!("a secret of {key} would be unusable: {error}; or apply that version with its secret"))
-})?;
+                before.spec = resealed(keyring, state, key, &before.spec)
+                    .map_err(|error| unusable_secret(key, error))?;
             }
         }
         let has_level = state.feature_level() >= RESTORE_LEVEL;
@@ -154,15 +153,20 @@ Problem::conflict(format!("a secret of {key} would be unusable: {error}; or appl
             let found = operations.binary_search_by(|operation| operation.key().cmp(key));
             found.is_ok()
         };
-        let mut warnings = present.risks(&operations, is_changed);
+        let mut warnings = Findings::from_iter(present.risks(&operations, is_changed));
         if !matches!(self, Target::All(_)) {
             let search = || present.dangling(gone(&operations), is_changed);
             warnings.add(dangling.get_or_insert_with(search).clone());
         }
-        warnings.add((!younger.is_empty()).then(|| not_restored(&younger, state.feature_level())));
-        warnings.add((!skipped.is_empty()).then(|| {
-            format!("resources from Kubernetes were skipped: {}; change their objects, or set `paused: true` in their Discovery", names(&skipped))
+        warnings.add((!younger.is_empty()).then(|| {
+            codes::age_not_restored(
+                state.feature_level(),
+                Fact::some_of(&younger),
+                RESTORE_LEVEL,
+            )
         }));
+        warnings
+            .add((!skipped.is_empty()).then(|| codes::managed_skipped(Fact::some_of(&skipped))));
         Ok(Plan {
             operations,
             warnings,
@@ -287,7 +291,7 @@ fn check_scope(
 ) -> Result<(), Problem> {
     let claims = Claims {
         scope,
-        table: present.table,
+        table: &present.table,
         node,
     };
     let mut routes = Vec::new();
@@ -304,7 +308,7 @@ fn check_scope(
             None => removed.push(key.clone()),
         }
     }
-    check_displaced(scope, present.table, &routes, &removed)
+    check_displaced(scope, &present.table, &routes, &removed)
 }
 
 fn names(keys: &[ResourceKey]) -> String {
@@ -313,12 +317,8 @@ fn names(keys: &[ResourceKey]) -> String {
     named.chain(more).join(", ")
 }
 
-fn not_restored(younger: &[ResourceKey], level: u32) -> String {
-    format!(
-        "createdRevision is not restored, because the cluster is at feature level {level}: {}; \
-         if several routes match a request equally, the oldest one wins, which may not be the \
-         same route as before. Raise the level (raftgate cluster raise-feature-level \
-         {RESTORE_LEVEL}) and roll back again",
-        names(younger)
-    )
+fn unusable_secret(key: &ResourceKey, error: impl std::fmt::Display) -> Problem {
+    Problem::conflict(format!(
+        "a secret of {key} would be unusable: {error}; or apply that version with its secret"
+    ))
 }

@@ -10,6 +10,7 @@ use itertools::Itertools as _;
 
 use super::policy_summary::sections;
 use crate::access::Principal;
+use crate::checks::reason_of;
 use crate::listeners::Listener;
 use crate::model::secret_text::HIDDEN;
 use crate::model::spec::{BackendRef, Filter, RouteMatch, format_duration};
@@ -37,7 +38,8 @@ pub(crate) async fn get(
     };
     let key = ResourceKey::new(kind, Name::in_effect(&name).map_err(|_| not_found())?);
     let not_compiled = table.reason_not_compiled(&key).map(str::to_owned);
-    let not_served = not_compiled.or_else(|| table.reason_waiting(&key));
+    let not_served =
+        not_compiled.or_else(|| Some(call.principal.tell(&reason_of(&table.conflict_of(&key)?))));
     let rules = table.rules_of(&key);
     let rules = (rules.or(not_served.as_ref().map(|_| &[][..]))).ok_or_else(not_found)?;
     let listeners = shared.admin.listeners();
@@ -47,7 +49,7 @@ pub(crate) async fn get(
         hostnames: hostnames.map(str::to_owned).collect(),
         listeners: view.listeners.iter().copied().map(listener).collect(),
         rules: rules.iter().map(|rule| view.rule(rule)).collect(),
-        not_served: not_served.map(|reason| call.principal.censor(&reason)),
+        not_served,
     };
     Ok(json_at(StatusCode::OK, table.revision, &body))
 }

@@ -8,14 +8,12 @@ use tokio::sync::Mutex;
 
 use crate::Shared;
 use crate::access::Principal;
-use crate::api::Alert;
+use crate::checks::guards::describe;
 use crate::checks::judge::dismissals::is_wholly_dismissed;
-use crate::handlers::overview::problems::Rule;
-use crate::listeners::Listener;
-use crate::model::access::Scope;
+use crate::checks::{Finding, codes};
 use crate::model::{Kind, Name, State};
 use crate::protocol::render::{now, time};
-use crate::table::witness::{FileListener, Finding};
+use crate::table::witness::{self, FileListener};
 
 /// The delay after a new table, so that a burst of writes is examined once.
 const DELAY: Duration = Duration::from_secs(1);
@@ -31,38 +29,22 @@ const NOTICES_MAX: usize = 20;
 /// Returns the listeners of this node's file.
 pub(crate) fn listeners(shared: &Shared) -> Vec<FileListener> {
     let table = shared.admin.live.load();
-    let is_resource = |listener: &Listener| {
+    let is_resource = |listener: &FileListener| {
         listener.open.role.port.is_some()
-            || Name::in_effect(&listener.name)
+            || Name::in_effect(listener.open.name())
                 .is_ok_and(|name| table.listener_resources().contains_key(&name))
     };
-    let all = shared.admin.listeners();
-    let of_file = all.iter().filter(|listener| !is_resource(listener));
-    of_file
-        .map(|listener| FileListener {
-            open: listener.open.clone(),
-            is_secured: listener.tls,
-            redirects: listener.redirect_to_https.is_some(),
-        })
-        .collect()
-}
-
-/// Describes a finding for a client with this scope.
-pub(crate) fn describe(finding: &Finding, scope: Option<&Scope>) -> String {
-    finding.describe(&|kind, name| {
-        scope
-            .is_none_or(|scope| scope.knows(kind, name))
-            .then(|| format!("{kind} \"{name}\""))
-    })
+    let all = shared.admin.http_listeners().into_iter();
+    all.filter(|listener| !is_resource(listener)).collect()
 }
 
 /// Returns the holes and the recent losses that are not dismissed. A new hole is a loss too, and is
 /// reported once.
 fn reported<'a>(
-    all: impl Iterator<Item = &'a Finding>,
+    all: impl Iterator<Item = &'a witness::Finding>,
     state: &State,
-) -> impl Iterator<Item = &'a Finding> {
-    let is_recent = |finding: &Finding| {
+) -> impl Iterator<Item = &'a witness::Finding> {
+    let is_recent = |finding: &witness::Finding| {
         state
             .history_at(finding.revision)
             .is_some_and(|entry| entry.at.plus_millis(LOSS_MILLIS) > now())
@@ -82,7 +64,7 @@ fn reported<'a>(
 }
 
 /// Returns the losses that this node has found, for the other members.
-pub(crate) fn losses(shared: &Shared) -> Vec<Finding> {
+pub(crate) fn losses(shared: &Shared) -> Vec<witness::Finding> {
     let state = shared.admin.cluster.state();
     let findings = shared.admin.live.guard_findings();
     let losses = reported(findings.all.iter(), &state).filter(|finding| finding.class.is_loss());
@@ -122,14 +104,6 @@ async fn ends_in_time(turn: &Arc<Mutex<()>>, work: impl FnOnce() + Send + 'stati
     matches!(tokio::time::timeout(WAIT_MAX, check).await, Ok(Ok(())))
 }
 
-/// Returns the notice that [`notices`] describes an earlier table.
-pub(crate) fn unfinished() -> Alert {
-    Rule::GuardSkipped.notice(
-        "The guards of the latest changes are still being checked",
-        "Run `raftgate status` again in a minute.",
-    )
-}
-
 /// Examines each new table until the admin API stops.
 pub(crate) async fn run(shared: Weak<Shared>) {
     let Some(mut published) = shared.upgrade().map(|shared| shared.admin.live.published()) else {
@@ -154,16 +128,16 @@ pub(crate) async fn run(shared: Weak<Shared>) {
 /// Returns the notices that a client may see. `of_members` has the losses that other nodes remember.
 pub(crate) fn notices<'a>(
     shared: &Shared,
-    of_members: impl Iterator<Item = &'a Finding>,
+    of_members: impl Iterator<Item = &'a witness::Finding>,
     state: &State,
     client: &Principal,
-) -> Vec<Alert> {
+) -> Vec<Finding> {
     let own = shared.admin.live.guard_findings();
     let earlier = of_members
         .filter(|finding| finding.revision <= own.since)
         .cloned()
         .collect_vec();
-    let is_visible = |finding: &Finding| {
+    let is_visible = |finding: &witness::Finding| {
         finding
             .resources()
             .any(|key| client.sees(key.name.as_str()))
@@ -184,52 +158,41 @@ pub(crate) fn notices<'a>(
             .map(|finding| notice(finding, state, client)),
     );
     if let more @ 1.. = all.count() {
-        notices.push(Rule::GuardSkipped.notice(
-            format!("{more} more rules skip a guard"),
-            "They are shown once the others are fixed or dismissed.",
-        ));
+        notices.push(codes::more_guards_skipped(more));
     }
     if own.is_incomplete {
-        notices.push(Rule::GuardSkipped.notice("Some guards were not checked", "Too many rules overlap. A policy with `appliesTo` guards its paths whichever rule wins."));
+        notices.push(codes::too_many_overlaps());
     }
     notices
 }
 
-fn notice(finding: &Finding, state: &State, client: &Principal) -> Alert {
-    let scope = client.scope.as_deref();
+fn notice(finding: &witness::Finding, state: &State, client: &Principal) -> Finding {
     let revision = finding.dismissal(state);
-    let is_known = scope.is_none_or(|scope| scope.knows(Kind::Policy, finding.policy.as_str()));
-    let policy = if is_known {
-        format!("Policy {}", finding.policy)
-    } else {
-        "a policy".to_owned()
-    };
+
     let entry = state
         .history_at(revision)
         .filter(|_| finding.class.is_loss());
-    let text = match entry {
-        Some(_) => format!("Since revision {revision}, requests have lost a guard of {policy}"),
-        None => format!("Requests can get around {policy}"),
+    let code = if entry.is_some() {
+        codes::guard_was_lost
+    } else {
+        codes::guard_skipped
     };
-    let detail = format!(
-        "{}. If this is intended, run `raftgate dismiss {revision}`.",
-        describe(finding, scope)
-    );
-    let alert = Alert {
+    let own = finding
+        .resources()
+        .find(|key| client.sees(key.name.as_str()));
+    Finding {
+        resource: own.map(|key| format!("{}/{}", key.kind, key.name)),
         since: entry.map(|entry| time(entry.at)),
         // The controller would revert an undo.
         revision: entry
             .filter(|entry| !entry.actor.starts_with("kubernetes:"))
             .map(|entry| entry.revision),
         dismissal: Some(revision),
-        ..Rule::GuardSkipped.notice(text, detail)
-    };
-    match finding
-        .resources()
-        .find(|key| client.sees(key.name.as_str()))
-    {
-        Some(key) => alert.about(key.kind, key.name.as_str()),
-        None => alert,
+        ..code(
+            revision,
+            (Kind::Policy, &finding.policy),
+            client.render(&describe(finding)).text,
+        )
     }
 }
 

@@ -276,9 +276,27 @@ fn summary(assessment: &Assessment, client: &Principal) -> api::Impact {
         .iter()
         .filter(|group| group.class().0 == 1)
         .collect_vec();
-    let of_guards = unguarded
+    let by_policy = unguarded
         .iter()
-        .map(|group| format!("{} {}", subject(&group.lines), group.text));
+        .into_group_map_by(|group| group.lines[0].effect.cause());
+    let of_guards = by_policy
+        .into_values()
+        .sorted_by_key(|groups| &groups[0].text)
+        .map(|groups| {
+            let lines = groups
+                .iter()
+                .flat_map(|group| group.lines.clone())
+                .collect_vec();
+            let more = (groups.len() > 1).then(|| format!(" and {} more", groups.len() - 1));
+            format!(
+                "{} {}{}",
+                subject(&lines),
+                groups[0].text,
+                more.unwrap_or_default()
+            )
+        })
+        .collect_vec();
+    let guard_risks = of_guards.len().min(RISKS_MAX);
     // A lost guard must not be among the omitted findings.
     risks.splice(..0, of_guards);
     let omitted = risks.len().saturating_sub(RISKS_MAX);
@@ -310,6 +328,7 @@ fn summary(assessment: &Assessment, client: &Principal) -> api::Impact {
         harm_share: share(harmed),
         expected_share: share(sum(&all(&is_certain))),
         loses_guard: !unguarded.is_empty(),
+        guard_risks,
         risks,
         ..api::Impact::default()
     }

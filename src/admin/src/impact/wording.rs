@@ -65,11 +65,7 @@ fn is_stream(line: &Line) -> bool {
 
 /// Names a resource, unless it is outside the client's scope.
 pub(crate) fn named(kind: Kind, name: &str, client: &Principal) -> String {
-    match client
-        .scope
-        .as_ref()
-        .is_none_or(|scope| scope.knows(kind, name))
-    {
+    match client.knows(kind, name) {
         true => format!("{kind} {name}"),
         false => format!("a {kind} outside your scope"),
     }

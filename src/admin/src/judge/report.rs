@@ -11,15 +11,15 @@ use itertools::Itertools as _;
 use super::Hearing;
 use crate::Shared;
 use crate::access::Principal;
-use crate::api::{self, Alert};
+use crate::api::{self};
 use crate::checks::judge::evidence::{Coverage, Evidence};
 use crate::checks::judge::harm::{Harm, SAMPLES_MIN, is_comparable};
 use crate::checks::judge::suspect::{is_managed, undo_risk};
-use crate::handlers::overview::problems::Rule;
+use crate::checks::{Cause, Finding, codes};
 use crate::impact::wording::{named, percent};
 use crate::model::access::Role;
 use crate::model::managed::ManagedBy;
-use crate::model::trial::{Outcome, Sender, Symptom};
+use crate::model::trial::{Class, Outcome, Sender, Symptom};
 use crate::model::{Kind, Revision, State};
 use crate::protocol::call::Call;
 use crate::protocol::consistency::state_for;
@@ -115,9 +115,6 @@ fn detail(harm: &Harm, client: &Principal) -> String {
 
 /// Returns the revision that the client could undo, and the sentences that it should know first.
 pub(crate) fn advice(harm: &Harm, state: &State, client: &Principal) -> (Option<Revision>, String) {
-    if harm.is_over {
-        return (None, "That harm has ended. ".to_owned());
-    }
     if !is_caused_by_own(harm, client) {
         return (None, "The change is outside your scope. ".to_owned());
     }
@@ -156,7 +153,7 @@ pub(super) fn events(harm: &Harm) -> impl Iterator<Item = (ManagedBy, String)> {
 }
 
 /// Returns one notice for each revision that harms requests which the client may see.
-pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<Alert> {
+pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<Finding> {
     let reported = harms
         .iter()
         .filter(|harm| harm.is_reported() && is_visible(harm, client));
@@ -178,8 +175,8 @@ pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<
             } else {
                 "Ask its author.".to_owned()
             };
-            let text = format!("Since revision {revision}, {}", summary(harms[0], client));
-            Alert {
+
+            Finding {
                 nodes: harms
                     .iter()
                     .flat_map(|harm| harm.nodes.clone())
@@ -189,17 +186,32 @@ pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<
                 since: state.history_at(revision).map(|entry| time(entry.at)),
                 revision: undone,
                 dismissal: (is_own && undone.is_none()).then_some(revision),
-                ..Rule::ChangeHarmful.notice(text, format!("{further}{advice}{hint}"))
+                causes: causes(harms),
+                ..codes::change_harmful(
+                    revision,
+                    summary(harms[0], client),
+                    format!("{further}{advice}{hint}"),
+                )
             }
         });
-    let unexplained = others.iter().map(|harm| Alert {
+    let unexplained = others.iter().map(|harm| Finding {
         nodes: harm.nodes.clone(),
-        ..Rule::RouteFailing.notice(
-            summary(harm, client),
-            "They used to succeed, and no revision explains it.",
-        )
+        ..codes::harm_unexplained(summary(harm, client))
     });
     of_revisions.chain(unexplained).collect()
+}
+
+/// Returns the cause that the harms share with a failing route, unless that would hide another symptom.
+fn causes(harms: &[&Harm]) -> Vec<Cause> {
+    let are_failures = harms
+        .iter()
+        .all(|harm| harm.symptom == Symptom::Status(Class::ServerError));
+    Vec::from_iter(
+        harms
+            .first()
+            .filter(|_| are_failures)
+            .map(|harm| Cause::Revision(harm.revision)),
+    )
 }
 
 /// Returns the number of affected requests that have been judged, or else that of connections.

@@ -150,6 +150,8 @@ pub(crate) fn type_of(value: &Value) -> &'static str {
 #[cfg(test)]
 mod tests {
 
+    use serde_json::json;
+
     use super::*;
 
     #[test]

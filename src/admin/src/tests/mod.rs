@@ -260,7 +260,7 @@ async fn waiting_for_live_lists_every_member() {
     assert_eq!((some.status, &some.body["live"]), (200, &json!(false)));
     assert_eq!(
         some.body["members"][1],
-        json!({"id": 2, "revision": 0, "live": false, "reason": "no answer for 1s"})
+        json!({"id": 2, "revision": 0, "live": false, "reason": "no answer for 1s", "silent": false})
     );
 }
 

@@ -189,17 +189,3 @@ async fn a_path_lists_policies_in_the_order_of_their_checks() {
     assert_eq!(rule["policies"][2]["state"], "missing");
     assert_eq!(rule["backends"][0]["exists"], false);
 }
-
-#[test]
-fn every_problem_has_an_alert() {
-    let alerts = raftgate_testing::in_repository("cluster/monitoring/alerts.yml");
-    let alerts = std::fs::read_to_string(alerts).unwrap();
-    let source = include_str!("../handlers/overview/problems.rs");
-    let variants = source.lines().skip_while(|it| !it.ends_with("enum Rule {"));
-    let names: Vec<_> = variants.skip(1).take_while(|line| *line != "}").collect();
-    assert!(names.len() > 10);
-    for name in names {
-        let alert = format!("alert: Raftgate{}\n", name.trim_matches([' ', ',']));
-        assert!(alerts.contains(&alert), "{alert}");
-    }
-}

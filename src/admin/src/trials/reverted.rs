@@ -2,6 +2,7 @@
 
 use super::conclusion::{Decision, conclude};
 use crate::Shared;
+use crate::checks::{Finding, codes};
 use crate::model::trial::{Cause, Running, Verdict};
 use crate::model::{ResourceKey, State, Stored as _};
 use crate::protocol::call::Call;
@@ -29,7 +30,7 @@ pub(crate) async fn abort(
     call: &Call,
     trials: Vec<(Running, ResourceKey)>,
     is_dry_run: bool,
-) -> Result<Vec<String>, Problem> {
+) -> Result<Vec<Finding>, Problem> {
     let mut notes = Vec::new();
     for (running, key) in trials {
         let id = running.record.id;
@@ -57,9 +58,7 @@ pub(crate) async fn abort(
             }
         }
         let tense = if is_dry_run { "would be" } else { "was" };
-        notes.push(format!(
-            "trial {id} {tense} aborted, because this write keeps {key} as it is"
-        ));
+        notes.push(codes::trial_aborted(&key, id.to_string(), tense));
     }
     Ok(notes)
 }

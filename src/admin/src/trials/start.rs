@@ -177,10 +177,7 @@ pub(crate) async fn start(
         .map(|(_, running)| running)
         .find(is_same)
     {
-        let note = format!(
-            "trial {} already tries this change, so no other was started",
-            running.record.id
-        );
+        let note = crate::checks::codes::trial_exists(running.record.id.to_string());
         return Ok(started(of_running(&running.record, None)).with_warnings(vec![note]));
     }
     let mut preconditions = transaction.preconditions;
@@ -240,9 +237,9 @@ fn check_overlap(state: &State, keys: &BTreeSet<&ResourceKey>, call: &Call) -> R
             .filter(|key| keys.contains(key));
         let shared = shared.take(3).join(", ");
         if !shared.is_empty() {
-            return Err(Problem::conflict(call.principal.censor(&format!(
+            return Err(Problem::conflict(format!(
                 "trial {id} already changes {shared}; wait for it, or run `raftgate trial abort {id}`"
-            ))));
+            )));
         }
     }
     of_team.map_or(Ok(()), |id| {

@@ -5,15 +5,19 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::document::document;
-use super::warnings::findings::Findings;
-use crate::admission::{Sealer, at};
+use crate::admission::{Sealer, at, document};
+use crate::checks::Written;
 use crate::model::access::{Scope, ScopeError};
 use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::spec::FieldError;
 use crate::model::{Kind, Operation, ResourceKey};
 use crate::protocol::problem::Problem;
 use crate::table::Snapshot;
+
+/// The maximum number of regular expressions in the table. Each one uses several kilobytes on every
+/// node. The check uses the receiving node's live table, so concurrent writes through different
+/// nodes can exceed the limit.
+pub(crate) const PATTERNS_MAX: usize = 10_000;
 
 /// A builder that validates operations one at a time and collects all errors.
 #[derive(Debug, Default)]
@@ -35,8 +39,8 @@ pub(crate) struct Draft {
 pub(crate) struct Content {
     /// The operations in request order.
     pub(crate) operations: Vec<Operation>,
-    /// The facts collected from the documents, used for warnings and limit checks.
-    pub(crate) findings: Findings,
+    /// The parsed documents.
+    pub(crate) written: Written,
 }
 
 impl Draft {
@@ -101,7 +105,7 @@ impl Draft {
                          {DOCUMENT_BYTES_MAX}"
                     ));
                 }
-                let spec = self.content.findings.add(&key, document, pointer);
+                let spec = self.content.written.add(&key, document, pointer);
                 self.content.operations.push(Operation::Put { key, spec });
             }
         }
@@ -152,8 +156,24 @@ impl Content {
             .iter()
             .map(|operation| table.pattern_count_of(operation.key()))
             .sum();
-        self.findings.check_patterns(table, replaced)
+        check_patterns(&self.written, table, replaced)
     }
+}
+
+/// Rejects a write after which `table` would exceed [`PATTERNS_MAX`]. It removes `replaced` expressions.
+pub(crate) fn check_patterns(
+    written: &Written,
+    table: &Snapshot,
+    replaced: usize,
+) -> Result<(), Problem> {
+    let count = table.pattern_count().saturating_sub(replaced) + written.pattern_count;
+    if written.pattern_count <= replaced || count <= PATTERNS_MAX {
+        return Ok(());
+    }
+    Err(Problem::too_large(format!(
+        "the table would contain {count} regular expressions, but the limit is \
+         {PATTERNS_MAX}; PathPrefix and PathTemplate matches do not count toward the limit"
+    )))
 }
 
 /// Returns the resources that `operations` delete and that other resources can refer to.
@@ -194,9 +214,8 @@ mod tests {
     use bytes::Bytes;
     use serde_json::json;
 
-    use super::super::warnings::findings::PATTERNS_MAX;
     use super::*;
-    use crate::model::{Command, CommandBody, State, Timestamp, Transaction};
+    use crate::model::{Command, CommandBody, Name, State, Timestamp, Transaction};
 
     #[test]
     fn limits_are_checked_before_proposing() {
@@ -247,7 +266,7 @@ mod tests {
         let table = Snapshot::build(&state);
         assert_eq!(table.pattern_count(), 1);
         let mut content = route("/b.*");
-        content.findings.claim_patterns(PATTERNS_MAX);
+        content.written.pattern_count = PATTERNS_MAX;
         content
             .check_patterns(&table)
             .expect("it replaces the one that is there");

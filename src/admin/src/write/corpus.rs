@@ -16,9 +16,8 @@ use std::{env, fs};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::document::document;
-use super::warnings::findings::Findings;
-use crate::admission::Sealer;
+use crate::admission::{Sealer, document};
+use crate::checks::{Effect, Written};
 use crate::model::schema::json::spec_schema;
 use crate::model::spec::feature_level;
 use crate::model::{Kind, Name, ResourceKey, State};
@@ -107,12 +106,17 @@ fn result(sealer: &Sealer, kind: Kind, spec: &Value) -> Result<String, String> {
     });
     let key = ResourceKey::new(kind, Name::new("a").unwrap());
     let document = document(sealer, &key, spec, "").map_err(|errors| json!(errors).to_string())?;
-    let mut findings = Findings::default();
-    let stored = findings.add(&key, document, "");
+    let mut written = Written::default();
+    let stored = written.add(&key, document, "");
+    let own = if kind == Kind::Certificate {
+        super::offline::examine(written, Effect::default())
+    } else {
+        written.own
+    };
     let described = format!(
         "level {}, warnings {}, stored {}, shown {}",
         feature_level(kind, &stored),
-        json!(findings.own_warnings().lines()),
+        json!(Vec::from_iter(own.list().map(|finding| finding.text()))),
         String::from_utf8_lossy(&stored),
         shown(kind, &stored, Detail::Full).0
     );

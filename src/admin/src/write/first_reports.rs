@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Shared;
+use crate::checks::{Finding, codes};
 use crate::members::Query;
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::protocol::call::Call;
@@ -25,7 +26,7 @@ pub(super) async fn await_with_instances(
     shared: &Shared,
     call: &Call,
     revision: Revision,
-) -> (Vec<MemberLive>, Vec<String>) {
+) -> (Vec<MemberLive>, Vec<Finding>) {
     let deadline = call.deadline;
     let cluster = &shared.admin.cluster;
     let mut members = cluster.wait_live(revision, deadline).await;
@@ -52,7 +53,7 @@ pub(super) async fn await_with_instances(
     let limit = now + WAIT_MAX.min(deadline.saturating_duration_since(now) / 2);
     let _ = timeout_at(limit, published.wait_for(|_| unreported().next().is_none())).await;
     let warnings = unreported().take(WARNINGS_MAX).map(|(service, source)| {
-        format!("Service/{service} has no endpoints yet, because its registry has not responded: see `raftgate get discovery {source}`")
+        codes::awaits_registry((Kind::Service, service), (Kind::Discovery, source))
     });
     let warnings = warnings.collect();
     let version = live.load().identity().endpoints_version;
@@ -74,16 +75,10 @@ pub(super) async fn await_with_instances(
 
 /// Gives the reason for each member that will not serve the write until it restarts.
 async fn name_held_revisions(shared: &Shared, members: &mut [MemberLive]) {
-    let is_silent = |member: &MemberLive| {
-        member
-            .reason
-            .as_ref()
-            .is_some_and(|reason| reason.starts_with("no response"))
-    };
     let skipped = Vec::from_iter(
         members
             .iter()
-            .filter(|member| member.live || is_silent(member))
+            .filter(|member| member.live || member.is_silent())
             .map(|member| member.id),
     );
     for (id, held) in shared

@@ -11,7 +11,7 @@ use memchr::memmem;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout_at;
 
-use super::warnings::findings::PATTERNS_MAX;
+use super::content::PATTERNS_MAX;
 use crate::Shared;
 use crate::access::Principal;
 use crate::model::access::ScopeLimits;

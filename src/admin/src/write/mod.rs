@@ -4,9 +4,9 @@
 //! | step | module |
 //! |---|---|
 //! | turn a request's documents into operations | `content`; `offline` without a cluster |
-//! | validate each spec, and protect its secrets | the crate `admission`, through `document` and `secret_use` |
+//! | validate each spec, and protect its secrets | the crate `admission`, and `secret_use` |
 //! | check a scoped write against the current configuration | `scoped` and `claims`; `growth` for its limits |
-//! | warn about effects across resources | `warnings`, with one module for each subject |
+//! | warn about effects across resources | the crate `checks`, through `checking` |
 //! | propose, and wait | `proposal`; `first_reports` waits for registries, and `ports` for listeners |
 //! | respond | `write_result`, or `failure` |
 
@@ -14,7 +14,8 @@ pub(super) mod claims;
 pub(super) mod content;
 #[cfg(test)]
 mod corpus;
-mod document;
+
+pub(super) mod checking;
 pub(super) mod failure;
 mod fallbacks;
 mod first_reports;
@@ -25,7 +26,6 @@ mod ports;
 pub(super) mod proposal;
 pub(super) mod scoped;
 pub(super) mod secret_use;
-pub(super) mod warnings;
 pub(super) mod write_result;
 
 use std::pin::pin;
@@ -35,11 +35,10 @@ use http::header;
 use http::request::Parts;
 use sha2::{Digest as _, Sha256};
 
-use self::content::{Content, check_limits};
+use self::checking::{examine, present};
+use self::content::{Content, check_limits, gone};
 use self::failure::Shape;
 use self::proposal::{byte_count, preview, propose, result_of};
-use self::warnings::write_warnings::check_against_table;
-use self::warnings::{Warnings, examine};
 use self::write_result::{Served, WriteResult, deleted};
 use super::Shared;
 use super::access::Principal;
@@ -47,9 +46,10 @@ use super::protocol::body::offload;
 use super::protocol::call::{Call, wait_published};
 use super::protocol::headers::idempotency_key;
 use super::protocol::problem::Problem;
-use super::protocol::render::{Detail, change_word, created_change, shown_value};
+use super::protocol::render::{Detail, change_word, created_change, now, shown_value};
+use crate::admission::at;
+use crate::checks::{Effect, Findings, risks};
 use crate::impact::prediction::{Period, predict};
-use crate::model::spec::FieldError;
 use crate::model::trial::Settings;
 use crate::model::{
     CommandBody, Digest, IdempotencyKey, Precondition, Resource, State, Transaction,
@@ -104,41 +104,32 @@ impl WriteOptions {
     }
 
     /// Rejects a strict write that has warnings. Each warning becomes an error without a path.
-    pub(crate) fn check_warnings(&self, warnings: &Warnings) -> Result<(), Problem> {
-        let lines = if self.strict {
-            warnings.clone().lines_for(&self.client)
+    pub(crate) fn check_warnings(&self, warnings: &Findings) -> Result<(), Problem> {
+        let failures = warnings.failures().filter(|_| self.strict);
+        let errors =
+            Vec::from_iter(failures.map(|finding| at("", self.client.render(&finding).text)));
+        if errors.is_empty() {
+            Ok(())
         } else {
-            Vec::new()
-        };
-        if lines.is_empty() {
-            return Ok(());
+            Err(Problem::invalid(errors))
         }
-        Err(Problem::invalid(
-            lines
-                .into_iter()
-                .map(|message| FieldError {
-                    path: String::new(),
-                    message,
-                })
-                .collect(),
-        ))
     }
 
-    /// Runs `write`, and adds the findings about its guards to `warnings`. Only a strict write waits for
+    /// Runs `write`, and adds the `examined` findings to `warnings`. Only a strict write waits for
     /// them first.
     pub(crate) async fn write_checked<T>(
         &self,
         write: impl Future<Output = Result<T, Problem>>,
-        of_guards: impl Future<Output = Warnings>,
-        warnings: &mut Warnings,
+        examined: impl Future<Output = Findings>,
+        warnings: &mut Findings,
     ) -> Result<T, Problem> {
         if self.strict {
-            warnings.append(of_guards.await);
+            warnings.append(examined.await);
             self.check_warnings(warnings)?;
             return write.await;
         }
-        let (result, of_guards) = tokio::join!(write, of_guards);
-        warnings.append(of_guards);
+        let (result, examined) = tokio::join!(write, examined);
+        warnings.append(examined);
         result
     }
 
@@ -213,22 +204,39 @@ pub(crate) async fn transact(
     preconditions: Vec<Precondition>,
     options: WriteOptions,
     shape: Shape,
-) -> Result<(WriteResult, Warnings), Problem> {
+) -> Result<(WriteResult, Findings), Problem> {
     check_limits(&content.operations)?;
-    let options = options.guarded(shared, content.findings.had_plain_secret);
-    let (content, mut warnings) = check_against_table(shared, call, content).await?;
+    let options = options.guarded(shared, content.written.had_plain_secret);
+    content.check_patterns(&shared.admin.live.load())?;
     let state = shared.admin.cluster.state();
-    warnings.append(self::warnings::risks::of_consumers(
-        &state,
-        &content.operations,
-    ));
-    let of_guards = examine(shared, call, &state, &content.operations, true);
+    let deletes = content
+        .operations
+        .iter()
+        .filter(|operation| operation.spec().is_none());
+    let removed = Vec::from_iter(deletes.map(|operation| operation.key().clone()));
+    let written = scoped::check_routes(shared, call, content.written, &removed).await?;
+    let effect = Effect {
+        gone: gone(&content.operations),
+        removed: Some(removed),
+        operations: content.operations.clone(),
+        is_partial: false,
+    };
+    let mut warnings = Findings::from_iter(risks::of_consumers(&state, &effect.operations, now()));
+    if !effect.gone.is_empty() {
+        let shared = Arc::clone(shared);
+        let operations = effect.operations.clone();
+        let search = move || {
+            Ok(present(&shared, &shared.admin.cluster.state())
+                .deletes(&gone(&operations), &operations))
+        };
+        warnings.add(offload(usize::MAX, search).await?);
+    }
     let reverted = trials::reverted::find(&state, |key| {
         content.operations.iter().any(|operation| {
             operation.key() == key && operation.spec() == state.get(key).map(|stored| &stored.spec)
         })
     });
-    drop(state);
+    let examined = examine(shared, call, state, written, effect);
     let transaction = Transaction {
         preconditions,
         operations: content.operations,
@@ -237,11 +245,9 @@ pub(crate) async fn transact(
     // Both futures are large, and pinning them here saves several copies.
     let write = pin!(perform(shared, call, transaction, &options, shape));
     let result = options
-        .write_checked(write, pin!(of_guards), &mut warnings)
+        .write_checked(write, pin!(examined), &mut warnings)
         .await?;
-    warnings
-        .notes
-        .extend(trials::reverted::abort(shared, call, reverted, options.dry_run).await?);
+    warnings.add(trials::reverted::abort(shared, call, reverted, options.dry_run).await?);
     Ok((result, warnings))
 }
 

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::document::document;
-use super::warnings::findings::Findings;
-use super::warnings::guards;
-use crate::admission::{Sealer, at, check_placeholders, under};
+use crate::admission::{Sealer, at, check_placeholders, document, under};
+use crate::api::AllAdvice;
+use crate::checks::{self, Change, Effect, Findings, Place, Written};
 use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::schema::respell::respelled;
 use crate::model::schema::walk::secrets;
 use crate::model::spec::FieldError;
 use crate::model::{Kind, Operation, ResourceKey, State};
 use crate::protocol::fields::Fields;
+use crate::protocol::render::now;
 use crate::secrets::Keyring;
 use crate::table::Snapshot;
 
@@ -30,18 +30,33 @@ const ERRORS_MAX: usize = 100;
 pub fn check_resources(
     resources: &mut dyn Iterator<Item = Value>,
 ) -> Result<Vec<String>, Vec<FieldError>> {
-    let mut check = Check::of(resources, TRANSACTION_OPERATIONS_MAX)?;
-    let mut warnings = check.findings.own_warnings();
-    let table = Snapshot::empty();
-    warnings.add(check.findings.of_routes(&table, None));
-    let mut of_guards = guards::preview(Arc::new(table), &State::default(), check.operations, &[]);
-    // The other routes and policies may be in the cluster.
-    of_guards.unserved.clear();
-    of_guards
-        .all
-        .retain(|finding| finding.resources().all(|key| check.seen.contains(&key)));
-    warnings.append(guards::warnings(&of_guards, None));
-    Ok(warnings.lines())
+    let check = Check::of(resources, TRANSACTION_OPERATIONS_MAX)?;
+    let mut effect = Effect {
+        is_partial: super::content::check_limits(&check.operations).is_err(),
+        operations: check.operations,
+        ..Effect::default()
+    };
+    effect
+        .operations
+        .retain(|operation| !effect.is_partial || !Written::is_numerous(operation.key().kind));
+    Ok(examine(check.written, effect)
+        .failures()
+        .map(|finding| finding.text())
+        .collect())
+}
+
+pub(super) fn examine(written: Written, effect: Effect) -> Findings {
+    let place = Place {
+        now: now(),
+        ..Place::default()
+    };
+    checks::examine(&Change::new(
+        Arc::new(Snapshot::empty()),
+        State::default(),
+        written,
+        effect,
+        place,
+    ))
 }
 
 /// Returns the advice about resources, as if a cluster had no others.
@@ -51,19 +66,21 @@ pub fn check_resources(
 /// Returns the errors of [`check_resources`].
 pub fn lint_resources(
     resources: &mut dyn Iterator<Item = Value>,
-) -> Result<Vec<crate::api::Advice>, Vec<FieldError>> {
+) -> Result<AllAdvice, Vec<FieldError>> {
     let check = Check::of(resources, usize::MAX)?;
-    Ok(crate::advice::all(
-        &State::default(),
-        &[check.operations, check.unchecked].concat(),
+    let all = checks::advice::of_files([check.operations, check.unchecked].concat());
+    Ok(AllAdvice::of(
+        all.iter()
+            .map(|finding| finding.render(&|_, _| true))
+            .collect(),
     ))
 }
 
 struct Check {
     sealer: Sealer,
-    findings: Findings,
+    written: Written,
     seen: BTreeSet<ResourceKey>,
-    /// The resources, up to one more than the limit.
+    /// The resources. Of the numerous kinds, there is at most one more than the limit.
     operations: Vec<Operation>,
     operations_max: usize,
     /// The resources that only a node can validate.
@@ -79,7 +96,7 @@ impl Check {
         let mut check = Check {
             sealer,
             operations_max,
-            findings: Findings::default(),
+            written: Written::default(),
             seen: BTreeSet::new(),
             operations: Vec::new(),
             unchecked: Vec::new(),
@@ -114,9 +131,9 @@ impl Check {
             return check_placeholders(key.kind, spec).map_err(|errors| under(&pointer, errors));
         }
         let document = document(&self.sealer, &key, spec, &pointer)?;
-        let spec = self.findings.add(&key, document, &pointer);
+        let spec = self.written.add(&key, document, &pointer);
         let bytes = spec.len();
-        if self.operations.len() <= self.operations_max {
+        if self.operations.len() <= self.operations_max || !Written::is_numerous(key.kind) {
             self.operations.push(Operation::Put { key, spec });
         }
         if bytes > DOCUMENT_BYTES_MAX {

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::write_result::WriteResult;
 use crate::Shared;
 use crate::api::NodePorts;
+use crate::checks::{Fact, Finding, codes};
 use crate::handlers::overview::ports;
 use crate::model::{Kind, Revision};
 use crate::protocol::call::Call;
@@ -16,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WARNINGS_MAX: usize = 20;
 
 /// Waits for this node's attempt, and returns a warning for each written listener that failed.
-pub(super) async fn await_here(shared: &Shared, call: &Call, result: &WriteResult) -> Vec<String> {
+pub(super) async fn await_here(shared: &Shared, call: &Call, result: &WriteResult) -> Vec<Finding> {
     if !result.may_change(Kind::LISTENER) {
         return Vec::new();
     }
@@ -32,7 +33,7 @@ pub(super) async fn await_all(
     call: &Call,
     result: &WriteResult,
     members: &mut [MemberLive],
-) -> Vec<String> {
+) -> Vec<Finding> {
     if !result.may_change(Kind::LISTENER) {
         return Vec::new();
     }
@@ -56,7 +57,7 @@ pub(super) async fn await_all(
 
 /// Describes the failures of the listeners that `revision` wrote. A node without
 /// `listener_resources` counts only if all are like that.
-fn warnings(shared: &Shared, nodes: &[NodePorts], revision: Revision) -> Vec<String> {
+fn warnings(shared: &Shared, nodes: &[NodePorts], revision: Revision) -> Vec<Finding> {
     let state = shared.admin.cluster.state();
     let written = state
         .resources_after(Kind::LISTENER, None)
@@ -67,9 +68,11 @@ fn warnings(shared: &Shared, nodes: &[NodePorts], revision: Revision) -> Vec<Str
         nodes.clone().filter_map(
             |node| match node.state_of(listener.key.name.as_str(), revision) {
                 ("Programmed" | "Pending", _) => None,
-                (state, reason) => Some(format!(
-                    "{}: {state} on node {}: {reason}",
-                    listener.key, node.id
+                (state, reason) => Some(codes::listener_not_open(
+                    &listener.key,
+                    state,
+                    node.id,
+                    Fact::unscoped(reason),
                 )),
             },
         )

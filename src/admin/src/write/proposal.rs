@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use sha2::Digest as _;
-
 use super::failure::{Shape, not_proposed, refused};
 use super::write_result::WriteResult;
 use super::{fallbacks, growth, managed};

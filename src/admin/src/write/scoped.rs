@@ -3,13 +3,16 @@
 
 use tokio::time::Instant;
 
+use super::claims::Claims;
 use super::proposal::{attempt_key, propose};
 use crate::Shared;
+use crate::checks::Written;
 use crate::model::access::{Scope, ScopeError};
 use crate::model::{
     CommandBody, Operation, Outcome, Precondition, Refusal, ResourceKey, Revision, State,
     Transaction,
 };
+use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::table::{Others, RouteOutline, Snapshot};
@@ -109,4 +112,38 @@ pub(crate) fn check_displaced(
         "the write would deactivate a route outside `scope.prefixes`, because a Route and a \
          GRPCRoute cannot share a host; create the route under a new name, or on other listeners",
     ))
+}
+
+/// Checks that a team's routes take nothing from another team, and returns `written`.
+pub(crate) async fn check_routes(
+    shared: &Shared,
+    call: &Call,
+    written: Written,
+    removed: &[ResourceKey],
+) -> Result<Written, Problem> {
+    let Some(scope) = call.principal.scope.clone() else {
+        return Ok(written);
+    };
+    let table = shared.admin.live.load();
+    let node = shared.admin.node_listeners();
+    let removed = removed.to_vec();
+    let cost = if table.opens_contest(written.outlines()) {
+        usize::MAX
+    } else {
+        written.cost()
+    };
+    Box::pin(offload(cost, move || {
+        check_displaced(&scope, &table, written.outlines(), &removed)?;
+        let claims = Claims {
+            scope: &scope,
+            table: &table,
+            node: &node,
+        };
+        written
+            .claims
+            .iter()
+            .try_for_each(|route| claims.check(route))?;
+        Ok(written)
+    }))
+    .await
 }

@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use axum::response::Response;
 use http::{StatusCode, header};
 
-use super::warnings::Warnings;
 use crate::access::Principal;
 use crate::api;
+use crate::checks::{Class, Finding, Findings, merged};
 use crate::model::{Operation, ResourceKey, ResultItem, Revision};
 use crate::protocol::headers::tag_of;
 use crate::protocol::render::{change_word, text, text_at};
@@ -35,7 +35,7 @@ pub(crate) struct WriteResult {
     unchanged: Option<usize>,
     served: Served,
     /// Warnings that arose after the commit.
-    warnings: Vec<String>,
+    warnings: Vec<Finding>,
 }
 
 /// The result for one resource.
@@ -78,6 +78,7 @@ impl Served {
             revision: member.revision,
             live: member.live,
             reason: member.reason.clone(),
+            silent: Some(member.is_silent()).filter(|_| !member.live),
         });
         Some(members.collect())
     }
@@ -187,7 +188,7 @@ impl WriteResult {
     }
 
     /// Adds warnings that arose after the commit.
-    pub(crate) fn with_warnings(self, warnings: Vec<String>) -> WriteResult {
+    pub(crate) fn with_warnings(self, warnings: Vec<Finding>) -> WriteResult {
         WriteResult { warnings, ..self }
     }
 
@@ -206,23 +207,29 @@ impl WriteResult {
     pub(crate) fn response(
         &self,
         status: StatusCode,
-        warnings: Warnings,
+        warnings: Findings,
         client: &Principal,
     ) -> Response {
-        let risks = warnings.risks();
-        let lost_guards = warnings.lost_guards.clone();
-        let notes = warnings.notes.clone();
-        let advice = warnings.advice.clone();
+        let all = warnings.list().chain(self.warnings.clone());
+        let all = Vec::from_iter(all.map(|finding| (finding.code.class, client.render(&finding))));
+        let texts = |classes: &[Class]| {
+            let own = all.iter().filter(|(class, _)| classes.contains(class));
+            own.map(|(_, finding)| finding.text.clone()).collect()
+        };
         let is_dry_run = self.difference.is_some();
         let body = api::WriteResult {
             revision: self.revision,
             changed: self.changed,
             results: self.results.iter().map(Written::result).collect(),
-            warnings: [warnings.lines_for(client), self.warnings.clone()].concat(),
-            risks,
-            lost_guards,
-            notes,
-            advice,
+            warnings: texts(&[Class::Risk, Class::Warning, Class::Remark]),
+            risks: texts(&[Class::Risk]),
+            lost_guards: texts(&[Class::Loss]),
+            notes: texts(&[Class::Unchecked, Class::Note]),
+            advice: all
+                .iter()
+                .filter_map(|(_, finding)| api::Advice::of(finding))
+                .collect(),
+            findings: merged(all.into_iter().map(|(_, finding)| finding)),
             dry_run: is_dry_run.then_some(true),
             changes: self.difference.clone(),
             impact: self.impact.clone(),
@@ -243,7 +250,7 @@ impl WriteResult {
     pub(crate) fn single_response(
         &self,
         is_put: bool,
-        warnings: Warnings,
+        warnings: Findings,
         client: &Principal,
     ) -> Response {
         let mut response = self.response(self.status(), warnings, client);

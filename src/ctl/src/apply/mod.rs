@@ -34,8 +34,10 @@ use super::print::{out, warning};
 use super::prompt::{confirm_warnings, should_prompt};
 use super::reading::{Reading, lock};
 use crate::api::{FieldError, WriteOutcome, WriteResult};
-use crate::impact::print_findings;
+use crate::findings::messages;
+use crate::findings::print_findings;
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::older_nodes::is_risk;
 
 /// Creates or updates the resources in the files.
 pub(super) async fn run(client: &Client, arguments: &ApplyArguments) -> anyhow::Result<()> {
@@ -145,9 +147,8 @@ async fn send(
                 .all(|path| path.is_file() || path.is_dir()),
             "a large input from a pipe cannot be previewed; pass --yes or --strict"
         );
-        let shown = upload(client, &preview(Default::default()), items, reading)
-            .await?
-            .risks;
+        let previewed = upload(client, &preview(Default::default()), items, reading).await?;
+        let shown = messages(&previewed, |finding| is_risk(&previewed, finding));
         confirm_warnings(&shown, arguments.yes)?;
         checked = Checked::too_large(shown);
         let reading = Reading::of(arguments.files.clone(), arguments.gateways.clone());

@@ -7,8 +7,9 @@ use anyhow::bail;
 
 use crate::api::{Change, MemberLive, OperationCounts, ResourceResult, WriteResult};
 use crate::arguments::ApplyArguments;
-use crate::impact::print_findings;
+use crate::findings::print_findings;
 use crate::model::Revision;
+use crate::older_nodes::is_silent;
 use crate::print::{DIM, GOOD, WARN, or_dash, out, styled, warning};
 
 /// The maximum number of resources to list individually. Larger changes are printed as counts.
@@ -181,11 +182,7 @@ pub(crate) fn check_live(
         behind.iter().for_each(out);
         return Ok(());
     }
-    let down = members
-        .iter()
-        .filter_map(|member| member.reason.as_ref())
-        .filter(|reason| reason.starts_with("no response"))
-        .count();
+    let down = members.iter().filter(|member| is_silent(member)).count();
     if down > 0 && down == behind.len() {
         behind.iter().for_each(|member| {
             warning(&format!(

@@ -6,9 +6,11 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{FIGURE_HEADINGS, figure_cells, printable, warn_missing};
+use crate::api::findings::RELATED_MAX;
 use crate::api::{Alert, NodeStatus, Status, Stretch};
 use crate::arguments::Output;
 use crate::client::Client;
+use crate::older_nodes;
 use crate::print::{
     BAD, DIM, GOOD, STRONG, WARN, or_dash, out, print_or_parse, styled, table, warning,
 };
@@ -33,7 +35,9 @@ pub(crate) async fn run(
         .filter(|problem| notices && problem.is_notice())
         .count();
     match status.problem_count.saturating_sub(recovering) + noticed {
-        1 if checks => bail!("the cluster has a problem"),
+        count @ 1.. if checks && (count == 1 || older_nodes::problems(&status).len() == 1) => {
+            bail!("the cluster has a problem")
+        }
         count @ 2.. if checks => bail!("the cluster has {count} problems"),
         _ => Ok(()),
     }
@@ -98,7 +102,19 @@ fn print(status: &Status) {
         out(format!("last backup: {time}"));
     }
     out("");
-    status.problems.iter().for_each(print_problem);
+    for mut problem in older_nodes::problems(status) {
+        let related = std::mem::take(&mut problem.related);
+        let count = problem.count;
+        print_problem(&problem.into());
+        for text in &related {
+            out(format!("  Also: {}", printable(text)));
+        }
+        if related.len() == RELATED_MAX && count > RELATED_MAX + 1 {
+            out(format!(
+                "  {count} problems have this cause; see `raftgate status -o yaml`."
+            ));
+        }
+    }
     let counted = status
         .problems
         .iter()

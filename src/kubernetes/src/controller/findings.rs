@@ -55,7 +55,12 @@ pub(super) fn by_object(served: &Served, state: &State, discovery: &Name) -> BTr
             } else {
                 SKIPPED
             };
-            let fault = Fault::new(reason, finding.describe(&name_of));
+            let mut described = raftgate_checks::guards::describe(finding);
+            described
+                .facts
+                .iter_mut()
+                .for_each(|fact| fact.rename(name_of));
+            let fault = Fault::new(reason, described.render(&|_, _| false).text);
             faults.entry(id).or_insert(fault);
         }
     }

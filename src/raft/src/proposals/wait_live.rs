@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::status::SILENT;
 use crate::model::{NodeId, Published, Revision};
 use crate::pb::peer as pb;
 use crate::peers::call;
 use crate::shared::Shared;
+use crate::status::SILENT;
 use crate::status::{MemberLive, SILENT_EPHEMERAL};
 
 /// How long a member may wait before responding to each request. The wait is short so that regular
@@ -123,10 +123,7 @@ impl Shared {
             let reason = if self.tiers.is_ephemeral(id) && (is_silent || failures >= FAILURES_MAX) {
                 Some(SILENT_EPHEMERAL.to_owned())
             } else if is_silent {
-                Some(format!(
-                    "{SILENT} for {} s",
-                    (now - responded_at).as_secs()
-                ))
+                Some(format!("{SILENT} for {} s", (now - responded_at).as_secs()))
             } else {
                 (now >= deadline).then(|| "not published in time".to_owned())
             };

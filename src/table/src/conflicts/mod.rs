@@ -56,7 +56,10 @@ pub struct Conflict {
 
 impl Conflict {
     pub(crate) fn text(self) -> String {
-        let parts = self.blockers.iter().map(|(route, claim)| format!("{route}{claim}"));
+        let parts = self
+            .blockers
+            .iter()
+            .map(|(route, claim)| format!("{route}{claim}"));
         Vec::from_iter(parts).join(", and ") + &self.effect
     }
 }
@@ -233,7 +236,8 @@ impl RouteConflicts {
     }
 
     /// Describes the conflicts that block a route, or returns `None` if there are none.
-    pub(super) fn reason(&self, route: &CompiledRoute) -> Option<Conflict> { let mut conflict = Conflict::default();
+    pub(super) fn reason(&self, route: &CompiledRoute) -> Option<Conflict> {
+        let mut conflict = Conflict::default();
         let mut is_partial = false;
         for attachment in Attachment::all_of(route) {
             let Some((_, claim)) = self.blocker(route, &attachment) else {
@@ -245,9 +249,12 @@ impl RouteConflicts {
                 EVERY_LISTENER => "on a listener that both share".to_owned(),
                 listener => format!("on listener {listener:?}"),
             };
-            let text = format!(" is older, or first by name, and has hostname {:?} {place}", claim.host());
-conflict.blockers.push((blocker, text));
-conflict.has_catch_all |= claim.host() == crate::index::key::ANY_HOST;
+            let text = format!(
+                " is older, or first by name, and has hostname {:?} {place}",
+                claim.host()
+            );
+            conflict.blockers.push((blocker, text));
+            conflict.has_catch_all |= claim.host() == crate::index::key::ANY_HOST;
         }
         let suffix = if is_partial {
             "; the route remains active on its other listeners"
@@ -256,7 +263,7 @@ conflict.has_catch_all |= claim.host() == crate::index::key::ANY_HOST;
         };
         let reason = "a Route and a GRPCRoute cannot share a hostname on one listener";
         conflict.effect = format!(": {reason}{suffix}");
-(!conflict.blockers.is_empty()).then_some(conflict)
+        (!conflict.blockers.is_empty()).then_some(conflict)
     }
 
     /// Re-evaluates the `undecided` attachments, and all attachments that they affect, from oldest

@@ -67,13 +67,19 @@ impl Snapshot {
         others: Others<'_>,
     ) -> Vec<(ResourceKey, String)> {
         let conflicts = self.conflicts_after(written, others).into_iter();
-conflicts.map(|(route, conflict)| (route, conflict.text())).collect()
-}
+        conflicts
+            .map(|(route, conflict)| (route, conflict.text()))
+            .collect()
+    }
 
-/// Works like [`Snapshot::waiting_after`], but keeps the names apart from the text.
-#[doc(hidden)]
-pub fn conflicts_after(&self, written: &[RouteOutline], others: Others<'_>) -> Vec<(ResourceKey, Conflict)> {
-if !self.conflicts.is_open() && !self.opens_contest(written) {
+    /// Works like [`Snapshot::waiting_after`], but keeps the names apart from the text.
+    #[doc(hidden)]
+    pub fn conflicts_after(
+        &self,
+        written: &[RouteOutline],
+        others: Others<'_>,
+    ) -> Vec<(ResourceKey, Conflict)> {
+        if !self.conflicts.is_open() && !self.opens_contest(written) {
             return Vec::new();
         }
         match others {
@@ -120,12 +126,12 @@ if !self.conflicts.is_open() && !self.opens_contest(written) {
     /// Returns the reason why a route is inactive, or `None` if it has no conflict.
     pub fn reason_waiting(&self, key: &ResourceKey) -> Option<String> {
         self.conflict_of(key).map(Conflict::text)
-}
+    }
 
-/// Works like [`Snapshot::reason_waiting`], but keeps the names apart from the text.
-#[doc(hidden)]
-pub fn conflict_of(&self, key: &ResourceKey) -> Option<Conflict> {
-self.conflicts.reason(self.routes.get(key)?)
+    /// Works like [`Snapshot::reason_waiting`], but keeps the names apart from the text.
+    #[doc(hidden)]
+    pub fn conflict_of(&self, key: &ResourceKey) -> Option<Conflict> {
+        self.conflicts.reason(self.routes.get(key)?)
     }
 
     /// Adds `written` to the conflict state of the remaining routes, and returns the routes that

@@ -223,24 +223,24 @@ impl Snapshot {
     }
 
     /// Returns all sections of a policy.
-#[doc(hidden)]
-pub fn sections(&self, name: &Name) -> Option<Sections<'_>> {
-Some(self.policies.sections(self.policy(name)?))
-}
+    #[doc(hidden)]
+    pub fn sections(&self, name: &Name) -> Option<Sections<'_>> {
+        Some(self.policies.sections(self.policy(name)?))
+    }
 
-/// Returns the rules of all HTTP routes, including the generated ones.
-#[doc(hidden)]
-pub fn all_rules(&self) -> impl Iterator<Item = &Arc<CompiledRule>> {
-self.routes.values().flat_map(|route| &route.rules)
-}
+    /// Returns the rules of all HTTP routes, including the generated ones.
+    #[doc(hidden)]
+    pub fn all_rules(&self) -> impl Iterator<Item = &Arc<CompiledRule>> {
+        self.routes.values().flat_map(|route| &route.rules)
+    }
 
-/// Returns false if only a listener can attach policies to the rule.
-#[doc(hidden)]
-pub fn may_have_own_guard(&self, rule: &CompiledRule) -> bool {
-self.guards.may_have_guards(rule)
-}
+    /// Returns false if only a listener can attach policies to the rule.
+    #[doc(hidden)]
+    pub fn may_have_own_guard(&self, rule: &CompiledRule) -> bool {
+        self.guards.may_have_guards(rule)
+    }
 
-/// Returns all policies, ordered by name.
+    /// Returns all policies, ordered by name.
     pub fn all_policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.policies.by_name.values()
     }
@@ -447,11 +447,7 @@ self.guards.may_have_guards(rule)
     /// Returns a rule's policies, as one chain for each service that receives a share of the
     /// requests.
     #[doc(hidden)]
-pub fn policy_chains(
-        &self,
-        rule: &CompiledRule,
-        listener: &str,
-    ) -> Vec<Vec<AttachedPolicy>> {
+    pub fn policy_chains(&self, rule: &CompiledRule, listener: &str) -> Vec<Vec<AttachedPolicy>> {
         let backends = rule
             .rule
             .backend_refs

@@ -110,43 +110,4 @@ impl Finding {
             .filter(|_| !self.class.is_loss())
             .unwrap_or(self.revision)
     }
-
-    /// Describes the finding and its fix. `name_of` returns `None` for a resource that the reader may
-    /// not see. The request is then hidden too, because it shows that route's conditions.
-    pub fn describe(&self, name_of: &dyn Fn(Kind, &str) -> Option<String>) -> String {
-        let routes = [&self.open, &self.guarded].map(|route| name_of(route.kind, &route.name));
-        let request = if routes.iter().all(Option::is_some) {
-            &self.command
-        } else {
-            "a request"
-        };
-        let [open, guarded] = routes;
-        let open = open.map_or("another team's route".to_owned(), |route| {
-            format!("rule {} of {route}", self.rule)
-        });
-        let guarded = guarded.unwrap_or("another team's route".to_owned());
-        let policy = name_of(Kind::Policy, self.policy.as_str()).unwrap_or("a policy".to_owned());
-        let service = name_of(Kind::Service, &self.service).unwrap_or("a service".to_owned());
-        let reaches = format!("{request} reaches {service} without {policy}");
-        match self.class {
-            Class::Hole => format!(
-                "{reaches}, because {open} precedes the guarded rule of {guarded}; attach the policy to the service or the listener with `appliesTo`, or to that rule too"
-            ),
-            Class::OtherHost => format!(
-                "{reaches}, because {open} takes another host to a covered path; limit that route's hosts, add them to `appliesTo`, or attach the policy to the service without `hostnames`"
-            ),
-            Class::Loss => format!(
-                "{request} loses a guard of {policy}: {open} takes it to {service} without that guard"
-            ),
-            Class::Detached => format!(
-                "{request} loses a guard of {policy}, and gets 500, because {guarded} has lost its listener"
-            ),
-            Class::NearMiss => format!(
-                "{reaches}, because it just misses the guarded rule of {guarded}; to guard the whole path, attach the policy to the service or the listener with `appliesTo`"
-            ),
-            Class::Shadow => format!(
-                "{reaches}, because {open} takes all requests from the guarded rule of {guarded}"
-            ),
-        }
-    }
 }

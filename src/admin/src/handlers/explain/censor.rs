@@ -1,6 +1,5 @@
 //! Removes the resources of other teams from an explanation.
 
-use crate::access::Principal;
 use crate::api;
 use crate::model::Kind;
 use crate::model::access::Scope;
@@ -8,7 +7,7 @@ use crate::model::secret_text::HIDDEN;
 
 /// Keeps the routes that the scope owns. The client still learns that another route or policy
 /// decides about its request, but not which one or why.
-pub(super) fn censor(report: &mut api::Explanation, principal: &Principal, scope: &Scope) {
+pub(super) fn censor(report: &mut api::Explanation, scope: &Scope) {
     let is_own = |candidate: &api::Candidate| scope.owns(&candidate.route);
     let has_own_outcome = report.outcome.as_ref().is_some_and(is_own);
     report
@@ -24,11 +23,11 @@ pub(super) fn censor(report: &mut api::Explanation, principal: &Principal, scope
                 ..api::Candidate::default()
             };
         }
-        if let Some(reason) = &mut candidate.passed_over {
-            reason.detail = match reason.condition.as_str() {
-                "precedence" if !has_own_outcome => "a route outside the scope wins".to_owned(),
-                _ => principal.censor(&reason.detail),
-            };
+        if let Some(reason) = &mut candidate.passed_over
+            && reason.condition == "precedence"
+            && !has_own_outcome
+        {
+            "a route outside the scope wins".clone_into(&mut reason.detail);
         }
     }
     if let Some(reason) = &mut report.unmatched {

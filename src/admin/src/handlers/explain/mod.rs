@@ -25,9 +25,10 @@ use self::question::Question;
 use super::endpoints::{endpoint, files};
 use crate::access::Principal;
 use crate::api::openapi::Right;
+use crate::checks::Fact;
 use crate::model::login::CALLBACK_PATH;
 use crate::model::spec::Filter;
-use crate::model::{Name, Revision};
+use crate::model::{Kind, Name, Revision};
 use crate::policy::{self, Section};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
@@ -56,7 +57,7 @@ pub(crate) async fn post(
         let mut report = stream::explain(&shared, &call.principal, &question).await?;
         owners::name(&shared.admin.cluster.state(), &mut report);
         if let Some(scope) = &call.principal.scope {
-            censor::censor(&mut report, &call.principal, scope);
+            censor::censor(&mut report, scope);
         }
         return Ok(json_at(StatusCode::OK, report.revision, &report));
     }
@@ -131,7 +132,7 @@ pub(crate) async fn post(
     }
     owners::name(&shared.admin.cluster.state(), &mut report);
     if let Some(scope) = &call.principal.scope {
-        censor::censor(&mut report, &call.principal, scope);
+        censor::censor(&mut report, scope);
     }
     Ok(json_at(StatusCode::OK, snapshot.revision, &report))
 }
@@ -234,7 +235,10 @@ async fn describe_decision(
         .filter(|obstacle| is_certain && has_passed && !is_described(obstacle));
     report.refused = obstacle.map(|obstacle| api::Refusal {
         status: obstacle.status().as_u16(),
-        detail: client.censor(&with_remedy(&matched.snapshot, obstacle)),
+        detail: with_remedy(&matched.snapshot, obstacle).render(
+            "|a route outside the scope guards the request",
+            &|kind, name| client.knows(kind, name),
+        ),
     });
 }
 
@@ -468,7 +472,7 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
 }
 
 /// Describes an obstacle, with the option that removes it if it comes from a fixed response.
-fn with_remedy(table: &Snapshot, obstacle: &Obstacle<'_>) -> String {
+fn with_remedy(table: &Snapshot, obstacle: &Obstacle<'_>) -> Fact {
     match obstacle {
         Obstacle::Ambiguous(Bypass::Guarded {
             policy: Some(name), ..
@@ -476,8 +480,13 @@ fn with_remedy(table: &Snapshot, obstacle: &Obstacle<'_>) -> String {
             .policy(name)
             .is_some_and(|policy| policy.spec.respond.is_some()) =>
         {
-            format!("{obstacle}; if its response hides nothing, set `respond.hidesNothing`")
+            format!("{obstacle}; if its response hides nothing, set `respond.hidesNothing`").into()
         }
-        _ => obstacle.to_string(),
+        Obstacle::GuardedCall(rule, policy) | Obstacle::Detached(rule, policy) => {
+            Fact::from(obstacle.to_string())
+                .revealing(rule.kind(), &rule.route)
+                .revealing(Kind::Policy, policy)
+        }
+        _ => obstacle.to_string().into(),
     }
 }

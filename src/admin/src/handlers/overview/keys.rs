@@ -7,9 +7,9 @@ use std::time::Duration;
 use itertools::Itertools as _;
 use tokio::time::Instant;
 
-use super::problems::{DAY_MILLIS, Rule, expiry_phrase, is_near};
+use super::expiry::{DAY_MILLIS, expiry_phrase, is_near};
 use crate::Shared;
-use crate::api::Alert;
+use crate::checks::{Fact, Finding, codes};
 use crate::cluster::Phase;
 use crate::members::node_list;
 use crate::model::Kind;
@@ -20,7 +20,6 @@ use crate::table::Snapshot;
 /// The time for which a starting node waits to learn whether the others have a key that it lacks.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(15);
 const CREDENTIAL_WARNING_DAYS: u64 = 7;
-const NAMES_MAX: usize = 5;
 
 /// The check of a starting node's keys. It never fails after it has passed, because one write could
 /// otherwise take many nodes out of service.
@@ -61,7 +60,10 @@ pub(crate) fn obstacle(shared: &Shared) -> Option<String> {
             .unwrap_or(Instant::now() < *deadline)
     });
     has_passed.fetch_or(found.is_none(), Relaxed);
-    found.map(|(holder, key)| format!("wrong encryption key: {holder} needs the key {key}; give this node the `secrets.key_file` of the others"))
+    let (holder, key) = found?;
+    Some(format!(
+        "wrong encryption key: {holder} needs the key {key}; give this node the `secrets.key_file` of the others"
+    ))
 }
 
 /// Lets the check pass, even if no client requests `/readyz`.
@@ -80,53 +82,37 @@ fn lacking(shared: &Shared) -> Vec<(Holder, String)> {
     )
 }
 
-fn describe(secrets: &[(Holder, String)]) -> (String, String) {
-    let names = secrets
-        .iter()
-        .take(NAMES_MAX)
-        .map(|(holder, _)| holder.to_string());
-    let more = (secrets.len() > NAMES_MAX).then(|| format!("{} more", secrets.len() - NAMES_MAX));
+fn describe(secrets: &[(Holder, String)]) -> (String, Fact) {
+    let holders = secrets.iter().map(|(holder, _)| match holder {
+        Holder::Resource(key) => key.into(),
+        other => Fact::unscoped(other.to_string()),
+    });
     (
         secrets.iter().map(|(_, key)| key).unique().join(", "),
-        names.chain(more).join(", "),
+        Fact::some_of(holders),
     )
 }
 
 /// Returns the most urgent problem with this node's encryption keys.
-pub(crate) fn problem(shared: &Shared) -> Option<Alert> {
+pub(crate) fn problem(shared: &Shared) -> Option<Finding> {
     let node = shared.admin.cluster.node()?;
     if let secrets @ [_, ..] = &lacking(shared)[..] {
         let (keys, names) = describe(secrets);
-        return Some(Rule::EncryptionKeysDiffer.critical(format!("Node {} lacks the encryption key {keys}", node.node_id()), format!("It cannot decrypt {names}. Give it the others' `secrets.key_file`, add an older key to `secrets.previous_key_files`, or upload those secrets again.")));
+        return Some(codes::key_missing(node.node_id(), keys, names));
     }
     let key = shared.admin.live.keyring().file_ids().into_iter().next()?;
     let census = node.key_census();
     let old = unreadable(&shared.admin.cluster.state(), std::slice::from_ref(&key));
     if old.is_empty() {
         let others = Some(census.lacking(&key)).filter(|others| !others.is_empty())?;
-        return Some(Rule::EncryptionKeysDiffer.warning(
-            format!(
-                "The encryption key {key} is missing on {}",
-                node_list(&others)
-            ),
-            "Give all nodes the same `secrets.key_file`.",
-        ));
+        return Some(codes::key_not_shared(key, node_list(&others)));
     }
     let (keys, names) = describe(&old);
-    let next = match &[census.lacking(&key), census.not_sealing_with(&key)]
-        .into_iter()
-        .find(|others| !others.is_empty())
-    {
-        None => "The leader is encrypting them again.".to_owned(),
-        Some(others) => format!(
-            "The leader encrypts them again once the key {key} is also `secrets.key_file` on {}.",
-            node_list(others)
-        ),
-    };
-    Some(Rule::EncryptionKeysDiffer.warning(
-        format!("Secrets still need the old encryption key {keys}"),
-        format!("They are in {names}. {next}"),
-    ))
+    let behind = [census.lacking(&key), census.not_sealing_with(&key)];
+    Some(match behind.iter().find(|others| !others.is_empty()) {
+        None => codes::key_in_rotation(keys, names),
+        Some(others) => codes::key_rotation_waits(keys, names, key, node_list(others)),
+    })
 }
 
 /// Returns a line that says so if `secrets.previous_key_files` can be removed.
@@ -142,11 +128,15 @@ pub(super) fn unused(shared: &Shared) -> Option<String> {
             .not_sealing_with(key)
             .is_empty()
         && problem(shared).is_none();
-    is_done.then(|| format!("no secret needs `secrets.previous_key_files` ({}); older backups, and replaced secrets in the history, may still need it", previous.join(", ")))
+    is_done.then_some(())?;
+    Some(format!(
+        "no secret needs `secrets.previous_key_files` ({}); older backups, and replaced secrets in the history, may still need it",
+        previous.join(", ")
+    ))
 }
 
 /// Returns the keys and passwords that expire within a week, and that this node has accepted in the last one.
-pub(crate) fn expiring_credentials(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
+pub(crate) fn expiring_credentials(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
     let near = table
         .consumers()
         .expiries()
@@ -164,8 +154,7 @@ pub(crate) fn expiring_credentials(shared: &Shared, table: &Snapshot) -> Vec<Ale
         })
     });
     used.map(|(consumer, credential, end)| {
-let text = format!("The {credential} of consumer {consumer} {}", expiry_phrase(end));
-let alert = Rule::CredentialExpiring.warning(text, "It was used in the last week. Give the client a new credential, and then remove this one.");
-alert.about(Kind::Consumer, consumer.as_str())
-}).collect()
+        codes::credential_expiring((Kind::Consumer, consumer), credential, expiry_phrase(end))
+    })
+    .collect()
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::problems::Rule;
 use crate::Shared;
-use crate::api::{Alert, AuditGap};
+use crate::api::AuditGap;
+use crate::checks::{Finding, codes};
 use crate::model::{NodeId, Timestamp};
 use crate::observe::Metrics;
 use crate::protocol::render::{now, time};
@@ -22,43 +22,49 @@ const PROBLEM_FOR: Duration = Duration::from_secs(600);
 const NOTICE_FOR: Duration = Duration::from_secs(86_400);
 const LOG_ADVICE: &str = "Free space on the log's disk, or check the program that reads it.";
 
+/// The codes for a recent loss, and for an older one.
+type Codes = [fn(NodeId, &'static str, String, &'static str) -> Finding; 2];
+
+const CONNECTIONS: Codes = [codes::connections_refused, codes::connections_were_refused];
+const LINES: Codes = [codes::log_lines_lost, codes::log_lines_were_lost];
+
 /// A counter that should never increase.
 struct Loss {
-    rule: Rule,
+    codes: Codes,
     count: fn(&Metrics) -> u64,
-    event: &'static str,
+    subject: &'static str,
     advice: &'static str,
 }
 
 const LOSSES: [Loss; 5] = [
     Loss {
-        rule: Rule::ConnectionsRefused,
+        codes: CONNECTIONS,
         count: |metrics| refused(metrics, "open_files"),
-        event: "refused clients because it ran out of file descriptors",
+        subject: "clients because it ran out of file descriptors",
         advice: "Raise the limit (`ulimit -Hn`, or LimitNOFILE= in systemd), or add nodes.",
     },
     Loss {
-        rule: Rule::ConnectionsRefused,
+        codes: CONNECTIONS,
         count: |metrics| refused(metrics, "peer_port"),
-        event: "refused connections because its peer port was full",
+        subject: "connections because its peer port was full",
         advice: "Let only the other nodes reach that port, or raise the limit on open files.",
     },
     Loss {
-        rule: Rule::LogLinesLost,
+        codes: LINES,
         count: |metrics| metrics.audit_log_dropped.get(),
-        event: "lost lines of its audit log",
+        subject: "audit",
         advice: LOG_ADVICE,
     },
     Loss {
-        rule: Rule::LogLinesLost,
+        codes: LINES,
         count: |metrics| metrics.access_log_dropped.get(),
-        event: "lost lines of its access log",
+        subject: "access",
         advice: LOG_ADVICE,
     },
     Loss {
-        rule: Rule::LogLinesLost,
+        codes: LINES,
         count: |metrics| metrics.log_dropped.get(),
-        event: "lost lines of its program log",
+        subject: "program",
         advice: LOG_ADVICE,
     },
 ];
@@ -109,20 +115,16 @@ fn sample(shared: &Shared) -> MutexGuard<'_, Noticed> {
 }
 
 /// Returns the recent losses of this node, whose ID is `id`.
-pub(super) fn problems(shared: &Shared, id: NodeId) -> Vec<Alert> {
+pub(super) fn problems(shared: &Shared, id: NodeId) -> Vec<Finding> {
     let alert = |(loss, known): (&Loss, Option<(u64, Instant)>)| {
         let (count, at) = known.filter(|(_, at)| at.elapsed() < NOTICE_FOR)?;
-        let text = format!("Node {id} has {}", loss.event);
+
         let minutes = at.elapsed().as_secs() / 60 + 1;
         let detail = format!(
-            "This has happened {count} time(s) since its start, last within the past {minutes} min. {}",
-            loss.advice
+            "This has happened {count} time(s) since its start, last within the past {minutes} min."
         );
-        Some(if at.elapsed() < PROBLEM_FOR {
-            loss.rule.warning(text, detail)
-        } else {
-            loss.rule.notice(text, detail)
-        })
+        let code = loss.codes[usize::from(at.elapsed() >= PROBLEM_FOR)];
+        Some(code(id, loss.subject, detail, loss.advice))
     };
     LOSSES
         .iter()

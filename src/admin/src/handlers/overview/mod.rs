@@ -6,12 +6,12 @@
 
 pub(crate) mod audit;
 mod cluster_problems;
+mod expiry;
 mod feature_level;
 pub(crate) mod keys;
 mod local_problems;
 pub(crate) mod losses;
 pub(crate) mod ports;
-pub(crate) mod problems;
 pub(crate) mod recent;
 pub(crate) mod report;
 mod resource_problems;

@@ -7,10 +7,10 @@ use axum::extract::State;
 use axum::response::Response;
 use http::StatusCode;
 
-use super::problems::Rule;
 use super::report::NodeReport;
 use crate::Shared;
-use crate::api::{Alert, FileListener, NodePorts, PortFailure, Ports};
+use crate::api::{FileListener, NodePorts, PortFailure, Ports};
+use crate::checks::{Fact, Finding, codes};
 use crate::members::{Query, Reports};
 use crate::model::{Kind, Name};
 use crate::protocol::call::Call;
@@ -90,49 +90,42 @@ pub(crate) fn of_this_node(shared: &Shared) -> NodePorts {
     }
 }
 
-pub(super) fn problems(shared: &Shared) -> impl Iterator<Item = Alert> {
+pub(super) fn problems(shared: &Shared) -> impl Iterator<Item = Finding> {
     let failures = of_this_node(shared).failures.into_iter();
-    let failures = failures.filter(|it| !it.is_of_udp()).map(|it| {
-        let text = format!("Listener {} is {}", it.listener, it.state);
-        Rule::ListenerFailed
-            .warning(text, it.reason)
-            .about(Kind::LISTENER, &it.listener)
+    let failures = failures.filter(|it| !it.is_of_udp()).map(|failure| {
+        codes::listener_failed(
+            (Kind::LISTENER, failure.listener),
+            failure.state,
+            Fact::unscoped(failure.reason),
+        )
     });
     let node = Arc::clone(&shared.admin.live.listeners().borrow().1);
     let of_udp = node.udp_problems.iter().take(FAILURES_MAX).map(udp_alert);
     failures.chain(Vec::from_iter(of_udp))
 }
 
-fn udp_alert(problem: &UdpProblem) -> Alert {
-    let (effect, severity) = match problem.state {
-        UdpState::Unavailable => ("does not serve HTTP/3", "warning"),
-        UdpState::Blocked => ("seems unreachable over HTTP/3", "warning"),
+fn udp_alert(problem: &UdpProblem) -> Finding {
+    let code = match problem.state {
+        UdpState::Unavailable => codes::http3_unavailable,
+        UdpState::Blocked => codes::http3_blocked,
         // Most systems have small buffers by default, and HTTP/3 still works.
-        UdpState::SmallBuffers => ("has small buffers for HTTP/3", "notice"),
+        UdpState::SmallBuffers => codes::http3_small_buffers,
     };
-    let text = format!("Listener {} {effect}", problem.listener);
-    Alert {
-        severity: severity.to_owned(),
-        ..Rule::ListenerFailed.warning(text, &problem.reason)
-    }
+    code(&problem.listener, &problem.reason)
 }
 
 /// Returns a problem for each `Listener` resource if no node opens any.
-pub(super) fn unopened(reports: &Reports<NodeReport>, table: &Snapshot) -> Vec<Alert> {
+pub(super) fn unopened(reports: &Reports<NodeReport>, table: &Snapshot) -> Vec<Finding> {
     let mut received = reports.received.iter();
     if !reports.missing.is_empty()
         || received.any(|(_, report)| report.opens_resources != Some(false))
     {
         return Vec::new();
     }
-    let alerts = table.listener_resources().keys().map(|name| {
-        let text = format!("Listener {name} is NotAllowed on all nodes");
-        let detail = "No node's file has `[listener_resources]`, so its port is not open.";
-        Rule::ListenerFailed
-            .warning(text, detail)
-            .about(Kind::LISTENER, name.as_str())
-    });
-    alerts.collect()
+    let names = table.listener_resources().keys();
+    names
+        .map(|name| codes::listener_not_allowed((Kind::LISTENER, name)))
+        .collect()
 }
 
 /// Returns the open listeners that are not resources. The file wins if both have a name.

@@ -128,7 +128,7 @@ fn reason(client: &Principal, group: &ErrorGroup, example: Option<&ErrorExample>
     };
     match (&group.error, example.filter(is_visible)) {
         (None, _) => String::new(),
-        (Some(_), Some(example)) if !example.detail.is_empty() => client.censor(&example.detail),
+        (Some(_), Some(example)) if !example.detail.is_empty() => example.detail.clone(),
         (Some(error), _) => error.replace('_', " "),
     }
 }

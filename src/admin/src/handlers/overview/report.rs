@@ -6,19 +6,19 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
-use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
+use super::expiry::{CERTIFICATE_WARNING_DAYS, expiry_phrase, is_near};
 use crate::Shared;
 use crate::api::{Alert, Process, Stretch};
+use crate::checks::{Cause, Fact, Finding, codes, listeners_without_certificate, reason_of};
 
 use crate::impact::guards;
 use crate::members::Reports;
 use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{Kind, NodeId, ResourceKey, Revision, Timestamp};
+use crate::model::{Kind, NodeId, Revision, Timestamp};
 use crate::observe::{ErrorOrigins, Machine, RecentTraffic};
 use crate::protocol::render::{now, system_time};
 use crate::raft::Node;
-use crate::table::witness;
-use crate::table::{Service, Snapshot};
+use crate::table::{Service, Snapshot, witness};
 use crate::upstream::Exclusion;
 
 /// The maximum number of excluded endpoints, and of resources that are not served, in a report.
@@ -31,6 +31,9 @@ pub(crate) struct NodeReport {
     pub(super) traffic: RecentTraffic,
     pub(super) excluded: Vec<Excluded>,
     /// The problems that need no comparison with other nodes.
+    /// They are JSON, because a member of another version may lack them, or have other codes.
+    pub(super) findings: serde_json::Value,
+    /// The same problems for such a member.
     pub(super) problems: Vec<Alert>,
     /// The settings that are valid but risky.
     pub(super) warnings: Vec<String>,
@@ -85,6 +88,16 @@ impl NodeReport {
                 .take(LISTED_MAX),
         );
         problems.extend(serving_problems(shared, &table));
+        let failures = shared
+            .admin
+            .metrics
+            .tls_handshake_failures
+            .with_label_values(&["no_certificate"]);
+        problems.extend(listeners_without_certificate(
+            &table,
+            &shared.admin.http_listeners(),
+            failures.get() > 0,
+        ));
         problems.extend(
             super::troubles::problems(shared, &table)
                 .into_iter()
@@ -98,7 +111,11 @@ impl NodeReport {
         NodeReport {
             traffic: shared.admin.metrics.traffic_at(now()).recent(),
             excluded: excluded.take(LISTED_MAX).collect(),
-            problems,
+            findings: serde_json::json!(problems),
+            problems: problems
+                .iter()
+                .map(|finding| finding.render(&|_, _| true).into())
+                .collect(),
             warnings: warnings(shared)
                 .into_iter()
                 .chain(crate::zones::own_warning(shared))
@@ -146,29 +163,24 @@ fn warnings(shared: &Shared) -> Vec<String> {
     warnings
 }
 
-fn node_problems(shared: &Shared) -> Vec<Alert> {
+fn node_problems(shared: &Shared) -> Vec<Finding> {
     let status = shared.admin.cluster.status();
     let id = status.node_id;
     let mut problems = super::losses::problems(shared, id);
     if let Some(reason) = status.storage_failed {
-        let text = format!("The storage of node {id} has failed");
-        let detail =
-            format!("{reason}. Free space on the disk or repair it, and restart the node.");
-        problems.push(Rule::StorageFailed.critical(text, detail));
+        problems.push(codes::storage_failed(id, &*reason));
     }
     if let Some(difference) = shared.admin.live.divergence() {
-        let text = format!("Node {id} had to rebuild its routing table");
-        problems.push(Rule::Diverged.critical(text, &*difference));
+        problems.push(codes::table_rebuilt(id, Fact::unscoped(&*difference)));
     }
     if shared.admin.live.has_publisher_failed() {
-        let text = format!("The publisher of node {id} has panicked");
-        problems.push(Rule::TableFrozen.critical(text, crate::handlers::health::AFTER_PANIC));
+        problems.push(codes::publisher_panicked(
+            id,
+            crate::handlers::health::AFTER_PANIC,
+        ));
     }
     if let Some(revision) = shared.admin.live.held() {
-        let text = format!("Node {id} holds revision {revision}");
-        let detail = "It serves no later change, including revoked keys. Undo the change that \
-                      made this necessary, and restart the node without --hold-revision.";
-        problems.push(Rule::TableFrozen.critical(text, detail));
+        problems.push(codes::revision_held(id, revision));
     }
     let metrics = &shared.admin.metrics;
     for (purpose, gauge) in [
@@ -182,62 +194,45 @@ fn node_problems(shared: &Shared) -> Vec<Alert> {
                 expiry > Timestamp::of(std::time::SystemTime::now() + lifetime / 4)
             });
         if gauge.get() > 0 && !is_renewed && is_near(expiry, CERTIFICATE_WARNING_DAYS) {
-            let phrase = expiry_phrase(expiry);
-            let text = format!("The {purpose} certificate of node {id} {phrase}");
-            let detail = "This is the earliest expiry in its chain, including the CA. Replace its files; the node reloads them.";
-            problems.push(Rule::NodeCertificateExpiring.warning(text, detail));
+            problems.push(codes::node_certificate_expiring(
+                id,
+                purpose,
+                expiry_phrase(expiry),
+            ));
         }
     }
     problems
 }
 
-fn serving_problems(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
-    let failed = table.not_compiled();
-    let failed = failed.map(|(key, reason)| (key.clone(), reason.to_owned()));
-    let keys = &shared.admin.issuer_keys;
-    let logins = table
-        .logins()
-        .filter(|(_, it)| keys.get(&it.tokens.keys).is_none());
-    let logins = logins.map(|(name, _)| {
-        let reason =
-            "its provider's keys have not been received; check `issuer`, and see the node's log";
-        (
-            ResourceKey::new(Kind::Policy, name.clone()),
-            reason.to_owned(),
-        )
+fn serving_problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
+    let failed = table
+        .not_compiled()
+        .map(|(key, reason)| codes::not_served(key, reason));
+    let waiting = table.waiting().filter_map(|(key, _)| {
+        Some(codes::not_served(
+            &key,
+            reason_of(&table.conflict_of(&key)?),
+        ))
     });
+    let keys = &shared.admin.issuer_keys;
+    let keyless = table
+        .logins()
+        .filter(|(_, login)| keys.get(&login.tokens.keys).is_none());
     let not_served = failed
-        .chain(table.waiting())
-        .chain(logins)
-        .map(|(key, reason)| {
-            let text = format!("{} {} is not served", key.kind, key.name);
-            let alert = Rule::ResourceNotServed.warning(text, reason);
-            alert.about(key.kind, key.name.as_str())
-        });
+        .chain(waiting)
+        .chain(keyless.map(|(name, _)| codes::login_without_keys((Kind::Policy, name))));
     let breakers = shared.admin.endpoints.open_breakers().into_iter();
-    let breakers = breakers.map(|(service, _)| {
-        let text = format!("The breaker of service {service} is open");
-        let alert = Rule::BreakerOpen.critical(text, "Too many requests failed.");
-        alert.about(Kind::Service, service.as_str())
+    let breakers = breakers.map(|(name, _)| {
+        codes::breaker_open((Kind::Service, &name)).caused_by(Cause::Service(name.to_string()))
     });
     let scripts = shared.admin.metrics.failing_scripts().into_iter();
     let scripts = scripts
         .filter(|(policy, _)| table.has_script(policy))
-        .map(|(policy, cause)| {
-            let text = format!("The script of policy {policy} has failed in the last minute");
-            Rule::ScriptFailing
-                .warning(text, cause)
-                .about(Kind::Policy, policy.as_str())
-        });
+        .map(|(policy, cause)| codes::script_failing((Kind::Policy, policy), cause));
     let logins = shared.admin.metrics.failing_logins().into_iter();
     let logins = logins
         .filter(|(policy, _)| table.login(policy).is_some())
-        .map(|(policy, cause)| {
-            let text = format!("The login of policy {policy} has failed in the last minute");
-            Rule::LoginFailing
-                .warning(text, cause)
-                .about(Kind::Policy, policy.as_str())
-        });
+        .map(|(policy, cause)| codes::login_failing((Kind::Policy, policy), cause));
     not_served
         .take(LISTED_MAX)
         .chain(breakers)

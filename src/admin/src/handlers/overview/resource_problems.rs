@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools as _;
 
-use super::problems::{CERTIFICATE_WARNING_DAYS, DAY_MILLIS, Rule, expiry_phrase, is_near};
+use super::expiry::{CERTIFICATE_WARNING_DAYS, DAY_MILLIS, expiry_phrase, is_near};
 use super::report::{Exclusions, NodeReport, endpoint_count};
 use crate::Shared;
 use crate::access::Principal;
-use crate::api::Alert;
 use crate::checks::judge::harm::Harm;
+use crate::checks::{Cause, Fact, Finding, codes};
 use crate::handlers::certificates::fallback_note;
 use crate::members::{Reports, node_list};
 use crate::model::kinds::columns::joined;
@@ -32,6 +32,8 @@ struct RouteTotal {
     counts: Counts,
     failing_since: Option<u64>,
     failing_nodes: BTreeSet<NodeId>,
+    /// The services that the failed requests were meant for.
+    services: BTreeSet<String>,
     /// The latest revision in which a request may have failed.
     failed_revision: Revision,
     /// The Unix time of the latest sample with only successful requests.
@@ -44,7 +46,7 @@ pub(super) fn of_routes(
     harms: &[Harm],
     state: &State,
     client: &Principal,
-) -> Vec<Alert> {
+) -> Vec<Finding> {
     let mut routes: BTreeMap<(&str, &str), RouteTotal> = BTreeMap::new();
     for (id, report) in &reports.received {
         for recent in &report.traffic.pairs {
@@ -61,6 +63,9 @@ pub(super) fn of_routes(
             }
             if recent.counts.error_share() > FAILING_SHARE {
                 total.failing_nodes.insert(*id);
+                total
+                    .services
+                    .extend(Some(recent.pair.service.clone()).filter(|name| !name.is_empty()));
                 let starts = total.failing_since.into_iter().chain(recent.failing_since);
                 total.failing_since = starts.min();
             }
@@ -102,32 +107,37 @@ fn failing_route(
     node_count: usize,
     state: &State,
     client: &Principal,
-) -> Alert {
+) -> Finding {
     let stored = related(state, key)
         .into_iter()
         .filter_map(|it| state.get(&it).map(|it| (it.revision, it.updated_at)));
-    if let Some((latest, at)) = stored.max()
-        && latest > total.failed_revision
-        && total.succeeded_at >= at.0 / 1000
-    {
-        let text = format!("Route {} is recovering", key.name);
-        let detail = format!(
-            "No request has failed since revision {latest}. The figures need 40 seconds to follow."
-        );
-        let alert = Rule::RouteFailing
-            .warning(text, detail)
-            .about(key.kind, key.name.as_str());
-        return Alert {
+    let repair = stored.max().filter(|(latest, at)| {
+        *latest > total.failed_revision && total.succeeded_at >= at.0 / 1000
+    });
+    let succeeds = total.succeeded_at + 2 * Range::FiveMinutes.step() >= now().0 / 1000;
+    let recovery = repair
+        .map(|(latest, _)| format!("No request has failed since revision {latest}."))
+        .or_else(|| {
+            let ended = cause.filter(|harm| {
+                harm.is_over && succeeds && total.failed_revision <= harm.revision
+            })?;
+            Some(format!(
+                "The harm of revision {} has ended.",
+                ended.revision
+            ))
+        });
+    if let Some(reason) = recovery {
+        return Finding {
             recovering: true,
-            ..alert
+            ..codes::route_recovering(key, reason)
         };
     }
-    let percent = total.counts.error_share() * 100.0;
-    let text = format!("Route {} fails {percent:.1}% of requests", key.name);
+    let percent = format!("{:.1}", total.counts.error_share() * 100.0);
+    let current = cause.filter(|harm| !harm.is_over);
     let since = (total.failing_since).map(|seconds| Timestamp(seconds.saturating_mul(1000)));
     let trial = since.and_then(|since| trial_at(state, key, since));
     let nodes: Vec<NodeId> = total.failing_nodes.into_iter().collect();
-    let (revision, advice) = cause
+    let (revision, advice) = current
         .map(|harm| crate::judge::report::advice(harm, state, client))
         .unwrap_or_default();
     let mut detail = match (cause, trial) {
@@ -149,12 +159,16 @@ fn failing_route(
         detail = format!("{detail} Seen on {}.", node_list(&nodes));
     }
 
-    let alert = Rule::RouteFailing.critical(text, detail);
-    Alert {
-        nodes,
+    let causes = total
+        .services
+        .into_iter()
+        .map(Cause::Service)
+        .chain(current.map(|harm| Cause::Revision(harm.revision)));
+    Finding {
         since: since.map(time),
         revision,
-        ..alert.about(key.kind, key.name.as_str())
+        causes: causes.collect(),
+        ..codes::route_failing(key, percent, detail).on(nodes)
     }
 }
 
@@ -208,7 +222,7 @@ pub(super) fn of_services(
     shared: &Shared,
     reports: &Reports<NodeReport>,
     table: &Snapshot,
-) -> Vec<Alert> {
+) -> Vec<Finding> {
     let services = reports.exclusions().into_iter();
     let alerts = services.filter_map(|(name, endpoints)| {
         let service = table.service(&Name::in_effect(name).ok()?)?;
@@ -223,7 +237,7 @@ fn degraded_service(
     endpoints: &Exclusions<'_>,
     total: usize,
     reports: &Reports<NodeReport>,
-) -> Option<Alert> {
+) -> Option<Finding> {
     let (endpoint, views) = endpoints.iter().rev().max_by_key(|(_, it)| it.len())?;
     let (_, first) = views.iter().min_by_key(|(_, view)| &view.since)?;
     let nodes: Vec<NodeId> = views.iter().map(|(id, _)| *id).collect();
@@ -232,19 +246,7 @@ fn degraded_service(
     let excluded_by_node = endpoints.values().flatten().counts_by(|(id, _)| *id);
     let without_any = excluded_by_node.into_iter().filter(|(_, it)| *it >= total);
     let without_any = without_any.map(|(id, _)| id).sorted().collect_vec();
-    let text = match lost.count() {
-        _ if !without_any.is_empty() && !is_everywhere(without_any.len()) => {
-            format!(
-                "Service {name} has no endpoints on {}",
-                node_list(&without_any)
-            )
-        }
-        0 => format!("An endpoint of {name} is down on {}", node_list(&nodes)),
-        lost => format!(
-            "Service {name} has {} of {total} endpoints",
-            total.saturating_sub(lost)
-        ),
-    };
+
     let place = match is_everywhere(nodes.len()) {
         true => "all nodes".to_owned(),
         false => node_list(&nodes),
@@ -258,22 +260,24 @@ fn degraded_service(
         "{endpoint} is {} on {place}: {reason}.{more}",
         first.exclusion
     );
-    let alert = Rule::EndpointExcluded.warning(text, detail);
-    Some(Alert {
-        nodes,
+    let service = (Kind::Service, name);
+    let finding = match (without_any.len(), lost.count()) {
+        (0, 0) => codes::endpoint_down_on_nodes(service, node_list(&nodes), detail),
+        (0, lost) => codes::endpoints_down(service, total.saturating_sub(lost), total, detail),
+        (count, _) if is_everywhere(count) => codes::service_down(service, total, detail),
+        _ => codes::service_down_on_nodes(service, node_list(&without_any), detail),
+    };
+    Some(Finding {
         since: Some(first.since.clone()),
-        ..alert
-            .critical_if(!without_any.is_empty())
-            .about(Kind::Service, name)
+        ..finding.on(nodes).caused_by(Cause::Service(name.to_owned()))
     })
 }
 
 /// Returns one problem for each registry whose queries fail.
-pub(super) fn of_registries(shared: &Shared) -> impl Iterator<Item = Alert> {
+pub(super) fn of_registries(shared: &Shared) -> impl Iterator<Item = Finding> {
     let registries = shared.admin.cluster.registries().into_iter();
     let registries = registries.flat_map(|(_, registries)| registries);
     registries.filter_map(|status| {
-        let text = format!("Registry {} has a problem", status.name);
         let mut detail = status
             .problems
             .iter()
@@ -282,13 +286,15 @@ pub(super) fn of_registries(shared: &Shared) -> impl Iterator<Item = Alert> {
         if status.problems.len() > REGISTRY_PROBLEMS_MAX {
             detail += "; and more in `GET /v1/registries`";
         }
-        let alert = Rule::RegistryFailing.warning(text, detail);
-        (!status.problems.is_empty()).then(|| alert.about(Kind::Discovery, &status.name))
+
+        (!status.problems.is_empty()).then(|| {
+            codes::registry_failing((Kind::Discovery, &status.name), Fact::unscoped(detail))
+        })
     })
 }
 
 /// Returns the certificates that expire soon, and the automatic ones that are missing.
-pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Alert> {
+pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Finding> {
     let wanted = table.wanted_certificates();
     let automatic: BTreeSet<&Name> = wanted.iter().map(|it| &it.name).collect();
     let stored = state.resources_after(Kind::Certificate, None);
@@ -297,7 +303,7 @@ pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Alert> {
     let manual = manual.filter_map(|name| {
         let certificate = table.certificate(name)?;
         let days = CERTIFICATE_WARNING_DAYS;
-        expiring(Rule::CertificateExpiring, name, certificate, days)
+        expiring(name, certificate, days, false)
     });
     let not_renewed = wanted
         .iter()
@@ -305,46 +311,43 @@ pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Alert> {
         .filter_map(|wanted| {
             let name = &wanted.name;
             let Some(certificate) = table.certificate_of(wanted) else {
-                let text = format!("Certificate {name} has not been issued");
-                let detail = format!("It is needed for {}.", joined(&wanted.hosts));
-                let alert = Rule::CertificateNotRenewed.warning(text, detail);
-                return Some(alert.about(Kind::Certificate, name.as_str()));
+                return Some(codes::not_issued(
+                    (Kind::Certificate, name),
+                    joined(&wanted.hosts),
+                ));
             };
             // A short-lived certificate is always close to its expiry.
             let lifetime = (certificate.not_after).abs_diff(certificate.not_before) * 1000;
             let days = RENEWAL_WARNING_DAYS.min(lifetime / 5 / DAY_MILLIS);
-            expiring(Rule::CertificateNotRenewed, name, certificate, days).or_else(|| {
+            expiring(name, certificate, days, true).or_else(|| {
                 let server = table.former_ca_of(wanted)?;
-                let text = format!("Certificate {name} is from a former CA");
-                let detail = format!(
-                    "Clients may not trust {server}, and ACMEIssuer {} has not replaced it.",
-                    wanted.issuer_name
-                );
-                let alert = Rule::CertificateNotRenewed.warning(text, detail);
-                Some(alert.about(Kind::Certificate, name.as_str()))
+                Some(codes::former_ca(
+                    (Kind::Certificate, name),
+                    server,
+                    (Kind::AcmeIssuer, &wanted.issuer_name),
+                ))
             })
         });
     let of_fallbacks = wanted
         .iter()
         .filter(|it| it.source.is_ok())
         .filter_map(|wanted| {
-            let detail = format!(
-                "For certificate {}, {}.",
-                wanted.name,
-                fallback_note(table, wanted)?
-            );
-            let text = format!(
-                "ACMEIssuer {} lacks a working second CA",
-                wanted.issuer_name
-            );
-            let alert = Rule::CertificateNotRenewed.warning(text, detail);
-            Some(alert.about(Kind::AcmeIssuer, wanted.issuer_name.as_str()))
+            Some(codes::no_second_ca(
+                (Kind::AcmeIssuer, &wanted.issuer_name),
+                (Kind::Certificate, &wanted.name),
+                fallback_note(table, wanted)?,
+            ))
         });
-    let of_fallbacks = of_fallbacks.unique_by(|alert| alert.text.clone());
+    let of_fallbacks = of_fallbacks.unique_by(|finding| finding.resource.clone());
     manual.chain(not_renewed).chain(of_fallbacks).collect()
 }
 
-fn expiring(rule: Rule, name: &Name, certificate: &Certificate, days: u64) -> Option<Alert> {
+fn expiring(
+    name: &Name,
+    certificate: &Certificate,
+    days: u64,
+    is_automatic: bool,
+) -> Option<Finding> {
     let expiry = Timestamp::of_seconds(certificate.chain_end());
     is_near(expiry, days).then(|| {
         let subject = if certificate.chain_end() < certificate.not_after {
@@ -352,9 +355,15 @@ fn expiring(rule: Rule, name: &Name, certificate: &Certificate, days: u64) -> Op
         } else {
             "Certificate"
         };
-        let text = format!("{subject} {name} {}", expiry_phrase(expiry));
-        let alert = rule.warning(text, format!("It covers {}.", joined(&certificate.hosts)));
-        let alert = alert.critical_if(expiry < now());
-        alert.about(Kind::Certificate, name.as_str())
+        let key = (Kind::Certificate, name);
+        let hosts = joined(&certificate.hosts);
+        match (is_automatic, expiry < now()) {
+            (false, false) => {
+                codes::certificate_expiring(key, subject, expiry_phrase(expiry), hosts)
+            }
+            (false, true) => codes::certificate_expired(key, subject, hosts),
+            (true, false) => codes::renewal_overdue(key, subject, expiry_phrase(expiry), hosts),
+            (true, true) => codes::renewal_missed(key, subject, hosts),
+        }
     })
 }

@@ -8,6 +8,7 @@ use axum::extract::State as Shares;
 use axum::response::Response;
 use http::StatusCode;
 use itertools::Itertools as _;
+use serde::Deserialize as _;
 
 use super::report::NodeReport;
 use super::tolerance::Tolerance;
@@ -17,11 +18,13 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api::{self, Alert};
 use crate::checks::judge::harm::Harm;
+use crate::checks::{Finding, Rendered, codes, merged};
 use crate::handlers::reads::member;
 use crate::impact::guards;
 use crate::judge::{self, Hearing};
 use crate::members::{Query, Reports, node_list};
 use crate::model::access::Role;
+use crate::model::secret_text::HIDDEN;
 use crate::model::upkeep::{Demoted, VoterGoal};
 use crate::model::{Kind, NodeId, Revision, Selection, State, Stored as _};
 use crate::protocol::body::offload;
@@ -69,10 +72,13 @@ pub(crate) async fn get(
         .collect();
     let hearing = Hearing::of(&shared, suspects, reports.missing.clone()).await;
     offload(usize::MAX, move || {
-        let mut status = status(&shared, &call.principal, reports, &hearing.harms);
-        status
-            .problems
-            .extend((!are_guards_checked).then(guards::unfinished));
+        let status = status(
+            &shared,
+            &call.principal,
+            reports,
+            &hearing.harms,
+            are_guards_checked,
+        );
         Ok(json_at(StatusCode::OK, status.revision, &status))
     })
     .await
@@ -83,6 +89,7 @@ fn status(
     client: &Principal,
     reports: Reports<NodeReport>,
     harms: &[Harm],
+    are_guards_checked: bool,
 ) -> api::Status {
     let cluster = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
@@ -96,26 +103,27 @@ fn status(
     if client.role == Role::Admin {
         problems.extend(cluster_problems::of_tokens(&state));
     }
-    problems.retain(|alert| {
-        let resource = alert.resource.as_ref().and_then(|it| it.split_once('/'));
-        resource.is_none_or(|(kind, name)| match kind == Kind::Certificate.as_str() {
-            true => client.sees_certificate(name),
-            false => client.sees(name),
-        })
-    });
-    problems.sort_by_key(|alert| {
+    problems.extend((!are_guards_checked).then(codes::guards_pending));
+    let mut problems = rendered(problems, client);
+    problems.extend(of_members(&reports, client));
+    let is_notice = |problem: &Rendered| problem.level == "notice";
+    problems.sort_by_key(|problem| {
         (
-            alert.severity != "critical",
-            !alert.is_notice(),
-            alert.recovering,
+            problem.level != "critical",
+            !is_notice(problem),
+            problem.recovering,
         )
     });
     // Older clients fail their check if this is not 0.
-    let problem_count = problems.iter().filter(|alert| !alert.is_notice()).count();
+    let problem_count = problems
+        .iter()
+        .filter(|problem| !is_notice(problem))
+        .count();
     problems.truncate(PROBLEMS_MAX);
-    for alert in &mut problems {
-        alert.detail = client.censor(&alert.detail);
-    }
+    let mut warnings = warnings(&reports);
+    warnings.extend(level_warning(&cluster, &state, &reports).map(codes::low_feature_level));
+    warnings.extend(zone_warning(&cluster, &reports));
+    warnings.retain(|_| client.sees_all());
     let filter = visible_routes(client);
     let node = |status: MemberStatus| {
         let report = reports.received.iter().find(|(id, _)| *id == status.id);
@@ -145,16 +153,8 @@ fn status(
         oldest_revision,
         last_backup: crate::handlers::backup::last(shared).map(time),
         history_since: next.map(|entry| time(entry.at)),
-        warnings: if client.sees_all() {
-            let level = level_warning(&cluster, &state, &reports);
-            warnings(&reports)
-                .into_iter()
-                .chain(level)
-                .chain(zone_warning(&cluster, &reports))
-                .collect()
-        } else {
-            Vec::new()
-        },
+        warnings: warnings.iter().map(Finding::text).collect(),
+        findings: merged(problems.iter().cloned().chain(rendered(warnings, client))),
         cluster_name: cluster.cluster_name.to_string(),
         node_id: cluster.node_id,
         leader: cluster.leader,
@@ -168,7 +168,7 @@ fn status(
         revision,
         counts: shared.counts.counts(&state, &selection),
         nodes: cluster.members.into_iter().map(node).collect(),
-        problems,
+        problems: problems.into_iter().map(Alert::from).collect(),
         problem_count,
         missing: reports.missing,
     }
@@ -191,7 +191,7 @@ fn level_warning(
 }
 
 /// Returns a warning if the cluster would lose its quorum with one zone.
-fn zone_warning(cluster: &ClusterStatus, reports: &Reports<NodeReport>) -> Option<String> {
+fn zone_warning(cluster: &ClusterStatus, reports: &Reports<NodeReport>) -> Option<Finding> {
     let voters = cluster
         .members
         .iter()
@@ -207,21 +207,20 @@ fn zone_warning(cluster: &ClusterStatus, reports: &Reports<NodeReport>) -> Optio
         .counts()
         .into_iter()
         .find(|(_, count)| *count > 1 && 2 * count > voters.len())?;
-    Some(format!(
-        "zone {zone} has {count} of {} voters, so changes stop if it fails; spread the voters over three zones",
-        voters.len()
-    ))
+    Some(codes::zone_has_majority(zone, count, voters.len()))
 }
 
 /// Returns the warnings of all nodes. Equal ones are merged.
-fn warnings(reports: &Reports<NodeReport>) -> Vec<String> {
+fn warnings(reports: &Reports<NodeReport>) -> Vec<Finding> {
     let mut nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for (id, report) in &reports.received {
         for warning in &report.warnings {
             nodes.entry(warning).or_default().push(*id);
         }
     }
-    let line = |(warning, ids): (&&str, &Vec<NodeId>)| format!("{}: {warning}", node_list(ids));
+    let line = |(warning, ids): (&&str, &Vec<NodeId>)| {
+        codes::node_setting(node_list(ids), *warning).on(ids.clone())
+    };
     nodes.iter().take(PROBLEMS_MAX).map(line).collect()
 }
 
@@ -232,24 +231,12 @@ fn problems(
     state: &State,
     reports: &Reports<NodeReport>,
     harms: &[Harm],
-) -> Vec<Alert> {
+) -> Vec<Finding> {
     let table = shared.admin.live.load();
     let mut problems = cluster_problems::of_members(shared, cluster, state);
     problems.extend(resource_problems::of_routes(reports, harms, state, client));
     problems.extend(resource_problems::of_services(shared, reports, &table));
-    let mut reported: BTreeMap<&str, Alert> = BTreeMap::new();
-    for (id, report) in &reports.received {
-        for alert in &report.problems {
-            let merged = reported.entry(&alert.text).or_insert_with(|| alert.clone());
-            merged.nodes.push(*id);
-        }
-    }
-    for alert in reported.values_mut() {
-        if alert.resource.is_some() && alert.nodes.len() < reports.received.len() {
-            alert.text = format!("{} on {}", alert.text, node_list(&alert.nodes));
-        }
-    }
-    problems.extend(reported.into_values());
+
     problems.extend(judge::report::notices(harms, state, client));
     let lost = reports
         .received
@@ -260,4 +247,49 @@ fn problems(
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(resource_problems::of_certificates(state, &table));
     problems
+}
+
+fn rendered(all: Vec<Finding>, client: &Principal) -> Vec<Rendered> {
+    let visible = all
+        .iter()
+        .filter(|finding| client.sees_resource(finding.resource.as_deref()));
+    visible.map(|finding| client.render(finding)).collect()
+}
+
+/// Returns the problems that the members have found themselves. Equal ones are merged.
+fn of_members(reports: &Reports<NodeReport>, client: &Principal) -> impl Iterator<Item = Rendered> {
+    let mut reported: BTreeMap<String, Rendered> = BTreeMap::new();
+    for (id, report) in &reports.received {
+        let problems = Vec::deserialize(&report.findings).map_or_else(
+            |_| of_other_version(report, client),
+            |all| rendered(all, client),
+        );
+        for problem in problems {
+            reported
+                .entry(problem.text.clone())
+                .or_insert(problem)
+                .nodes
+                .push(*id);
+        }
+    }
+    reported.into_values().update(|problem| {
+        if problem.resource.is_some() && problem.nodes.len() < reports.received.len() {
+            problem.text += &format!(" on {}", node_list(&problem.nodes));
+        }
+    })
+}
+
+/// Returns the problems of a member that sends only sentences, whose details may name any resource.
+fn of_other_version(report: &NodeReport, client: &Principal) -> Vec<Rendered> {
+    let visible = report
+        .problems
+        .iter()
+        .filter(|alert| client.sees_resource(alert.resource.as_deref()));
+    let all = visible.cloned().map(Rendered::from);
+    all.update(|problem| {
+        if client.scope.is_some() {
+            HIDDEN.clone_into(&mut problem.detail)
+        }
+    })
+    .collect()
 }

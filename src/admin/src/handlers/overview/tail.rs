@@ -222,9 +222,6 @@ impl Tail {
                 entry.entry(field).and_modify(|it| *it = HIDDEN.into());
             }
         }
-        if let Some(Value::String(detail)) = entry.get_mut("errorDetail") {
-            *detail = self.client.censor(detail);
-        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Counts the voters that may fail before writes stop.
 
-use super::problems::Rule;
-use crate::api::Alert;
+use crate::checks::{Finding, codes};
 use crate::members::node_list;
 use crate::model::NodeId;
 use crate::raft::{ClusterStatus, MemberStatus, Role, Trouble};
@@ -59,25 +58,18 @@ impl Tolerance {
     }
 
     /// Returns a notice if promoting learners would let the cluster survive another failure.
-    pub(super) fn notice(&self) -> Option<Alert> {
+    pub(super) fn notice(&self) -> Option<Finding> {
         let room = SUGGESTED_VOTERS_MAX.saturating_sub(self.voter_count);
         let mut counts = 1..=self.working_learners.len().min(room);
         let count = counts.find(|&count| self.after_promoting(count) > self.failures())?;
         let nodes = self.working_learners[..count].to_vec();
-        let text = format!(
-            "Promoting {} would let the cluster survive one more failure",
-            node_list(&nodes)
-        );
+
         let commands = Vec::from_iter(
             nodes
                 .iter()
                 .map(|id| format!("`raftgate cluster promote {id}`")),
         );
-        let detail = format!("A learner does not vote. Run {}.", commands.join(" and "));
-        Some(Alert {
-            nodes,
-            ..Rule::TooFewVoters.notice(text, detail)
-        })
+        Some(codes::too_few_voters(node_list(&nodes), commands.join(" and ")).on(nodes))
     }
 }
 

@@ -163,3 +163,33 @@ async fn a_near_miss_is_a_note_and_explain_shows_the_place() {
         assert_eq!(report["backends"][0]["path"], format!("/v2{path}"));
     }
 }
+
+#[tokio::test]
+async fn the_findings_of_a_team_name_nothing_of_another() {
+    let teams = guarded().await;
+    let shop = teams.shop("editor").await;
+    teams.put("services/shoq-b", &shop_service(2)).await;
+    let calls =
+        json!({"hostnames": ["shop.example"], "rules": [{"backendRefs": [{"name": "shop-b"}]}]});
+    for (call, body, code) in [
+        (
+            "PUT /v1/routes/shop-a",
+            rule("/users/{id}", &[]),
+            "guard-hole",
+        ),
+        (
+            "PUT /v1/routes/shop-b",
+            rule("/users/bank", &[]),
+            "route-shadowed",
+        ),
+        ("PUT /v1/grpcroutes/shop-c", calls, "route-inactive"),
+        ("GET /v1/status", Value::Null, "not-served"),
+        ("DELETE /v1/services/shop-a", Value::Null, "still-used"),
+    ] {
+        let text = teams.ok(&shop, call, &body).await.to_string();
+        assert!(
+            text.contains(code) && !text.contains("bank") && !text.contains("shoq"),
+            "{call}: {text}"
+        );
+    }
+}

@@ -61,3 +61,14 @@ export function problemList(problems) {
  * @param {string} name
  */
 export const problemsOf = (kind, name) => status().data?.problems.filter((problem) => problem.resource === `${kind}/${name}`) ?? [];
+
+/**
+ * Returns one problem for each cause.
+ * @param {Api['Finding'][]} findings
+ * @returns {Api['Alert'][]}
+ */
+export function byCause(findings) {
+  return findings.flatMap(({ alert, level, detail, related, dismissal, ...rest }) =>
+    alert ? [{ ...rest, name: alert, severity: level, detail: [detail, ...related].join(' '), ...(dismissal ? { dismissal } : {}) }] : [],
+  );
+}

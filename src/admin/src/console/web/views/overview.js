@@ -8,7 +8,7 @@ import { badge, button, card, copyButton, errorShare, originOf, pageHeader, para
 import { sparkline, trafficChart } from '../parts/chart.js';
 import { mark } from '../parts/icons.js';
 import { isRoute, resourceLink } from '../parts/kinds.js';
-import { problemList } from '../parts/problems.js';
+import { byCause, problemList } from '../parts/problems.js';
 import { revisionItem } from '../parts/revisions.js';
 import { banner, empty, failure, loaded } from '../parts/states.js';
 import { nodeMark, nodeRole, quorumBadge } from './nodes.js';
@@ -45,13 +45,16 @@ export function overviewView() {
 }
 
 /** @param {Api['Status']} data */
-function attention({ problems, problemCount, missing }) {
+function attention(data) {
+  const { missing } = data;
+  const problems = byCause(data.findings);
+  const omitted = data.problemCount - data.problems.filter(({ severity }) => severity !== 'notice').length;
   const doubt = status().error ? 'This node does not respond' : missing.length > 0 && `No response from ${listed(missing.map(({ id }) => `node ${id}`))}`;
   if (!problems.length && doubt) return h('p.card.all-clear', mark('warning'), h('strong', doubt));
   if (!problems.length) return h('p.card.all-clear', mark('good'), h('strong', 'Nothing needs attention'));
   const shown = place().parameters.problems ? problems : problems.slice(0, PROBLEMS_SHOWN);
   const more = shown.length < problems.length && h('button.action', { type: 'button', onclick: () => setParameters({ problems: 'all' }) }, 'Show more');
-  return card({ title: 'Needs attention', badge: badge('neutral', problemCount + problems.filter(({ severity }) => severity === 'notice').length), aside: more }, problemList(shown));
+  return card({ title: 'Needs attention', badge: badge('neutral', problems.length + omitted), aside: more }, problemList(shown));
 }
 
 function firstRoute() {

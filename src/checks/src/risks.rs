@@ -3,17 +3,19 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use itertools::Itertools as _;
 use serde_json::Value;
 
-use super::Warnings;
-use super::write_warnings::{dangling_warning, served_certificate};
-use crate::listeners::Listener;
+use crate::certificates::date;
 use crate::model::spec::{Chain, parse_certificate_resource, parse_expiry};
 use crate::model::{Kind, Name, Operation, ResourceKey, State, Timestamp};
-use crate::protocol::render::{now, time};
 use crate::table::Snapshot;
+use crate::table::acme::DEFAULT;
+use crate::table::witness::FileListener;
+use crate::{Fact, Finding, codes};
 
 /// The lists of a consumer's credentials: each with its name in messages, the field that labels an
 /// entry, and the field that contains the secret. Other entries are shown and compared whole.
@@ -28,14 +30,20 @@ const CREDENTIALS: [(&str, &str, &str, &str); 4] = [
 const PRUNED_MIN: usize = 10;
 
 /// The configuration before a write, as this node serves it.
-pub(crate) struct Present<'a> {
-    pub(crate) state: &'a State,
-    pub(crate) table: &'a Snapshot,
-    pub(crate) listeners: &'a [Listener],
+#[derive(Debug)]
+pub struct Present<'a> {
+    /// The stored resources.
+    pub state: &'a State,
+    /// Their table.
+    pub table: Arc<Snapshot>,
+    /// The HTTP and HTTPS listeners.
+    pub listeners: Vec<FileListener>,
+    /// The current time.
+    pub now: Timestamp,
 }
 
 /// Returns true if an operation on this resource can have a risk.
-pub(crate) fn is_relevant(key: &ResourceKey) -> bool {
+pub fn is_relevant(key: &ResourceKey) -> bool {
     matches!(
         key.kind,
         Kind::Certificate | Kind::AcmeIssuer | Kind::Consumer
@@ -43,26 +51,20 @@ pub(crate) fn is_relevant(key: &ResourceKey) -> bool {
 }
 
 /// Returns the risk of a prune that deletes most of the `total` resources that it covers.
-pub(crate) fn of_prune(deleted: usize, total: usize) -> Warnings {
-    let is_risky = total >= PRUNED_MIN && 2 * deleted > total;
-    let risk = is_risky.then(|| {
-        format!(
-            "the prune deletes {deleted} of {total} resources; check that the files are complete"
-        )
-    });
-    Warnings::of_risks(Vec::from_iter(risk))
+pub fn of_prune(deleted: usize, total: usize) -> Option<Finding> {
+    (total >= PRUNED_MIN && 2 * deleted > total).then(|| codes::large_prune(deleted, total))
 }
 
 impl Present<'_> {
     /// Returns the risks of `operations`. `is_changed` selects the resources that the whole write
     /// changes or deletes.
-    pub(crate) fn risks(
+    pub fn risks(
         &self,
         operations: &[Operation],
         is_changed: impl Fn(&ResourceKey) -> bool,
-    ) -> Warnings {
+    ) -> Vec<Finding> {
         if !operations.iter().any(|it| is_relevant(it.key())) {
-            return Warnings::default();
+            return Vec::new();
         }
         let of_kind = |kind| operations.iter().filter(move |it| it.key().kind == kind);
         let of_tls = of_kind(Kind::Certificate).chain(of_kind(Kind::AcmeIssuer));
@@ -72,48 +74,130 @@ impl Present<'_> {
         risks.extend(of_kind(Kind::Consumer).filter_map(|operation| {
             let key = operation.key();
             match operation.spec() {
-                None => Some(format!(
-                    "{key}: this deletes it, so its credentials stop working"
-                )),
+                None => Some(codes::consumer_deleted(key)),
                 Some(spec) => {
                     let present = self
                         .state
                         .get(key)
-                        .map(|stored| credentials(&stored.spec, Some(now())));
-                    revived_credentials(key, spec, present, past.get(&key.name)?)
+                        .map(|stored| credentials(&stored.spec, Some(self.now)));
+                    revived_credentials(key, spec, present, past.get(&key.name)?, self.now)
                 }
             }
         }));
-        Warnings::of_risks(risks)
+        risks
     }
 
     /// Returns warnings about the resources that refer to those in `gone`, unless `is_excluded`
     /// selects them. Certificates and issuers are omitted, because they are among the risks.
-    pub(crate) fn dangling(
+    pub fn dangling(
         &self,
         mut gone: BTreeSet<ResourceKey>,
         is_excluded: impl Fn(&ResourceKey) -> bool,
-    ) -> Vec<String> {
+    ) -> Vec<Finding> {
         gone.retain(|key| !matches!(key.kind, Kind::Certificate | Kind::AcmeIssuer));
-        self.users(&gone, is_excluded)
+        self.users(&gone, is_excluded, codes::still_used)
+    }
+
+    /// Returns the warnings about the resources that a transaction deletes explicitly, which are no risks.
+    pub fn deletes(&self, gone: &BTreeSet<ResourceKey>, operations: &[Operation]) -> Vec<Finding> {
+        // A written certificate may cover the same hosts.
+        let is_replaced = operations.iter().any(|operation| {
+            operation.key().kind == Kind::Certificate && operation.spec().is_some()
+        });
+        let served = gone
+            .iter()
+            .filter(|_| !is_replaced && self.listeners.iter().any(|listener| listener.is_secured));
+        let served = served.filter_map(|key| {
+            Some(codes::still_served(
+                key,
+                self.usage(key, gone, &BTreeSet::new())?,
+            ))
+        });
+        let changed = BTreeSet::from_iter(operations.iter().map(Operation::key));
+        served
+            .chain(self.users(gone, |key| changed.contains(key), codes::still_used))
+            .collect()
     }
 
     fn users(
         &self,
         gone: &BTreeSet<ResourceKey>,
         is_excluded: impl Fn(&ResourceKey) -> bool,
-    ) -> Vec<String> {
-        let users = self.table.users_of(gone, is_excluded).into_iter();
-        users
-            .map(|(key, users)| dangling_warning(key, &users))
-            .collect()
+        code: fn(Fact, Fact, &'static str) -> Finding,
+    ) -> Vec<Finding> {
+        let findings = self
+            .table
+            .users_of(gone, is_excluded)
+            .into_iter()
+            .map(|(key, users)| {
+                let mut names = Vec::from_iter(users.named.iter().map(Fact::from));
+                let more = users.count - names.len();
+                let last = if more > 0 {
+                    format!("{more} more").into()
+                } else {
+                    names.pop().unwrap_or_default()
+                };
+                let users = if names.is_empty() {
+                    last.then(" refers")
+                } else {
+                    Fact::list(names, ", ")
+                        .then(" and ")
+                        .then(last)
+                        .then(" refer")
+                };
+                code(
+                    key.into(),
+                    users,
+                    key.kind.info().if_deleted.unwrap_or_default(),
+                )
+            });
+        findings.collect()
+    }
+
+    /// Says for which hosts `key` is the only certificate or the issuer. The write adds certificates for `covered`.
+    fn usage(
+        &self,
+        key: &ResourceKey,
+        gone: &BTreeSet<ResourceKey>,
+        covered: &BTreeSet<String>,
+    ) -> Option<String> {
+        let table = &self.table;
+        if key.kind == Kind::AcmeIssuer {
+            table.acme_issuer(&key.name)?.spec.routes.as_ref()?;
+            return Some("the hosts of routes get their certificates from it".to_owned());
+        }
+        let certificate = table
+            .certificate(&key.name)
+            .filter(|_| key.kind == Kind::Certificate)?;
+        let is_lost = |host: &str| {
+            table
+                .resources_listing(host)
+                .all(|other| gone.contains(&ResourceKey::new(key.kind, other.clone())))
+        };
+        let hosts = certificate
+            .hosts
+            .iter()
+            .map(String::as_str)
+            .filter(|host| !covered.contains(*host) && is_lost(host));
+        let is_last_default =
+            table.resources_listing(DEFAULT).contains(&key.name) && is_lost(DEFAULT);
+        let hosts = hosts
+            .chain(is_last_default.then_some("all hosts without a certificate"))
+            .join(", ");
+        let secured = self.listeners.iter().filter(|listener| listener.is_secured);
+        (!hosts.is_empty()).then(|| {
+            match &*secured.map(|listener| listener.open.name()).join(", ") {
+                "" => format!("the HTTPS listeners of other nodes may use it for {hosts}"),
+                listeners => format!("listener {listeners} uses it for {hosts}"),
+            }
+        })
     }
 
     fn lost_certificates(
         &self,
         operations: Vec<&Operation>,
         is_changed: impl Fn(&ResourceKey) -> bool,
-    ) -> Vec<String> {
+    ) -> Vec<Finding> {
         let deleted = operations.iter().filter(|it| it.spec().is_none());
         let gone: BTreeSet<ResourceKey> = deleted.map(|it| it.key().clone()).collect();
         if gone.is_empty() {
@@ -127,30 +211,28 @@ impl Present<'_> {
         let hosts = written.flat_map(|chain| chain.hosts);
         let covered: BTreeSet<String> = hosts.chain(ordered.flat_map(|it| it.hosts)).collect();
         let served = gone.iter().filter_map(|key| {
-            let warning = served_certificate(key, self.table, self.listeners, &gone, &covered)?;
-            Some(warning.replacen(": ", ": this deletes it, although ", 1))
+            Some(codes::certificate_deleted(
+                key,
+                self.usage(key, &gone, &covered)?,
+            ))
         });
-        served.chain(self.users(&gone, is_changed)).collect()
+        served
+            .chain(self.users(&gone, is_changed, codes::certificate_still_used))
+            .collect()
     }
 
-    fn older_certificate(&self, operation: &Operation) -> Option<String> {
+    fn older_certificate(&self, operation: &Operation) -> Option<Finding> {
         let key = operation.key();
         let new = chain(operation.spec()?)?;
         let present = chain(&self.state.get(key)?.spec)?;
         let is_older = (new.not_before, new.not_after) < (present.not_before, present.not_after);
-        let end = |chain: &Chain| time(Timestamp::of_seconds(chain.not_after));
-        is_older.then(|| {
-            format!(
-                "{key}: this brings back an older certificate, which expires at {} instead of {}",
-                end(&new),
-                end(&present)
-            )
-        })
+        is_older
+            .then(|| codes::older_certificate(key, date(new.not_after), date(present.not_after)))
     }
 }
 
 /// Returns the revoked credentials that an ordinary write brings back. Enabling a consumer or extending a key is deliberate.
-pub(crate) fn of_consumers(state: &State, operations: &[Operation]) -> Warnings {
+pub fn of_consumers(state: &State, operations: &[Operation], now: Timestamp) -> Vec<Finding> {
     let past = LazyCell::new(|| past_consumers(state));
     let consumers = operations
         .iter()
@@ -158,9 +240,9 @@ pub(crate) fn of_consumers(state: &State, operations: &[Operation]) -> Warnings 
     let risks = consumers.filter_map(|operation| {
         let key = operation.key();
         let present = state.get(key).map(|stored| credentials(&stored.spec, None));
-        revived_credentials(key, operation.spec()?, present, past.get(&key.name)?)
+        revived_credentials(key, operation.spec()?, present, past.get(&key.name)?, now)
     });
-    Warnings::of_risks(risks.collect())
+    risks.collect()
 }
 
 /// Returns the earlier specs of each consumer, as far as the history retains them.
@@ -179,8 +261,9 @@ fn revived_credentials(
     spec: &[u8],
     present: Option<BTreeMap<String, String>>,
     past: &[&Bytes],
-) -> Option<String> {
-    let mut added = credentials(spec, Some(now()));
+    now: Timestamp,
+) -> Option<Finding> {
+    let mut added = credentials(spec, Some(now));
     added.retain(|identity, _| present.as_ref().is_none_or(|it| !it.contains_key(identity)));
     let mut revived = Vec::new();
     for earlier in past.iter().rev() {
@@ -193,12 +276,7 @@ fn revived_credentials(
                 .filter_map(|it| added.remove(it)),
         );
     }
-    (!revived.is_empty()).then(|| {
-        format!(
-            "{key}: this brings back credentials that were revoked since: {}; remove them to keep them revoked",
-            revived.join(", ")
-        )
-    })
+    (!revived.is_empty()).then(|| codes::credentials_revived(key, revived.join(", ")))
 }
 
 fn chain(spec: &Bytes) -> Option<Chain> {

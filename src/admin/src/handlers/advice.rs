@@ -10,12 +10,13 @@ use http::StatusCode;
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 
-use super::{Config, Dismissed, RULES, Subject, all, visible};
+use crate::checks::advice::{Dismissed, Site};
+use crate::checks::{Class, Fact, codes};
 use crate::impact::guards::listeners;
 use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges, Stored as _};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
-use crate::protocol::consistency::current_state;
+use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
@@ -31,13 +32,15 @@ pub(crate) async fn list(
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
     let state = call.read(&shared).await?;
+    let table = table_of(&shared, &call, &state).await?;
     offload(usize::MAX, move || {
-        let items = visible(all(&state, &[]), &call.principal);
-        Ok(json_at(
-            StatusCode::OK,
-            state.revision(),
-            &api::AllAdvice { items },
-        ))
+        let client = &call.principal;
+        let all = Site::new(&state, &table, &shared.admin.http_listeners()).lint();
+        let own = all
+            .iter()
+            .filter(|finding| client.sees_resource(finding.resource.as_deref()));
+        let advice = api::AllAdvice::of(own.map(|finding| client.render(finding)).collect());
+        Ok(json_at(StatusCode::OK, state.revision(), &advice))
     })
     .await
 }
@@ -132,7 +135,7 @@ pub(crate) async fn users(
             .into_values()
             .flat_map(|users| users.named);
         let items = users
-            .map(|user| call.principal.censor(&user.to_string()))
+            .map(|user| call.principal.tell(&Fact::from(&user)))
             .collect();
         Ok(json_at(
             StatusCode::OK,
@@ -162,32 +165,28 @@ pub(crate) async fn dismiss(
     };
     let key = key_of(&body.kind, &body.name).ok_or_else(not_found)?;
     call.principal.check_name(key.kind, &body.name)?;
-    let rules = RULES
+    let rules = codes::ALL
         .iter()
-        .filter(|rule| rule.subjects.iter().any(|(kind, _)| *kind == key.kind));
-    let Some(rule) = rules.clone().find(|rule| rule.name == body.rule) else {
-        let valid = rules
-            .map(|rule| rule.name)
-            .pad_using(1, |_| "none")
-            .join(", ");
+        .filter(|code| matches!(code.class, Class::Advice | Class::Hint));
+    let Some(code) = rules.clone().find(|code| code.name() == body.rule) else {
+        let valid = rules.map(|code| code.name()).join(", ");
         return Err(Problem::invalid_at(
             "/rule".to_owned(),
-            format!("valid values for a {} are {valid}", key.kind),
+            format!("valid values are {valid}"),
         ));
     };
     let state = current_state(&shared, &call).await?;
     let created_revision = state.get(&key).ok_or_else(not_found)?.created_revision;
-    let config = &Config::new(&state, &[]);
-    if (rule.check)(&Subject {
-        key: &key,
-        spec: config.get(&key),
-        config,
-    })
-    .is_none()
-    {
+    let table = table_of(&shared, &call, &state).await?;
+    let site = (state.clone(), key.clone(), shared.admin.http_listeners());
+    let advice = offload(usize::MAX, move || {
+        let (state, key, listeners) = site;
+        Ok(Site::new(&state, &table, &listeners).advise(&key))
+    });
+    if advice.await?.iter().all(|finding| finding.code != code) {
         return Err(Problem::not_found(format!(
             "{key} has no advice {}; see `raftgate lint`",
-            rule.name
+            body.rule
         )));
     }
     call.trail.resource(key.kind, &body.name);
@@ -199,7 +198,7 @@ pub(crate) async fn dismiss(
         .filter(|(id, _)| resource(id).is_none())
         .map(|(id, _)| Dismissed::remove(id));
     let documents = outdated
-        .chain([Dismissed { created_revision }.put(&rule.id(&key))])
+        .chain([Dismissed { created_revision }.put(&Dismissed::id(code, &key))])
         .collect();
     let outcome = propose(
         &shared,

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Warnings;
+use crate::admission::Content;
+use crate::findings::Findings;
+use crate::model::access::Scope;
 use crate::model::schema::walk::FoundReference;
 use crate::model::spec::{Protocol, parse_service};
 use crate::model::spelling::suggestion;
 use crate::model::{ResourceKey, State};
+use crate::{Cause, Class, codes};
 
 /// The maximum number of unresolved references that are kept. References beyond this limit produce
 /// no warning.
@@ -32,54 +35,58 @@ enum Fault {
 
 impl References {
     /// Records a written resource and the references in it.
-    pub(crate) fn add(
-        &mut self,
-        key: &ResourceKey,
-        protocol: Option<Protocol>,
-        found: Vec<FoundReference>,
-    ) {
+    pub(crate) fn add(&mut self, key: &ResourceKey, content: &Content, found: Vec<FoundReference>) {
         if key.kind.info().if_deleted.is_some() {
+            let protocol = if let Content::Service(spec, _) = content {
+                Some(spec.protocol)
+            } else {
+                None
+            };
             self.written.insert(key.clone(), protocol);
         }
         self.found
             .extend(found.into_iter().map(|found| (key.clone(), found)));
     }
 
-    /// Returns a warning for each reference that neither this write nor `state` resolves. The
-    /// resources in `gone` do not count.
-    pub(crate) fn warnings(&self, state: &State, gone: &BTreeSet<ResourceKey>) -> Warnings {
-        let faulty = self.found.iter().filter_map(|(owner, found)| {
-            let present = Some(state).filter(|_| !gone.contains(&found.target));
-            Some((owner, found, self.fault(found, present)?))
-        });
-        let mut warnings = Warnings::default();
-        warnings.add_with(faulty, |(owner, found, fault)| {
-            let ResourceKey { kind, name } = &found.target;
-            let problem = match fault {
+    /// Reports each reference that neither this write nor `state` resolves. Those in `gone` do not count.
+    pub(crate) fn check(
+        &self,
+        state: &State,
+        gone: &BTreeSet<ResourceKey>,
+        scope: Option<&Scope>,
+        findings: &mut Findings,
+    ) {
+        for (owner, found) in &self.found {
+            let FoundReference {
+                pointer,
+                target,
+                declared,
+            } = found;
+            let Some(fault) = self.fault(found, Some(state).filter(|_| !gone.contains(target)))
+            else {
+                continue;
+            };
+            // If some retained references are unresolved, some of the dropped ones may be too.
+            findings.is_truncated |= self.is_truncated;
+            findings.push_with(Class::Warning, || match fault {
                 Fault::Missing => {
-                    let stored = state.resources_after(*kind, None);
-                    let stored = stored.map(|it| &it.key).filter(|key| !gone.contains(key));
-                    let written = self.written.keys().filter(|key| key.kind == *kind);
-                    let known = written.chain(stored).map(|key| key.name.as_str());
-                    let suggestion = suggestion(name.as_str(), known);
-                    format!("does not exist; {}{suggestion}", found.declared.if_missing)
+                    let stored = state
+                        .resources_after(target.kind, None)
+                        .map(|stored| &stored.key)
+                        .filter(|key| !gone.contains(key));
+                    let written = self.written.keys().filter(|key| key.kind == target.kind);
+                    let names = written.chain(stored).map(|key| key.name.as_str());
+                    let own = names.filter(|name| scope.is_none_or(|scope| scope.owns(name)));
+                    let effect =
+                        declared.if_missing.to_owned() + &suggestion(target.name.as_str(), own);
+                    codes::missing_reference(owner, pointer, target, effect)
+                        .caused_by(Cause::Missing(target.clone()))
                 }
                 Fault::NotGrpc(effect) => {
-                    format!("uses HTTP/1.1, which does not support gRPC: {effect}")
+                    codes::service_without_grpc(owner, pointer, target, effect)
                 }
-            };
-            let noun = kind.as_str().to_lowercase();
-            Some(format!(
-                "{owner}: {}: {noun} {:?} {problem}",
-                found.pointer,
-                name.as_str()
-            ))
-        });
-        // If some retained references are unresolved, some of the dropped ones may be too.
-        if self.is_truncated && warnings != Warnings::default() {
-            warnings.cut();
+            });
         }
-        warnings
     }
 
     /// Drops resolved references and those over the limit. `present` is the existing state, or
@@ -118,7 +125,7 @@ mod tests {
 
     use super::*;
     use crate::model::schema::walk::references;
-    use crate::model::{Command, CommandBody, Kind, Name, Operation, Timestamp, Transaction};
+    use crate::model::{Kind, Name, Operation};
 
     #[test]
     fn warns_about_missing_resources() {
@@ -129,15 +136,7 @@ mod tests {
             key: key("present"),
             spec: Bytes::from_static(b"{}"),
         }];
-        let body = CommandBody::Transaction(Transaction {
-            operations,
-            ..Transaction::default()
-        });
-        state.apply(&Command {
-            proposed_at: Timestamp(1),
-            actor: "test".to_owned(),
-            body,
-        });
+        crate::change::apply(&mut state, operations);
         let service = ResourceKey::new(Kind::Service, Name::new("s").expect("a name"));
         // Columns: the reference, a resource in the same write, whether the stored resource is
         // deleted, and whether a warning is expected.
@@ -151,9 +150,13 @@ mod tests {
         for row @ (named, written, is_deleted, has_warning) in table {
             let spec = json!({"tls": {"clientCertificate": named}});
             let mut all = References::default();
-            all.add(&service, None, references(Kind::Service, &(&spec).into()));
+            all.add(
+                &service,
+                &Content::Other,
+                references(Kind::Service, &(&spec).into()),
+            );
             if let Some(written) = written {
-                all.add(&key(written), None, Vec::new());
+                all.add(&key(written), &Content::Other, Vec::new());
             }
             let gone = BTreeSet::from_iter(is_deleted.then(|| key("present")));
             let expected = Vec::from_iter(has_warning.then(|| {
@@ -162,9 +165,16 @@ mod tests {
                      requests to the service get a 500 response until it does"
                 )
             }));
-            assert_eq!(all.warnings(&state, &gone).lines(), expected, "{row:?}");
-            all.settle((!is_deleted).then_some(&state));
-            assert_eq!(all.warnings(&state, &gone).lines(), expected, "{row:?}");
+            for _ in 0..2 {
+                let mut found = Findings::default();
+                all.check(&state, &gone, None, &mut found);
+                assert_eq!(
+                    Vec::from_iter(found.list().map(|finding| finding.text())),
+                    expected,
+                    "{row:?}"
+                );
+                all.settle((!is_deleted).then_some(&state));
+            }
         }
     }
 }

@@ -1,17 +1,12 @@
 //! Warnings about a change of an account. An overlap is reported only by the change that adds it.
 
-use itertools::Itertools as _;
-
-use super::Warnings;
-use crate::Callers;
+use crate::findings::Findings;
 use crate::model::access::{Account, AccountDocument, Role, Scope, matches_pattern};
 use crate::model::{Kind, Name, Selection, State};
-
-/// The maximum number of accounts or resources that one warning names.
-const NAMES_MAX: usize = 5;
+use crate::{Fact, Finding, codes};
 
 /// Returns the warnings for giving the account `name` the document `new`.
-pub(crate) fn of(name: &Name, new: &AccountDocument, state: &State, callers: &Callers) -> Warnings {
+pub fn of(name: &Name, new: &AccountDocument, state: &State) -> Findings {
     let old = state.access().get(name).and_then(Account::whole);
     let others = state
         .access()
@@ -20,8 +15,7 @@ pub(crate) fn of(name: &Name, new: &AccountDocument, state: &State, callers: &Ca
     let others: Vec<_> = others
         .filter_map(|it| Some((&it.name, it.whole()?)))
         .collect();
-    let mut warnings = Warnings::default();
-    warnings.add(of_entries(new, callers));
+    let mut warnings = of_entries(new);
     for list in &LISTS {
         let known = old.map(list.entries).unwrap_or_default();
         for entry in (list.entries)(new).iter().filter(|it| !known.contains(it)) {
@@ -31,7 +25,9 @@ pub(crate) fn of(name: &Name, new: &AccountDocument, state: &State, callers: &Ca
             let names = listed(overlapping.map(|(name, _)| format!("account {:?}", name.as_str())));
             let List { noun, effect, .. } = list;
             warnings.add(
-                names.map(|names| format!("the {noun} {entry:?} overlaps with {names}, {effect}")),
+                names.map(|names| {
+                    codes::accounts_overlap(format!("{noun} {entry:?}"), names, *effect)
+                }),
             );
         }
     }
@@ -42,15 +38,13 @@ pub(crate) fn of(name: &Name, new: &AccountDocument, state: &State, callers: &Ca
 }
 
 /// Returns a warning if the account `name` leaves routes behind when it is deleted.
-pub(crate) fn of_deletion(name: &Name, state: &State) -> Option<String> {
+pub fn of_deletion(name: &Name, state: &State) -> Option<Finding> {
     let scope = state.access().get(name)?.whole().and_then(editors_scope)?;
     let own = Selection::default()
         .with_prefixes(&scope.prefixes)
         .with_kinds(Kind::is_route);
-    let names = listed(own.resources(state).map(|it| it.key.to_string()))?;
-    Some(format!(
-        "the account leaves {names}; unless another account has its prefix, shared services now treat it like an admin's route"
-    ))
+    let names = listed(own.resources(state).map(|route| &route.key))?;
+    Some(codes::routes_left(names))
 }
 
 /// A list of an account whose entries can overlap with those of other accounts.
@@ -122,7 +116,7 @@ fn editors_scope(account: &AccountDocument) -> Option<&Scope> {
 }
 
 /// Names the stored resources that `old` may write and `new` may not.
-fn lost_resources(old: &Scope, new: &Scope, state: &State) -> Option<String> {
+fn lost_resources(old: &Scope, new: &Scope, state: &State) -> Option<Finding> {
     if old == new {
         return None;
     }
@@ -131,48 +125,42 @@ fn lost_resources(old: &Scope, new: &Scope, state: &State) -> Option<String> {
         new.check_document(&it.key, &it.spec).is_err()
             && old.check_document(&it.key, &it.spec).is_ok()
     });
-    let names = listed(lost.map(|resource| resource.key.to_string()))?;
-    Some(format!(
-        "the new scope does not cover {names}, which the account can then neither change nor delete"
-    ))
+    let names = listed(lost.map(|resource| &resource.key))?;
+    Some(codes::scope_shrinks(names))
 }
 
-fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
-    let first = names.by_ref().take(NAMES_MAX).join(", ");
-    match names.count() {
-        0 => Some(first).filter(|it| !it.is_empty()),
-        more => Some(format!("{first} and {more} more")),
-    }
+fn listed(names: impl Iterator<Item: Into<Fact>>) -> Option<Fact> {
+    Some(Fact::some_of(names)).filter(|list| *list != Fact::default())
 }
 
-/// Returns warnings about entries that have no effect on this node, or another than they seem to.
-fn of_entries(account: &AccountDocument, callers: &Callers) -> Vec<String> {
+/// Finds the entries that have another effect than they seem to.
+fn of_entries(account: &AccountDocument) -> Findings {
+    let mut found = Findings::default();
+    let starred = account
+        .spec
+        .subjects
+        .iter()
+        .filter(|subject| subject.contains('*'));
+    found.add(starred.map(|subject| codes::literal_star(format!("{subject:?}"))));
+    let prefixes = account.spec.scope.iter().flat_map(|scope| &scope.prefixes);
+    found.add(
+        prefixes
+            .filter(|prefix| !prefix.ends_with(['-', '.', '_']))
+            .map(codes::open_prefix),
+    );
+    found
+}
+
+/// Finds the entries that have no effect on a node with these ways to authenticate.
+pub fn unusable(account: &AccountDocument, has_oidc: bool, has_certificates: bool) -> Findings {
     let spec = &account.spec;
-    let mut warnings = Vec::new();
-    let identities = [
-        &spec.subjects,
-        &spec.groups,
-        &account.options.subject_patterns,
-    ];
-    if identities.iter().any(|it| !it.is_empty()) && callers.oidc_keys().is_none() {
-        warnings
-            .push("`subjects` and `groups` need `admin.oidc`, which this node lacks".to_owned());
-    }
-    if !spec.certificates.is_empty() && !callers.certificates_need_account() {
-        let warning = "`certificates` needs `admin.tls.clients = \"accounts\"`, which this node \
-                       lacks; without it, every client certificate has the role admin";
-        warnings.push(warning.to_owned());
-    }
-    let starred = spec.subjects.iter().filter(|it| it.contains('*'));
-    warnings.extend(starred.map(|subject| {
-        format!("the `*` in the subject {subject:?} is literal; use `subjectPatterns` (--subject-pattern)")
-    }));
-    let prefixes = spec.scope.iter().flat_map(|scope| &scope.prefixes);
-    let unterminated = prefixes.filter(|prefix| !prefix.ends_with(['-', '.', '_']));
-    warnings.extend(unterminated.map(|prefix| {
-        format!(
-            "the prefix {prefix:?} also covers names such as \"{prefix}2\"; consider \"{prefix}-\""
-        )
-    }));
-    warnings
+    let needs_oidc =
+        spec.subjects.len() + spec.groups.len() + account.options.subject_patterns.len() > 0;
+    let mut found = Findings::default();
+    found.add((needs_oidc && !has_oidc).then(codes::account_needs_oidc));
+    found.add(
+        (!spec.certificates.is_empty() && !has_certificates)
+            .then(codes::account_needs_certificates),
+    );
+    found
 }

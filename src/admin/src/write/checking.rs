@@ -1,0 +1,117 @@
+//! Runs the [checks](crate::checks) of a write with this node's table and listeners.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::Shared;
+use crate::checks::risks::Present;
+use crate::checks::{self, Change, Effect, Finding, Findings, Place, Written, codes};
+use crate::members::Query;
+use crate::model::{ResourceKey, Revision, State};
+use crate::protocol::body::offload;
+use crate::protocol::call::{Call, wait_published};
+use crate::protocol::render::now;
+use crate::table::Snapshot;
+
+/// Returns the findings about a write to `state`. The table is loaded immediately, so the future can run
+/// while the write is committed.
+pub(crate) fn examine<'s>(
+    shared: &'s Shared,
+    call: &Call,
+    state: State,
+    written: Written,
+    effect: Effect,
+) -> impl Future<Output = Findings> + use<'s> {
+    let live = &shared.admin.live;
+    let place = Place {
+        node: Some(shared.admin.node_listeners()),
+        listeners: shared.admin.http_listeners(),
+        is_frozen: live.held().is_some() || live.has_publisher_failed(),
+        scope: call.principal.scope.clone(),
+        now: now(),
+    };
+    let roots = written.services().filter_map(|(key, _, options)| {
+        Some((options.files.as_ref()?.root.to_string(), key.clone()))
+    });
+    let roots = BTreeMap::from_iter(roots);
+    let cost = written.cost();
+    let change = Box::new(Change::new(live.load(), state, written, effect, place));
+    async move {
+        let cost = if checks::is_light(&change) {
+            cost
+        } else {
+            usize::MAX
+        };
+        let mut found = offload(cost, move || Ok(checks::examine(&change)))
+            .await
+            .unwrap_or_else(|_| {
+                Findings::from_iter([
+                    codes::check_failed(),
+                    codes::guards_unchecked("the check has failed"),
+                ])
+            });
+        if !roots.is_empty() {
+            found.add(Box::pin(missing_roots(shared, roots)).await);
+        }
+        found
+    }
+}
+
+/// Returns the configuration against which the risks of a write are found.
+pub(crate) fn present<'s>(shared: &Shared, state: &'s State) -> Present<'s> {
+    Present {
+        state,
+        table: shared.admin.live.load(),
+        listeners: shared.admin.http_listeners(),
+        now: now(),
+    }
+}
+
+/// Returns a warning for each root of files that no member has.
+async fn missing_roots(shared: &Shared, mut roots: BTreeMap<String, ResourceKey>) -> Vec<Finding> {
+    let own = shared.admin.settings.get();
+    roots.retain(|root, _| own.roots.keys().all(|name| name.as_str() != root));
+    if roots.is_empty() {
+        return Vec::new();
+    }
+    let reports = shared.members.all::<Vec<String>>(&Query::Roots).await;
+    roots.retain(|root, _| {
+        reports
+            .received
+            .iter()
+            .all(|(_, names)| !names.contains(root))
+    });
+    let nodes = if reports.missing.is_empty() {
+        "no node"
+    } else {
+        "no responding node"
+    };
+    roots
+        .iter()
+        .map(|(root, key)| codes::missing_root(key, nodes, root))
+        .collect()
+}
+
+/// Returns the conflicts that a write with too many routes has caused, once its `revision` is live.
+pub(crate) async fn conflicts_since(
+    shared: &Shared,
+    before: Arc<Snapshot>,
+    revision: Revision,
+    deadline: Instant,
+    is_written: impl Fn(&ResourceKey) -> bool + Send + 'static,
+) -> Findings {
+    let unknown = || Findings::from_iter([codes::conflicts_unknown()]);
+    if wait_published(shared, revision, deadline).await.is_err() {
+        return unknown();
+    }
+    let after = shared.admin.live.load();
+    let found = offload(usize::MAX, move || {
+        let routes = after.waiting_since(&before, is_written);
+        Ok(routes
+            .filter_map(|key| Some(checks::inactive(key, &after.conflict_of(key)?)))
+            .collect())
+    });
+    found.await.unwrap_or_else(|_| unknown())
+}

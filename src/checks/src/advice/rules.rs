@@ -1,0 +1,349 @@
+//! The rules. Each has a case that triggers it, and a close one that does not, in `cases.yaml`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::site::Site;
+use crate::model::managed::ManagedBy;
+use crate::model::spec::{
+    AuthStyle, Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections,
+    route_template_of,
+};
+use crate::model::{Kind, Name, ResourceKey, known_method};
+use crate::{Finding, codes};
+
+type PolicyRule = fn(&Site<'_>, &ResourceKey, Sections<'_>) -> Option<Finding>;
+
+const OF_POLICIES: &[PolicyRule] = &[
+    open_login,
+    any_consumer,
+    shared_endpoint,
+    shared_access_token,
+    auth_without_path,
+    no_method,
+    unknown_in_policy,
+    variable_in_policy,
+    unused_guard,
+];
+
+/// The providers at which anybody can create an account.
+const PUBLIC_ISSUERS: [&str; 5] = [
+    "accounts.google.com",
+    "gitlab.com",
+    "appleid.apple.com",
+    "www.facebook.com",
+    "login.microsoftonline.com/9188040d-6c67-4c5b-b112-36a304b66dad/v2.0",
+];
+
+/// The fields that the table does not keep.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Uncompiled {
+    offered_to: Vec<String>,
+    r#type: String,
+    routes: BTreeMap<String, IgnoredAny>,
+}
+
+fn uncompiled(site: &Site<'_>, key: &ResourceKey) -> Option<Uncompiled> {
+    serde_json::from_slice(&site.state.get(key)?.spec).ok()
+}
+
+/// Runs the rules for one resource.
+pub(super) fn about(site: &Site<'_>, key: &ResourceKey) -> Vec<Finding> {
+    match key.kind {
+        Kind::Policy => OF_POLICIES
+            .iter()
+            .filter_map(|rule| rule(site, key, site.table.sections(&key.name)?))
+            .collect(),
+        Kind::Service => Vec::from_iter(sticky_drain(site, key)),
+        Kind::Discovery => Vec::from_iter(every_service(site, key)),
+        _ => {
+            let rules = site.table.rules_of(key).unwrap_or_default().iter();
+            of_route(
+                key,
+                rules.clone().take(1).flat_map(|rule| rule.hostnames()),
+                rules.map(|rule| &rule.rule),
+            )
+        }
+    }
+}
+
+pub(super) fn of_route<'r>(
+    key: &ResourceKey,
+    mut hosts: impl Iterator<Item = &'r str>,
+    rules: impl Iterator<Item = &'r Rule>,
+) -> Vec<Finding> {
+    let filters = rules.flat_map(|rule| {
+        rule.backend_refs
+            .iter()
+            .flat_map(|backend| &backend.filters)
+            .chain(&rule.filters)
+    });
+    let filters = Vec::from_iter(filters);
+    let method = filters.iter().find_map(|filter| match filter {
+        Filter::Cors(cors) => unknown_in_cors(key, cors),
+        _ => None,
+    });
+    let host = hosts
+        .any(|host| host == "_")
+        .then(|| codes::nginx_host(key));
+    let variable = filters
+        .iter()
+        .find_map(|filter| nginx_variable(key, filter));
+    [method, host, variable].into_iter().flatten().collect()
+}
+
+fn open_login(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+    let login = policy.options?.login.as_ref()?;
+    let issuer = login
+        .tokens
+        .issuer
+        .trim_start_matches("https://")
+        .trim_end_matches('/');
+    let is_public = PUBLIC_ISSUERS.contains(&issuer) || login.parameters.contains_key("hd");
+    (is_public && login.email_domains.is_empty() && site.uses().unchecked.contains(&key.name))
+        .then(|| codes::open_login(key, issuer))
+}
+
+fn any_consumer(site: &Site<'_>, key: &ResourceKey, _: Sections<'_>) -> Option<Finding> {
+    let table = site.table;
+    let check = |has_method: fn(&Authentication) -> bool,
+                 has_credential: fn(&ConsumerSpec) -> bool| {
+        let requires = |key: &ResourceKey| {
+            let methods = table
+                .policy(&key.name)
+                .and_then(|policy| policy.spec.authentication.as_ref());
+            // A namespace's policy knows only that namespace's consumers.
+            methods.is_some_and(|methods| has_method(methods) && !methods.anonymous)
+                && site
+                    .state
+                    .get(key)
+                    .is_some_and(|stored| ManagedBy::of(&stored.spec).is_none())
+        };
+        requires(key).then_some(())?;
+        let keys = |kind| {
+            site.state
+                .resources_after(kind, None)
+                .map(|stored| &stored.key)
+        };
+        let other = keys(Kind::Policy).find(|other| *other != key && requires(other))?;
+        let consumers = keys(Kind::Consumer).filter_map(|key| table.consumers().get(&key.name));
+        consumers
+            .filter(|consumer| has_credential(&consumer.spec))
+            .nth(1)?;
+        site.uses()
+            .unchecked
+            .contains(&key.name)
+            .then(|| codes::any_consumer(key, other))
+    };
+    check(
+        |methods| methods.api_key.is_some(),
+        |consumer| !consumer.api_keys.is_empty(),
+    )
+    .or_else(|| {
+        check(
+            |methods| methods.basic.is_some(),
+            |consumer| !consumer.passwords.is_empty(),
+        )
+    })
+}
+
+/// Finds a policy that needs no consumer for a certificate or a subject that a write removes.
+pub(super) fn still_accepted(
+    before: &Site<'_>,
+    after: &Site<'_>,
+    key: &ResourceKey,
+) -> Option<Finding> {
+    let [old, new] = [before, after].map(|site| Some(&site.table.consumers().get(&key.name)?.spec));
+    let old = old.filter(|_| key.kind == Kind::Consumer)?;
+    let loses_certificate = old
+        .certificates
+        .iter()
+        .any(|entry| new.is_none_or(|new| !new.certificates.contains(entry)));
+    let loses_subject = old
+        .subjects
+        .iter()
+        .any(|entry| new.is_none_or(|new| !new.subjects.contains(entry)));
+    let accepts = |methods: &Authentication| {
+        (loses_certificate && methods.certificate) || (loses_subject && !methods.jwt.is_empty())
+    };
+    let mut policies = after.table.all_policies();
+    let policy = policies.find(|policy| {
+        policy.spec.authentication.as_deref().is_some_and(accepts)
+            && after.uses().unchecked.contains(&policy.name)
+    })?;
+    Some(codes::still_accepted(key, (Kind::Policy, &policy.name)))
+}
+
+fn shared_endpoint(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+    let table = site.table;
+    let has_headers = table.policy(&key.name)?.identity_headers().next().is_some()
+        || table
+            .login(&key.name)
+            .is_some_and(|login| !login.tokens.claim_headers.is_empty());
+    (has_headers && policy.spec.listeners.is_empty()).then_some(())?;
+    let services = site.uses().services.get(&key.name)?;
+    let addresses = |name: &Name| {
+        table
+            .service(name)
+            .into_iter()
+            .flat_map(|service| &service.spec.endpoints)
+            .map(|endpoint| &endpoint.address)
+    };
+    let own = BTreeSet::from_iter(services.iter().flat_map(addresses));
+    let mut others = site
+        .state
+        .resources_after(Kind::Service, None)
+        .map(|service| &service.key);
+    let other = others.find(|other| {
+        !services.contains(&other.name)
+            && addresses(&other.name).any(|address| own.contains(address))
+    })?;
+    Some(codes::shared_endpoint(key, other))
+}
+
+fn shared_access_token(
+    site: &Site<'_>,
+    key: &ResourceKey,
+    policy: Sections<'_>,
+) -> Option<Finding> {
+    let options = policy.options?;
+    (options.login.as_ref()?.forwards_access_token && options.place.is_none()).then_some(())?;
+    let fields = [
+        ("listeners", &*policy.spec.listeners),
+        ("offeredTo", &uncompiled(site, key)?.offered_to),
+    ];
+    let (field, _) = fields.iter().find(|(_, entries)| !entries.is_empty())?;
+    Some(codes::shared_access_token(key, *field))
+}
+
+fn auth_without_path(_: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+    let auth = policy.spec.external_auth.as_ref()?;
+    let is_standard = policy
+        .options
+        .is_some_and(|options| options.auth.style == AuthStyle::GatewayApi);
+    (auth.path.is_empty() && auth.path_override.is_none() && !is_standard)
+        .then(|| codes::auth_without_path(key, (Kind::Service, &auth.service)))
+}
+
+fn no_method(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+    let methods = policy.spec.authentication.as_ref()?;
+    let has_method = methods.api_key.is_some()
+        || methods.basic.is_some()
+        || !methods.jwt.is_empty()
+        || methods.certificate;
+    let has_exception = methods.anonymous || !methods.exempt_addresses.is_empty();
+    (!has_method && !has_exception && site.table.login(&key.name).is_none())
+        .then(|| codes::no_method(key))
+}
+
+fn unknown_method(key: &ResourceKey, name: &str) -> Option<Finding> {
+    let is_unknown =
+        !matches!(name, "PURGE" | "BAN") && known_method(&name.parse().ok()?).is_none();
+    is_unknown.then(|| codes::unknown_method(key, name))
+}
+
+fn unknown_in_cors(key: &ResourceKey, cors: &Cors) -> Option<Finding> {
+    let Listed::Names(names) = &cors.allow_methods else {
+        return None;
+    };
+    names
+        .to_str()
+        .ok()?
+        .split(',')
+        .find_map(|name| unknown_method(key, name.trim()))
+}
+
+fn unknown_in_policy(_: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+    let mut methods = policy
+        .spec
+        .access
+        .iter()
+        .flatten()
+        .flat_map(|rule| &rule.methods);
+    methods
+        .find_map(|method| unknown_method(key, method.as_str()))
+        .or_else(|| unknown_in_cors(key, policy.spec.cors.as_ref()?))
+}
+
+fn variable_in_policy(_: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+    policy
+        .options?
+        .filters
+        .iter()
+        .find_map(|filter| nginx_variable(key, filter))
+}
+
+fn nginx_variable(key: &ResourceKey, filter: &Filter) -> Option<Finding> {
+    let (Filter::RequestHeaderModifier(modifier) | Filter::ResponseHeaderModifier(modifier)) =
+        filter
+    else {
+        return None;
+    };
+    let values = modifier
+        .set
+        .iter()
+        .chain(&modifier.add)
+        .filter_map(|header| header.value.to_str().ok());
+    values
+        .flat_map(|value| value.split('$').skip(1))
+        .find_map(|rest| {
+            let name = rest
+                .trim_start_matches('{')
+                .split(|letter: char| !letter.is_ascii_lowercase() && letter != '_')
+                .next()?;
+            let own = match name {
+                "remote_addr" => "address",
+                "host" | "http_host" | "server_name" => "host",
+                "scheme" => "header:X-Forwarded-Proto",
+                "uri" => "path",
+                _ => {
+                    return name
+                        .contains('_')
+                        .then(|| codes::nginx_variable(key, name, "a `template`"));
+                }
+            };
+            Some(codes::nginx_variable(
+                key,
+                name,
+                format!("`template: \"{{{own}}}\"`"),
+            ))
+        })
+}
+
+fn unused_guard(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
+    (policy.has_guard()
+        && policy.spec.enabled
+        && policy.spec.listeners.is_empty()
+        && site.unnamed().contains(key))
+    .then_some(())?;
+    let name = key.name.as_str();
+    let mut scopes = site
+        .state
+        .access()
+        .accounts_after(None)
+        .filter_map(|account| account.whole()?.spec.scope.as_ref());
+    let is_offered = scopes.any(|scope| scope.knows(key.kind, name) && !scope.owns(name))
+        || !uncompiled(site, key)?.offered_to.is_empty();
+    (!is_offered).then(|| codes::unused_guard(key))
+}
+
+fn every_service(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {
+    route_template_of(&site.state.get(key)?.spec).filter(|routes| !routes.is_opt_in())?;
+    // The compiled default equals an explicit `*`.
+    let written =
+        uncompiled(site, key).filter(|written| !written.routes.contains_key("include"))?;
+    Some(codes::every_service(key, written.r#type))
+}
+
+fn sticky_drain(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {
+    site.table
+        .service(&key.name)?
+        .spec
+        .endpoints
+        .iter()
+        .find(|endpoint| endpoint.weight == 0)?;
+    Some(codes::sticky_drain(key, site.uses().sticky.get(&key.name)?))
+}

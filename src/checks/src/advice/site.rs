@@ -1,0 +1,218 @@
+//! A table, and the places at which its policies apply.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use itertools::iproduct;
+
+use crate::model::spec::{Filter, Guard, Place};
+use crate::model::{Kind, Name, ResourceKey, State, hostname};
+use crate::table::witness::FileListener;
+use crate::table::{CompiledRule, Snapshot};
+
+/// A configuration that is examined.
+#[derive(Debug)]
+pub struct Site<'a> {
+    pub(super) state: &'a State,
+    pub(super) table: &'a Snapshot,
+    listeners: &'a [FileListener],
+    uses: OnceCell<Uses>,
+    unnamed: OnceCell<BTreeSet<ResourceKey>>,
+}
+
+/// The result of one pass over all rules.
+#[derive(Debug, Default)]
+pub(super) struct Uses {
+    /// The policies that apply to some request without any check of the caller's identity.
+    pub(super) unchecked: BTreeSet<Name>,
+    /// The services behind each policy.
+    pub(super) services: BTreeMap<Name, BTreeSet<Name>>,
+    /// A route with sessions for each service that has one.
+    pub(super) sticky: BTreeMap<Name, ResourceKey>,
+}
+
+impl<'a> Site<'a> {
+    /// Describes `state`, whose table is served at these HTTP listeners. Without a node, there are none.
+    pub fn new(state: &'a State, table: &'a Snapshot, listeners: &'a [FileListener]) -> Site<'a> {
+        Site {
+            state,
+            table,
+            listeners,
+            uses: OnceCell::new(),
+            unnamed: OnceCell::new(),
+        }
+    }
+
+    /// Counts every policy as named, because a policy is usually written before its routes.
+    pub(super) fn without_hints(self) -> Site<'a> {
+        Site {
+            unnamed: BTreeSet::new().into(),
+            ..self
+        }
+    }
+
+    /// Returns the policies that no resource names.
+    pub(super) fn unnamed(&self) -> &BTreeSet<ResourceKey> {
+        self.unnamed.get_or_init(|| {
+            let all = BTreeSet::from_iter(
+                self.state
+                    .resources_after(Kind::Policy, None)
+                    .map(|policy| policy.key.clone()),
+            );
+            let named = self.table.users_of(&all, |_| false);
+            all.iter()
+                .filter(|policy| !named.contains_key(policy))
+                .cloned()
+                .collect()
+        })
+    }
+
+    /// Returns the listeners of a rule that names none. The empty name stands for an unknown one.
+    fn open_listeners(&self) -> BTreeSet<&str> {
+        let open = self.listeners.iter().map(|listener| {
+            (
+                listener.open.name(),
+                &listener.open.role,
+                listener.redirects,
+            )
+        });
+        let resources = self.table.listener_resources().iter();
+        let resources = resources.map(|(name, listener)| {
+            (
+                name.as_str(),
+                &listener.spec.role,
+                listener.spec.redirect_to_https.is_some(),
+            )
+        });
+        let serving = open
+            .chain(resources)
+            .filter(|(_, role, redirects)| role.stream.is_none() && !role.is_named && !redirects);
+        let names = BTreeSet::from_iter(serving.map(|(name, ..)| name));
+        if names.is_empty() { [""].into() } else { names }
+    }
+
+    pub(super) fn uses(&self) -> &Uses {
+        self.uses.get_or_init(|| {
+            let table = self.table;
+            let open = self.open_listeners();
+            let mut uses = Uses::default();
+            for policy in table.all_policies() {
+                for listener in policy
+                    .spec
+                    .listeners
+                    .iter()
+                    .map(String::as_str)
+                    .filter(|name| *name != "*")
+                    .chain(open.clone())
+                {
+                    if policy.spec.holds_for_listener(listener) {
+                        let chain = Vec::from_iter(
+                            table.listener_policies(listener).map(|policy| &policy.name),
+                        );
+                        uses.unchecked.extend(
+                            self.is_unchecked(&policy.name, &chain, None)
+                                .then(|| policy.name.clone()),
+                        );
+                    }
+                }
+            }
+            for service in table.services() {
+                for policy in &service.spec.policies {
+                    uses.services
+                        .entry(policy.clone())
+                        .or_default()
+                        .insert(service.id.name.clone());
+                }
+            }
+            table
+                .all_rules()
+                .for_each(|rule| self.note_rule(rule, &open, &mut uses));
+            uses
+        })
+    }
+
+    fn note_rule(&self, rule: &CompiledRule, open: &BTreeSet<&str>, uses: &mut Uses) {
+        let backends = || {
+            rule.rule
+                .backend_refs
+                .iter()
+                .map(|backend| backend.name.clone())
+        };
+        for filter in &rule.rule.filters {
+            match filter {
+                Filter::Policy(policy) => uses
+                    .services
+                    .entry(policy.name.clone())
+                    .or_default()
+                    .extend(backends()),
+                Filter::SessionPersistence(_) => uses.sticky.extend(
+                    backends()
+                        .map(|name| (name, ResourceKey::new(rule.kind(), rule.route.clone()))),
+                ),
+                _ => {}
+            }
+        }
+        if !self.table.may_have_own_guard(rule) {
+            return;
+        }
+        let named = rule.listeners().iter().map(AsRef::as_ref);
+        let listeners = named.chain(open.iter().copied().filter(|_| rule.listeners().is_empty()));
+        for chain in listeners.flat_map(|listener| self.table.policy_chains(rule, listener)) {
+            let names = Vec::from_iter(
+                chain
+                    .iter()
+                    .filter(|policy| policy.spec().is_some())
+                    .map(|policy| &policy.name),
+            );
+            for &name in &names {
+                if !uses.unchecked.contains(name) && self.is_unchecked(name, &names, Some(rule)) {
+                    uses.unchecked.insert(name.clone());
+                }
+            }
+        }
+    }
+
+    /// Returns true if `policy` applies to a request of the rule, and no check in `chain` does. It tries
+    /// the hosts and paths at which the rule or a place begins or ends.
+    fn is_unchecked(&self, policy: &Name, chain: &[&Name], rule: Option<&CompiledRule>) -> bool {
+        let table = self.table;
+        let places = || chain.iter().filter_map(|name| table.place_of(name));
+        let mut hosts = Vec::from_iter(rule.into_iter().flat_map(CompiledRule::hostnames));
+        let inner = places()
+            .flat_map(|place| &place.hostnames)
+            .map(String::as_str)
+            .chain(["invalid"]);
+        hosts.extend(Vec::from_iter(inner.filter(|host| {
+            hosts.is_empty()
+                || hosts
+                    .iter()
+                    .any(|own| hostname::specificity(Some(own), host).is_some())
+        })));
+        let mut paths = rule.map_or(vec!["/"], |rule| {
+            rule.rule
+                .matches
+                .iter()
+                .map(|one| one.path.value.as_str())
+                .collect()
+        });
+        let borders = places()
+            .flat_map(|place| place.paths.iter().chain(&place.except_paths))
+            .map(String::as_str);
+        paths.extend(Vec::from_iter(
+            borders.filter(|border| paths.iter().any(|own| border.starts_with(own))),
+        ));
+        iproduct!(&hosts, &paths).any(|(host, path)| {
+            let covers = |place: &Place| place.has_host(host) && place.has_path(path);
+            let applying = |name| {
+                table
+                    .sections(name)
+                    .filter(|own| own.spec.enabled && table.place_of(name).is_none_or(covers))
+            };
+            let mut checks = iproduct!(
+                chain.iter().copied().filter_map(applying),
+                [Guard::Access, Guard::ExternalAuth, Guard::Script]
+            );
+            applying(policy).is_some() && !checks.any(|(sections, guard)| sections.protects(guard))
+        })
+    }
+}

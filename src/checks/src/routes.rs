@@ -1,0 +1,174 @@
+//! Checks that the written HTTP routes get their requests, and can serve them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::change::{Change, Check};
+use crate::findings::Findings;
+use crate::model::spec::{Filter, LimitKey, PathMatch, PathMatchType, RouteSpec, Rule};
+use crate::model::template::Template;
+use crate::model::{Kind, Name, ResourceKey};
+use crate::table::{Conflict, Others};
+use crate::{Fact, Finding, codes};
+
+pub(crate) const CHECKS: &[Check] = &[precedence, captures, backends, tcp_services];
+
+/// The maximum number of routes named in the warning about a shadowed route.
+const WINNERS_MAX: usize = 3;
+
+/// Returns the reason for a conflict.
+pub fn reason_of(conflict: &Conflict) -> Fact {
+    let parts = conflict
+        .blockers
+        .iter()
+        .map(|(route, claim)| Fact::from(route).then(claim));
+    Fact::list(parts, ", and ").then(&conflict.effect)
+}
+
+/// Returns the finding about a route that has lost a conflict (`Accepted=False` in Gateway API).
+pub fn inactive(route: &ResourceKey, conflict: &Conflict) -> Finding {
+    if route.kind.is_grpc() && conflict.has_catch_all {
+        codes::grpc_behind_catch_all(route, reason_of(conflict))
+    } else {
+        codes::route_inactive(route, reason_of(conflict))
+    }
+}
+
+fn precedence(change: &Change, found: &mut Findings) -> Option<()> {
+    let table = &change.live;
+    let others = change
+        .effect
+        .removed
+        .as_deref()
+        .map_or(Others::Go, Others::StayBut);
+    let conflicts = table.conflicts_after(change.written.outlines(), others);
+    found.add(
+        conflicts
+            .iter()
+            .map(|(route, conflict)| inactive(route, conflict)),
+    );
+    (!change.written.lacks_routes).then_some(())?;
+
+    let waiting = BTreeSet::from_iter(conflicts.iter().map(|(route, _)| route));
+    let routes = Vec::from_iter(
+        change
+            .written
+            .routes()
+            .map(|(key, route)| (key.clone(), route.spec.clone())),
+    );
+    let covered = table.shadowed_by_expressions(&routes, others);
+    let shadowed = table.shadowed_after(routes, others);
+    let mut report = |losers: Vec<(ResourceKey, BTreeSet<_>)>, code: fn(Fact, Fact) -> Finding| {
+        for (route, winners) in losers.iter().filter(|(route, _)| !waiting.contains(route)) {
+            found.push(code(
+                route.into(),
+                Fact::list(winners.iter().take(WINNERS_MAX), " or "),
+            ));
+        }
+    };
+    report(shadowed, codes::route_shadowed);
+    report(covered, codes::route_covered);
+    Some(())
+}
+
+/// Returns the policies that the route or the rule attaches, unless the rule switches them off.
+fn policies_of<'r>(route: &'r RouteSpec, rule: &'r Rule) -> impl Iterator<Item = &'r Name> {
+    let named = move |enabled: bool| {
+        rule.filters.iter().filter_map(move |filter| match filter {
+            Filter::Policy(reference) if reference.enabled == enabled => Some(&reference.name),
+            _ => None,
+        })
+    };
+    let attached = route.policies.iter().chain(named(true));
+    attached.filter(move |name| named(false).all(|off| off != *name))
+}
+
+/// Finds the rate limits that count by a parameter which a path lacks.
+fn captures(change: &Change, found: &mut Findings) -> Option<()> {
+    let has = |path: &PathMatch, name: &str| {
+        path.match_type == PathMatchType::PathTemplate
+            && Template::parse(&path.value)
+                .is_ok_and(|template| template.parameters().any(|own| own == name))
+    };
+    for (key, route) in change.written.routes() {
+        let table = change.surroundings()?;
+        for rule in &route.spec.rules {
+            let policies = policies_of(&route.spec, rule).filter_map(|name| table.policy(name));
+            for (policy, path) in
+                policies.flat_map(|policy| rule.matches.iter().map(move |one| (policy, &one.path)))
+            {
+                let mut keys = policy.spec.rate_limit.iter().flat_map(|limit| &limit.by);
+                let missing =
+                    keys.find(|key| matches!(key, LimitKey::Capture(name) if !has(path, name)));
+                if let Some(LimitKey::Capture(name)) = missing {
+                    let path = format!("{:?}", path.value);
+                    found.push(codes::missing_capture(
+                        key,
+                        (Kind::Policy, &policy.name),
+                        &**name,
+                        path,
+                        format!("{{{name}}}"),
+                    ));
+                }
+            }
+        }
+    }
+    Some(())
+}
+
+/// Finds the rules whose policies do not respond in place of a backend. The parser finds those without a policy.
+fn backends(change: &Change, found: &mut Findings) -> Option<()> {
+    for (key, route) in change.written.routes() {
+        let table = change.surroundings()?;
+        let may_respond = |name| {
+            table
+                .policy(name)
+                .is_none_or(|policy| policy.spec.respond.is_some() || table.has_script(name))
+        };
+        for (index, rule) in (0_u32..).zip(&route.spec.rules) {
+            let has = |is_wanted: fn(&Filter) -> bool| rule.filters.iter().any(is_wanted);
+            if rule.backend_refs.is_empty()
+                && !route
+                    .options
+                    .get(&index)
+                    .is_some_and(|options| options.is_not_found)
+                && !has(|filter| matches!(filter, Filter::RequestRedirect(_)))
+                && (!route.spec.policies.is_empty()
+                    || has(|filter| matches!(filter, Filter::Policy(_))))
+                && !policies_of(&route.spec, rule).any(may_respond)
+            {
+                found.push(codes::missing_backend(key, index));
+            }
+        }
+    }
+    Some(())
+}
+
+/// Finds the routes to services that accept only connections.
+fn tcp_services(change: &Change, found: &mut Findings) -> Option<()> {
+    change.place.node.as_ref()?;
+    let written = BTreeMap::from_iter(
+        change
+            .written
+            .services()
+            .map(|(key, _, options)| (&key.name, options)),
+    );
+    let options = |name: &Name| {
+        written
+            .get(name)
+            .copied()
+            .or_else(|| Some(change.live.service_options(name)?))
+    };
+    for (key, route) in change.written.routes() {
+        let mut backends = route
+            .spec
+            .rules
+            .iter()
+            .flat_map(|rule| rule.backend_refs.iter());
+        let refusing =
+            backends.find(|backend| options(&backend.name).is_some_and(|options| options.is_tcp));
+        found.add(
+            refusing.map(|backend| codes::requests_to_tcp(key, (Kind::Service, &backend.name))),
+        );
+    }
+    Some(())
+}
