@@ -116,6 +116,10 @@ async fn failed_handshakes_are_a_problem_only_without_any_certificate() {
     expect(&cluster, "status --check", 0, "").await;
     cluster.client.get(&url).send().await.unwrap_err();
     code(Some("handshakes-fail")).await;
+    assert_eq!(
+        cluster.get(0, "/v1/status").await.unwrap()["problems"][0]["resource"],
+        "Listener/https"
+    );
     expect(&cluster, "status --check", 1, "raftgate certificate auto").await;
 
     let own = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();

@@ -144,7 +144,7 @@ pub fn without_any(table: &Snapshot, listeners: &[FileListener], has_tried: bool
         table
             .all_rules()
             .any(|rule| listener.serves(rule.listeners()))
-            .then(|| code(listener.name(), remedy))
+            .then(|| code((Kind::LISTENER, listener.name()), remedy))
     };
     secured.filter_map(check).collect()
 }

@@ -61,7 +61,13 @@ pub fn examine(change: &Change) -> Findings {
     for check in modules.into_iter().flatten() {
         check(change, &mut found);
     }
-    found.add(change.has_lacked_table().then(codes::checks_skipped));
+    if change.has_lacked_table()
+        && found
+            .list()
+            .all(|finding| finding.code.class != Class::Unchecked)
+    {
+        found.push(codes::checks_skipped());
+    }
     found
 }
 

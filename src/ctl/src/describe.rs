@@ -6,7 +6,7 @@ use itertools::Itertools as _;
 
 use super::arguments::{DescribeArguments, kind};
 use super::print::{STRONG, out, styled};
-use crate::api::findings::{Code, codes};
+use crate::api::findings::{Class, Code, codes};
 use crate::model::Kind;
 use crate::model::schema::json::file_schema;
 use crate::model::schema::{Field, Type};
@@ -48,11 +48,20 @@ fn code_lines(code: &Code) -> Vec<String> {
         class.consequences()
     )];
     lines.extend(wrapped(&code.outline(), 4));
-    lines.extend(
-        class
-            .alert()
-            .map(|name| format!("    Its alert is Raftgate{name}.")),
-    );
+    let source = match (class.alert(), class) {
+        (Some(name), _) => format!(
+            "`status` reports it. docs/operate/monitoring.md links the remedy for Raftgate{name}."
+        ),
+        (_, Class::Advice | Class::Hint) => format!(
+            "`lint` reports it. If it is intended, run `raftgate dismiss {} KIND/NAME`.",
+            code.name()
+        ),
+        (_, Class::Loss | Class::Unchecked) => {
+            "A guarded page may be open; see docs/guides/guards.md.".to_owned()
+        }
+        _ => "The settings are valid, but may not have the intended effect.".to_owned(),
+    };
+    lines.extend(wrapped(&source, 4));
     lines
 }
 

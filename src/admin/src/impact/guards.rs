@@ -145,17 +145,20 @@ pub(crate) fn notices<'a>(
     let visible =
         reported(own.all.iter().chain(&earlier), state).filter(|finding| is_visible(finding));
     // One example stands for all rules that have lost a policy in one revision.
-    let mut all = visible.unique_by(|finding| {
+    let cause = |finding: &&witness::Finding| {
         (
-            &finding.policy,
+            finding.policy.clone(),
             finding.revision,
             finding.class.is_hole().then(|| finding.identity()),
         )
-    });
+    };
+    let visible = visible.collect_vec();
+    let counts = visible.iter().counts_by(cause);
+    let mut all = visible.into_iter().unique_by(cause);
     let mut notices = Vec::from_iter(
         all.by_ref()
             .take(NOTICES_MAX)
-            .map(|finding| notice(finding, state, client)),
+            .map(|finding| notice(finding, counts[&cause(&finding)], state, client)),
     );
     if let more @ 1.. = all.count() {
         notices.push(codes::more_guards_skipped(more));
@@ -166,12 +169,14 @@ pub(crate) fn notices<'a>(
     notices
 }
 
-fn notice(finding: &witness::Finding, state: &State, client: &Principal) -> Finding {
+fn notice(finding: &witness::Finding, count: usize, state: &State, client: &Principal) -> Finding {
     let revision = finding.dismissal(state);
 
     let entry = state
         .history_at(revision)
         .filter(|_| finding.class.is_loss());
+    let mut example = client.render(&describe(finding)).text;
+    example.extend((count > 1).then(|| format!(" (and {} more with this cause)", count - 1)));
     let code = if entry.is_some() {
         codes::guard_was_lost
     } else {
@@ -188,11 +193,7 @@ fn notice(finding: &witness::Finding, state: &State, client: &Principal) -> Find
             .filter(|entry| !entry.actor.starts_with("kubernetes:"))
             .map(|entry| entry.revision),
         dismissal: Some(revision),
-        ..code(
-            revision,
-            (Kind::Policy, &finding.policy),
-            client.render(&describe(finding)).text,
-        )
+        ..code(revision, (Kind::Policy, &finding.policy), example)
     }
 }
 

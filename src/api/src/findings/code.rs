@@ -28,6 +28,8 @@ pub enum Class {
     Critical(&'static str),
     /// A problem that needs attention.
     Problem(&'static str),
+    /// A problem that seems to have ended.
+    Recovery(&'static str),
     /// An effect of a revision that may be intended.
     Effect(&'static str),
     /// A fact about the cluster that may be intended.
@@ -38,9 +40,12 @@ impl Class {
     /// Returns the word that precedes the message.
     pub fn level(self) -> &'static str {
         match self {
-            Class::Risk | Class::Warning | Class::Remark | Class::Loss | Class::Problem(_) => {
-                "warning"
-            }
+            Class::Risk
+            | Class::Warning
+            | Class::Remark
+            | Class::Loss
+            | Class::Problem(_)
+            | Class::Recovery(_) => "warning",
             Class::Advice => "advice",
             Class::Unchecked | Class::Note | Class::Hint => "note",
             Class::Critical(_) => "critical",
@@ -58,6 +63,7 @@ impl Class {
         match self {
             Class::Critical(name)
             | Class::Problem(name)
+            | Class::Recovery(name)
             | Class::Effect(name)
             | Class::Notice(name) => Some(name),
             _ => None,
@@ -74,7 +80,7 @@ impl Class {
             Class::Advice => "fails `lint`; can be dismissed",
             Class::Critical(_) | Class::Problem(_) => "fails `status --check`",
             Class::Hint | Class::Effect(_) => "can be dismissed",
-            Class::Remark | Class::Note | Class::Notice(_) => "fails nothing",
+            Class::Remark | Class::Note | Class::Notice(_) | Class::Recovery(_) => "fails nothing",
         }
     }
 }

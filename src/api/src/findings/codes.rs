@@ -272,14 +272,14 @@ codes! {
         detail "Clients may not trust {server}, and {issuer:plain} has not replaced it.";
     no_second_ca(issuer, certificate, reason): Problem("CertificateNotRenewed"), "{issuer:plain} lacks a working second CA"
         detail "For certificate {certificate:name}, {reason}.";
-    handshakes_fail(listener, remedy): Problem("HandshakesFailing"), "Every handshake at listener {listener} fails"
+    handshakes_fail(listener, remedy): Problem("HandshakesFailing"), "Every handshake at listener {listener:name} fails"
         detail "It has routes, but no certificate." fix "{remedy}.";
-    handshakes_would_fail(listener, remedy): Notice("HandshakesFailing"), "Every handshake at listener {listener} would fail"
+    handshakes_would_fail(listener, remedy): Notice("HandshakesFailing"), "Every handshake at listener {listener:name} would fail"
         detail "It has routes, but no certificate." fix "{remedy}.";
 
     // The status of resources.
     route_failing(route, percent, cause): Critical("RouteFailing"), "Route {route:name} fails {percent}% of requests" detail "{cause}";
-    route_recovering(route, reason): Problem("RouteFailing"), "Route {route:name} is recovering"
+    route_recovering(route, reason): Recovery("RouteFailing"), "Route {route:name} is recovering"
         detail "{reason} The figures need 40 seconds to follow.";
     harm_unexplained(harm): Notice("RouteFailing"), "{harm}" detail "They used to succeed, and no revision explains it.";
     change_harmful(revision, harm, advice): Effect("ChangeHarmful"), "Since revision {revision}, {harm}" detail "{advice}";
@@ -321,7 +321,7 @@ codes! {
     listener_failed(listener, state, reason): Problem("ListenerFailed"), "{listener:plain} is {state}" detail "{reason}";
     listener_not_allowed(listener): Problem("ListenerFailed"), "{listener:plain} is NotAllowed on all nodes"
         detail "No node's file has `[listener_resources]`, so its port is not open.";
-    http3_unavailable(listener, reason): Problem("ListenerFailed"), "Listener {listener} does not serve HTTP/3" detail "{reason}";
-    http3_blocked(listener, reason): Problem("ListenerFailed"), "Listener {listener} seems unreachable over HTTP/3" detail "{reason}";
-    http3_small_buffers(listener, reason): Notice("ListenerFailed"), "Listener {listener} has small buffers for HTTP/3" detail "{reason}";
+    http3_unavailable(listener, reason): Problem("ListenerFailed"), "Listener {listener:name} does not serve HTTP/3" detail "{reason}";
+    http3_blocked(listener, reason): Problem("ListenerFailed"), "Listener {listener:name} seems unreachable over HTTP/3" detail "{reason}";
+    http3_small_buffers(listener, reason): Notice("ListenerFailed"), "Listener {listener:name} has small buffers for HTTP/3" detail "{reason}";
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +49,7 @@ pub struct Rendered {
     pub detail: String,
     /// The end of the message that says what to do, if there is one.
     pub fix: String,
-    /// The number of findings with this cause. The other fields describe the first.
+    /// The number of findings with this cause. The other fields except `subjects` describe the first.
     pub count: usize,
     /// The messages of up to three other problems with this cause.
     pub related: Vec<String>,
@@ -82,6 +83,7 @@ pub fn merged(all: impl IntoIterator<Item = Rendered>) -> Vec<Rendered> {
             continue;
         };
         first.count += 1;
+        first.subjects.extend(finding.subjects);
         // A notice would give the same failures with another figure.
         let is_repetition = finding.level == "notice" && first.revision == finding.revision;
         if finding.alert.is_some() && !is_repetition && first.related.len() < RELATED_MAX {
@@ -90,6 +92,7 @@ pub fn merged(all: impl IntoIterator<Item = Rendered>) -> Vec<Rendered> {
                 .push(format!("{}. {}", finding.text, finding.detail));
         }
         first.revision = first.revision.or(finding.revision);
+        first.subjects = first.subjects.drain(..).unique().collect();
     }
     merged
 }

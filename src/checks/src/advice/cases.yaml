@@ -35,7 +35,7 @@ shared-endpoint:
   Service/open: {endpoints: [{address: "app:8080"}]}
 - Service/open: {endpoints: [{address: "app:80"}]}
 shared-access-token:
-- Policy/a: {authentication: &forwarding {oidc: {issuer: "https://id.test", clientId: c, forwardAccessToken: true}}}
+- Policy/a: {authentication: &forwarding {oidc: {issuer: "https://id.test", clientId: c, renewal: {}, forwardAccessToken: true}}}
 - Policy/a: {offeredTo: [shop], authentication: *forwarding}
 auth-without-path:
 - Policy/a: {externalAuth: {backendRef: {name: auth}, style: GatewayAPI}}

@@ -10,7 +10,7 @@ use crate::arguments::ApplyArguments;
 use crate::findings::print_findings;
 use crate::model::Revision;
 use crate::older_nodes::is_silent;
-use crate::print::{DIM, GOOD, WARN, or_dash, out, styled, warning};
+use crate::print::{DIM, GOOD, WARN, note, or_dash, out, styled, warning};
 
 /// The maximum number of resources to list individually. Larger changes are printed as counts.
 const LINES_MAX: usize = 20;
@@ -41,6 +41,17 @@ pub(super) fn print_applied(
 
 fn print(response: &WriteResult, lines_max: usize, waited: bool) -> anyhow::Result<()> {
     print_findings(response);
+    for finding in response
+        .findings
+        .iter()
+        .filter(|finding| finding.count > 1 && lines_max == usize::MAX)
+    {
+        note(format!(
+            "  {} concerns {}",
+            finding.code,
+            finding.subjects.join(", ")
+        ));
+    }
     lines(response, lines_max).iter().for_each(out);
     if waited {
         let subject = format!("revision {}", response.revision);

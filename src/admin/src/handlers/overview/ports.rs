@@ -111,7 +111,11 @@ fn udp_alert(problem: &UdpProblem) -> Finding {
         // Most systems have small buffers by default, and HTTP/3 still works.
         UdpState::SmallBuffers => codes::http3_small_buffers,
     };
-    code(&problem.listener, &problem.reason)
+    // It concerns the node, whose file may define the listener.
+    Finding {
+        resource: None,
+        ..code((Kind::LISTENER, &problem.listener), &problem.reason)
+    }
 }
 
 /// Returns a problem for each `Listener` resource if no node opens any.

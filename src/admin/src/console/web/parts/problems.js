@@ -16,10 +16,11 @@ import { perform } from './notices.js';
  * @param {Api['Alert']} problem
  * @returns {[string, string]}
  */
-function remedy({ resource, revision, nodes }) {
+function remedy({ name: alert, resource, revision, nodes }) {
   const [kind, name = ''] = resource?.split('/') ?? [];
   if (revision) return ['Review the change', href(['history', revision])];
   if (!kind) return ['Show nodes', href(['nodes'])];
+  if (alert === 'RaftgateHandshakesFailing') return ['Show certificates', href(['certificates'])];
   if (kind === 'Account') return ['Show tokens', href(['access'])];
   if (kind !== 'Service') return [`Show ${looks(kind).one}`, resourceHref(kind, name)];
   const isEverywhere = nodes.length === status().data?.nodes.filter((node) => node.traffic).length;
