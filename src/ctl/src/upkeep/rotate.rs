@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::api::{ClusterStatus, Member, NewRotation, Rotation, RotationStep};
 use crate::arguments::{Connection, Output, TokenCommand};
-use crate::client::Client;
+use crate::client::{CallError, Client};
 use crate::model::EPHEMERAL_IDS;
 use crate::print::{note, out, warning};
 use crate::prompt::confirm;
@@ -24,7 +24,8 @@ pub(super) async fn begin(
     yes: bool,
 ) -> anyhow::Result<()> {
     let (ephemeral, permanent) = members(client).await?;
-    if !client.get::<Rotation>(PATH).await?.has_transition {
+    let before: Rotation = client.get(PATH).await?;
+    if !before.has_transition {
         warning(
             "the old CA cannot vouch for a successor, so clients such as curl and Prometheus fail from now until they have the new CA",
         );
@@ -41,9 +42,19 @@ pub(super) async fn begin(
         .iter()
         .map(|member| format!("{}={}", member.id, member.peer_address))
         .collect();
-    client
-        .change::<Rotation>(Method::PUT, PATH, &NewRotation { members })
-        .await?;
+    let request = NewRotation { members };
+    match client.change::<Rotation>(Method::PUT, PATH, &request).await {
+        // A running rotation can retire the node's certificate after this command has read it.
+        Err(CallError::Refused(problem))
+            if problem.status == 403 && before.step != RotationStep::None =>
+        {
+            wait(connection, |step| step != RotationStep::Spreading).await?;
+            Client::new(connection)?
+                .change(Method::PUT, PATH, &request)
+                .await
+        }
+        result => result,
+    }?;
     let rotation = wait(connection, |step| step != RotationStep::Spreading).await?;
     out(format!(
         "All members use the new CA, and still trust the old one:\n{}",
