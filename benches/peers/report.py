@@ -34,7 +34,7 @@ def relative(figures: Figures, names: list[str]) -> str:
         row = figures.get(case.title, {})
         if "HAProxy" in row:
             rows[case.title] = [spread([own / peer for own, peer in zip(row[name], row["HAProxy"], strict=True)], 2) for name in names]
-    return table("ratio", names, rows)
+    return table("relative to HAProxy", names, rows)
 
 
 def chart(figures: Figures, names: list[str], own: list[str]) -> str:
