@@ -1,4 +1,4 @@
-//! Runs the [checks](crate::checks) of a write with this node's table and listeners.
+//! Runs the [checks] of a write with this node's table and listeners.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
