@@ -77,14 +77,15 @@ def harmful_revision():
 
     def has_notice():
         nodes.statuses("/orders", host="busy.test")
-        return "notice: Since revision" in run("raftgate", "status")
+        return "RaftgateChangeHarmful" in run("raftgate", "status", "-o", "json")
 
     for _ in range(15):
         assert not has_notice()
     put(kube, route("shop/busy", rule("/", "missing"), hostnames=["busy.test"]))
     within(30, has_notice)
     report = run("raftgate", "status")
-    assert "of the requests to busy.test get 500" in report and "HTTPRoute shop/busy (generation 2)" in report, report
+    assert "of the requests to busy.test get 500" in run("raftgate", "status", "-o", "json")
+    assert report.count("HTTPRoute shop/busy (generation 2)") == 1, report
     assert "raftgate undo" not in report, report
     within(15, lambda: "httproute/busy" in kube.kubectl("get", "events", "-n", "shop", "--field-selector", "reason=ChangeHarmful"))
     delete(kube, "HTTPRoute", "shop/busy")
