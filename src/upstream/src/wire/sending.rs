@@ -12,6 +12,8 @@ use super::fields::keep_out_of_tables;
 
 /// The size from which a piece of a body is sent before the next one is read.
 const LARGE_BYTES: usize = 8 * 1024;
+/// The default window of a stream. A peer that has accepted no more may never read, so it gets no large buffer.
+const WINDOW_BYTES: usize = 64 * 1024;
 
 /// A future that sends a body as fast as the peer accepts it. It holds at most one unsent chunk,
 /// which applies backpressure to the body's source.
@@ -21,6 +23,7 @@ pub struct Sending<B: Body> {
     body: B,
     /// The unsent chunk, and whether it is the last one.
     waiting: Option<(Bytes, bool)>,
+    sent_bytes: usize,
     /// The function that maps a body error to the stream's reset code.
     reason_of: fn(&B::Error) -> Reason,
 }
@@ -36,6 +39,7 @@ impl<B: Body> Sending<B> {
             stream,
             body,
             waiting: None,
+            sent_bytes: 0,
             reason_of,
         }
     }
@@ -77,7 +81,8 @@ impl<B: Body<Data = Bytes> + Unpin> Sending<B> {
                 ready!(poll_room(&mut self.stream, cx))?;
             }
             if let Some((bytes, is_last)) = self.waiting.take() {
-                let is_large = bytes.len() >= LARGE_BYTES;
+                let is_large = bytes.len() >= LARGE_BYTES && self.sent_bytes >= WINDOW_BYTES;
+                self.sent_bytes = self.sent_bytes.saturating_add(bytes.len());
                 self.stream.send_data(bytes, is_last)?;
                 if is_last {
                     return Poll::Ready(Ok(()));
