@@ -287,9 +287,30 @@ fn of_other_version(report: &NodeReport, client: &Principal) -> Vec<Rendered> {
         .filter(|alert| client.sees_resource(alert.resource.as_deref()));
     let all = visible.cloned().map(Rendered::from);
     all.update(|problem| {
-        if client.scope.is_some() {
-            HIDDEN.clone_into(&mut problem.detail)
-        }
+        problem.detail = without_quoted(&problem.detail, |name| client.sees(name));
     })
     .collect()
+}
+
+/// Hides each quoted word that is not `visible`.
+fn without_quoted(text: &str, visible: impl Fn(&str) -> bool) -> String {
+    let parts = text.split('"').enumerate();
+    parts
+        .map(|(index, part)| {
+            if index % 2 == 0 || visible(part) {
+                part
+            } else {
+                HIDDEN
+            }
+        })
+        .join("\"")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_older_members_detail_loses_only_the_names_of_others() {
+        let detail = super::without_quoted(r#"Route "b" precedes "a" here"#, |name| name == "a");
+        assert_eq!(detail, r#"Route "[hidden]" precedes "a" here"#);
+    }
 }
