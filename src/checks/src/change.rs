@@ -100,10 +100,7 @@ impl Change {
                     .collect(),
             )?;
             let state = self.state.clone();
-            let mut table = Arc::clone(&self.live);
-            if table.revision != state.revision() {
-                table = Arc::new(table.with_resources_of(&state));
-            }
+            let table = self.live.of_revision(&state);
             let after = Version {
                 table: Arc::new(table.updated(&state, &after)),
                 state: after,

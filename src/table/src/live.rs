@@ -124,6 +124,12 @@ impl Live {
         self.held.get().copied()
     }
 
+    /// Returns true if the node compiles no further revision.
+    #[doc(hidden)]
+    pub fn is_frozen(&self) -> bool {
+        self.held().is_some() || self.has_publisher_failed()
+    }
+
     /// Records that no further table will be published.
     #[doc(hidden)]
     pub fn note_publisher_failed(&self) {

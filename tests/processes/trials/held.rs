@@ -24,6 +24,7 @@ async fn a_node_that_holds_a_revision_serves_it_and_says_so() {
 
     start_with(&mut shop.cluster, 0, "--hold-revision 3");
     shop.expect_only(|_, body| body == "old").await;
+    assert!(shop.run(0, "lint", 0).await.contains("serves revision 3"));
     assert!(
         shop.run(0, "status --check", 1)
             .await

@@ -13,6 +13,7 @@ use percent_encoding::percent_decode_str;
 use crate::checks::advice::{Dismissed, Site};
 use crate::checks::{Class, Fact, codes};
 use crate::impact::guards::listeners;
+use crate::model::State;
 use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges, Stored as _};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
@@ -21,10 +22,22 @@ use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
 use crate::protocol::target::Segments;
+use crate::table::Snapshot;
 use crate::table::witness::{self, openings};
 use crate::write::failure::Shape;
 use crate::write::proposal::{propose, result_of};
 use crate::{Shared, api};
+
+/// Returns the table of `state`, or an older one if this node does not compile it in time.
+async fn newest_table(shared: &Shared, call: &Call, state: &State) -> Arc<Snapshot> {
+    let live = &shared.admin.live;
+    if live.is_frozen() {
+        return live.load();
+    }
+    table_of(shared, call, state)
+        .await
+        .unwrap_or_else(|_| live.load())
+}
 
 /// `GET /v1/advice`
 pub(crate) async fn list(
@@ -32,10 +45,13 @@ pub(crate) async fn list(
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
     let state = call.read(&shared).await?;
-    let table = table_of(&shared, &call, &state).await?;
+    let table = newest_table(&shared, &call, &state).await;
     offload(usize::MAX, move || {
         let client = &call.principal;
-        let all = Site::new(&state, &table, &shared.admin.http_listeners()).lint();
+        let mut all = Site::new(&state, &table, &shared.admin.http_listeners()).lint();
+        all.extend(
+            (table.revision < state.revision()).then(|| codes::advice_outdated(table.revision)),
+        );
         let own = all
             .iter()
             .filter(|finding| client.sees_resource(finding.resource.as_deref()));
@@ -177,7 +193,7 @@ pub(crate) async fn dismiss(
     };
     let state = current_state(&shared, &call).await?;
     let created_revision = state.get(&key).ok_or_else(not_found)?.created_revision;
-    let table = table_of(&shared, &call, &state).await?;
+    let table = newest_table(&shared, &call, &state).await;
     let site = (state.clone(), key.clone(), shared.admin.http_listeners());
     let advice = offload(usize::MAX, move || {
         let (state, key, listeners) = site;

@@ -158,9 +158,8 @@ pub(crate) async fn put(
     // The results may come from an earlier call with the same idempotency key. Resources deleted by
     // that call appear neither in the document nor among the pending operations.
     let deleted = deleted(desired.pending.operations());
-    let result = result
-        .with_deleted(|key| deleted.contains(key) || !desired.names(key))
-        .with_unchanged(desired.unchanged_count());
+    let mut result = result.with_deleted(|key| deleted.contains(key) || !desired.names(key));
+    result.unchanged = Some(desired.unchanged_count());
     if let Some(before) = before.filter(|_| !options.dry_run) {
         let deadline = pace.step(Duration::ZERO).deadline;
         let mut conflict_warnings =
@@ -464,7 +463,10 @@ impl Upload {
         }
         let result = result_of(outcome, Shape::Single)?;
         let longer = self.activation_time();
-        let result = result.with_uploaded(self.finish());
+        let result = WriteResult {
+            uploaded: self.finish(),
+            ..result
+        };
         Ok(Some(
             await_live(&self.shared, pace.step(longer), options, result).await,
         ))

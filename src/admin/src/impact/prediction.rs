@@ -86,7 +86,7 @@ pub(crate) async fn predict(
     after: State,
 ) -> Result<api::Impact, Problem> {
     let live = &shared.admin.live;
-    if live.held().is_some() || live.has_publisher_failed() {
+    if live.is_frozen() {
         let gap = "this node does not compile the latest revision, which may crash it";
         return Ok(api::Impact {
             period: period.name.to_owned(),
@@ -102,7 +102,7 @@ pub(crate) async fn predict(
     });
     let reports = shared.members.unshared::<Samples>(&query).await;
     let live = shared.admin.live.load();
-    let latest = shared.admin.cluster.state();
+
     let client = Arc::clone(&call.principal);
     offload(usize::MAX, move || {
         let changes = after.changes_since(&before);
@@ -116,7 +116,7 @@ pub(crate) async fn predict(
             .peekable();
         let mut assessment = Assessment::default();
         if !changed.is_empty() && samples.peek().is_some() {
-            let old = table_of(live, &latest, &before);
+            let old = live.of_revision(&before);
             let new = Arc::new(old.updated(&before, &after));
             assessment =
                 Comparison::new(&old, &new, &changed).assess(samples, |route| sees(route, &client));
@@ -131,17 +131,6 @@ pub(crate) async fn predict(
         })
     })
     .await
-}
-
-/// Returns the table of `state`, which the live one may precede or follow.
-fn table_of(live: Arc<Snapshot>, latest: &State, state: &State) -> Arc<Snapshot> {
-    if live.revision == state.revision() {
-        return live;
-    }
-    Arc::new(match latest.at(live.revision) {
-        Some(served) => live.updated(&served, state),
-        None => live.rebuilt(state),
-    })
 }
 
 /// Returns the hosts of the changed routes, or `None` if the change can affect any host.

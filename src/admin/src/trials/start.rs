@@ -149,7 +149,10 @@ pub(crate) async fn start(
         .as_ref()
         .map_or_else(|| TrialId(fastrand::u32(..)), id_of);
     let request = key.map(|key| Digest(key.request_sha256));
-    let started = |trial| WriteResult::nothing(state.revision()).with_trial(trial);
+    let started = |trial| WriteResult {
+        trial: Some(trial),
+        ..WriteResult::nothing(state.revision())
+    };
     if let Some(known) = find(&state, id) {
         return match known.record().request == request && request.is_some() {
             true => Ok(started(known.shown(shared).await)),
@@ -178,7 +181,10 @@ pub(crate) async fn start(
         .find(is_same)
     {
         let note = crate::checks::codes::trial_exists(running.record.id.to_string());
-        return Ok(started(of_running(&running.record, None)).with_warnings(vec![note]));
+        return Ok(WriteResult {
+            warnings: vec![note],
+            ..started(of_running(&running.record, None))
+        });
     }
     let mut preconditions = transaction.preconditions;
     preconditions.extend(unchanged(&state, &operations));

@@ -28,7 +28,7 @@ pub(crate) fn examine<'s>(
     let place = Place {
         node: Some(shared.admin.node_listeners()),
         listeners: shared.admin.http_listeners(),
-        is_frozen: live.held().is_some() || live.has_publisher_failed(),
+        is_frozen: live.is_frozen(),
         scope: call.principal.scope.clone(),
         now: now(),
     };

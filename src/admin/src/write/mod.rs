@@ -306,15 +306,17 @@ pub(crate) async fn await_live(
     let revision = result.revision;
     let deadline = call.deadline;
     let live = &shared.admin.live;
-    let follows = live.held().is_none() && !live.has_publisher_failed();
+    let follows = !live.is_frozen();
     let has_table = || follows && live.load().published_at().is_some();
     if options.wait_live {
         let (mut members, mut warnings) =
             Box::pin(first_reports::await_with_instances(shared, call, revision)).await;
         warnings.extend(ports::await_all(shared, call, &result, &mut members).await);
-        return result
-            .with_served(Served::By(members))
-            .with_warnings(warnings);
+        return WriteResult {
+            served: Served::By(members),
+            warnings,
+            ..result
+        };
     }
     let served = if has_table() && wait_published(shared, revision, deadline).await.is_ok() {
         Served::Here
@@ -322,7 +324,11 @@ pub(crate) async fn await_live(
         Served::NotHere
     };
     let warnings = ports::await_here(shared, call, &result).await;
-    result.with_served(served).with_warnings(warnings)
+    WriteResult {
+        served,
+        warnings,
+        ..result
+    }
 }
 
 /// Describes the effect of `transaction` on `state`.
@@ -343,11 +349,11 @@ pub(crate) async fn dry_run(
         }
         Ok(difference(&before, &changed))
     });
-    let result = result.into_dry_run(state.revision(), changes.await?);
-    match Period::of(call)? {
-        Some(period) => Ok(result.with_impact(predict(shared, call, period, state, after).await?)),
-        None => Ok(result),
+    let mut result = result.into_dry_run(state.revision(), changes.await?);
+    if let Some(period) = Period::of(call)? {
+        result.impact = Some(predict(shared, call, period, state, after).await?);
     }
+    Ok(result)
 }
 
 /// Lists the resources that differ between `before` and `after`.

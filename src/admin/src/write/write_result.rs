@@ -19,28 +19,28 @@ pub(crate) struct WriteResult {
     /// The new revision, or the current one if nothing changed.
     pub(crate) revision: Revision,
     /// Whether the write created a revision.
-    changed: bool,
+    pub(crate) changed: bool,
     /// One result per operation.
-    results: Vec<Written>,
+    pub(crate) results: Vec<Written>,
     /// The changes that a dry run would make.
-    difference: Option<Vec<api::Change>>,
+    pub(crate) difference: Option<Vec<api::Change>>,
     /// The number of changes that `difference` omits.
-    omitted: usize,
-    impact: Option<api::Impact>,
-    trial: Option<api::Trial>,
+    pub(crate) omitted: usize,
+    pub(crate) impact: Option<api::Impact>,
+    pub(crate) trial: Option<api::Trial>,
     /// The number of puts and deletes in a staged upload, which has no per-operation results.
-    uploaded: Option<[u64; 2]>,
+    pub(crate) uploaded: Option<[u64; 2]>,
     /// The number of resources in an uploaded configuration that were unchanged and therefore have
     /// no result.
-    unchanged: Option<usize>,
-    served: Served,
+    pub(crate) unchanged: Option<usize>,
+    pub(crate) served: Served,
     /// Warnings that arose after the commit.
-    warnings: Vec<Finding>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 /// The result for one resource.
 #[derive(Debug)]
-struct Written {
+pub(crate) struct Written {
     item: ResultItem,
     is_changed: bool,
     is_deleted: bool,
@@ -151,45 +151,6 @@ impl WriteResult {
             impact.gaps.insert(0, format!("the write is larger than one transaction, so {omitted} changes are not considered"));
         }
         WriteResult { omitted, ..self }
-    }
-
-    /// Adds the predicted effect of a dry run.
-    pub(crate) fn with_impact(self, impact: api::Impact) -> WriteResult {
-        WriteResult {
-            impact: Some(impact),
-            ..self
-        }
-    }
-
-    /// Sets the trial that the write has started.
-    pub(crate) fn with_trial(self, trial: api::Trial) -> WriteResult {
-        WriteResult {
-            trial: Some(trial),
-            ..self
-        }
-    }
-
-    /// Sets the number of staged puts and deletes.
-    pub(crate) fn with_uploaded(self, uploaded: Option<[u64; 2]>) -> WriteResult {
-        WriteResult { uploaded, ..self }
-    }
-
-    /// Sets the number of resources in a configuration that needed no change.
-    pub(crate) fn with_unchanged(self, unchanged: usize) -> WriteResult {
-        WriteResult {
-            unchanged: Some(unchanged),
-            ..self
-        }
-    }
-
-    /// Sets the nodes that serve the write.
-    pub(crate) fn with_served(self, served: Served) -> WriteResult {
-        WriteResult { served, ..self }
-    }
-
-    /// Adds warnings that arose after the commit.
-    pub(crate) fn with_warnings(self, warnings: Vec<Finding>) -> WriteResult {
-        WriteResult { warnings, ..self }
     }
 
     /// Returns the HTTP status for a write of a single resource.

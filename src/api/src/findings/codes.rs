@@ -175,6 +175,7 @@ codes! {
     more_losses(count): Loss, "and {count} more such requests";
     more_notes(count): Note, "and {count} more notes";
     more_advice(): Note, "there is more advice" fix "see `raftgate lint`";
+    advice_outdated(revision): Note, "this node serves revision {revision}, so the advice ignores later changes" fix "ask another node";
     check_failed(): Warning, "the checks of this write have failed" fix "see the node's log";
     checks_skipped(): Note, "some checks were skipped, because this node cannot preview the write" fix "see `raftgate status` afterwards";
 

@@ -116,6 +116,15 @@ fn steps(old: Option<&Arc<Snapshot>>, new: &Arc<Snapshot>, state: &State) -> Vec
 }
 
 impl Snapshot {
+    /// Returns this table, or one with the resources of `state` if that has another revision.
+    #[doc(hidden)]
+    pub fn of_revision(self: &Arc<Self>, state: &State) -> Arc<Snapshot> {
+        if self.revision == state.revision() {
+            return Arc::clone(self);
+        }
+        Arc::new(self.with_resources_of(state))
+    }
+
     /// Returns this table with the resources of another state, to examine its guards.
     #[doc(hidden)]
     pub fn with_resources_of(&self, state: &State) -> Snapshot {

@@ -17,12 +17,12 @@ const ROWS_MAX = 500;
 const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? h('code', part) : part));
 
 /** @param {Api['AllAdvice']} advice */
-function adviceTable({ items }) {
-  if (!items.length) return empty('list', 'No advice');
-  return table('Advice', items, (item) => `${item.rule}/${item.kind}/${item.name}`, [
-    { heading: 'Resource', cell: (item) => resourceLink(item.kind, item.name) },
+function adviceTable({ findings = [] }) {
+  if (!findings.length) return empty('list', 'No advice');
+  return table('Advice', findings, (item) => `${item.code}/${item.resource}`, [
+    { heading: 'Resource', cell: ({ resource }) => (resource ? resourceLink(resource.split('/')[0], resource.split('/')[1]) : '') },
     { heading: 'Advice', class: 'prose', cell: (item) => withCode(item.text) },
-    { heading: 'Rule', class: 'code muted', cell: (item) => item.rule },
+    { heading: 'Rule', class: 'code muted', cell: (item) => item.code },
   ]);
 }
 
