@@ -9,7 +9,7 @@ use super::policies::AttachedPolicy;
 use super::snapshot::Snapshot;
 use crate::model::purge::Purge;
 use crate::model::spec::CacheSettings;
-use crate::model::{Kind, Name, ResourceKey, Revision, Status};
+use crate::model::{Name, Status};
 
 /// The purges of each route, oldest first. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
@@ -59,14 +59,5 @@ impl Snapshot {
             .modifiers
             .get(policy)
             .is_some_and(|it| it.cache.is_some())
-    }
-
-    /// Returns the revision of a route's last change, or zero if the route is generated.
-    #[doc(hidden)]
-    pub fn route_revision(&self, route: &Name) -> Revision {
-        let resource = self
-            .source
-            .get(&ResourceKey::new(Kind::Route, route.clone()));
-        resource.map_or(Revision::ZERO, |it| it.revision)
     }
 }

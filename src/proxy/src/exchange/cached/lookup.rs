@@ -17,8 +17,7 @@ use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
 use crate::model::client_info::{is_claim, is_consumer_claim, is_spelled_like};
 use crate::model::overrides::{describes_target, overrides_method, overrides_path, remove_where};
-use crate::model::spec::Secret;
-use crate::model::spec::{CacheSettings, Filter, KeySettings};
+use crate::model::spec::{CacheSettings, Filter, KeySettings, Secret};
 use crate::policy::{
     Audience, Caller, IdentityHeaders, NeededParameters, identity_by_rule, is_impersonal,
     is_keyed_by_caller, keep_header, keeping_needed_headers, keyed_cookies, may_be_credential,
@@ -166,8 +165,8 @@ impl Lookup {
         let rule = &matched.rule;
         let mut context = Vec::with_capacity(256);
         let numbers = [
-            matched.snapshot.route_revision(&rule.route).0,
-            rule.rule_index.into(),
+            rule.created_revision.0,
+            super::fingerprint::of(rule),
             backend.service.id.created_revision.0,
             settings.fingerprint,
             matched

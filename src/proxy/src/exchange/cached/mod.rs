@@ -2,6 +2,7 @@
 //! and the response filters run for each hit.
 
 mod fetch;
+mod fingerprint;
 pub(super) mod lookup;
 
 use std::cell::Cell;
