@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::pin::Pin;
 
-use http::request;
+use http::{HeaderName, request};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 
@@ -15,8 +15,12 @@ use crate::message::error::ProxyError;
 use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
+use crate::model::client_info::is_spelled_like;
+use crate::model::overrides::remove_where;
+use crate::model::spec::Filter;
+use crate::policy::is_impersonal;
 use crate::table::decision::Decision;
-use crate::table::{AttachedPolicy, Attachment};
+use crate::table::{AttachedPolicy, Attachment, Snapshot};
 use crate::time;
 use crate::upstream::{ClientBody, Keep, RequestBody, StreamBody};
 use crate::wire::Trailers;
@@ -29,7 +33,20 @@ pub(super) struct Spare {
     upgrade: Option<Upgrade>,
 }
 
+/// The headers that the scripts of failed services have changed.
+#[derive(Clone, Default)]
+struct ScriptedHeaders(Vec<HeaderName>);
+
 impl Spare {
+    /// Records the headers that the service's scripts have changed.
+    pub(super) fn note_scripted(&mut self, names: &[HeaderName]) {
+        self.head
+            .extensions
+            .get_or_insert_default::<ScriptedHeaders>()
+            .0
+            .extend_from_slice(names);
+    }
+
     /// Copies the request if its service has a fallback.
     pub(super) fn keep(decision: &Decision<'_>, request: &mut Incoming) -> Option<Box<Spare>> {
         decision.failover()?;
@@ -65,6 +82,39 @@ pub(super) fn shaping<'d>(decision: &'d Decision<'_>) -> Cow<'d, [AttachedPolicy
             || target.service.spec.policies.contains(&attached.name)
     };
     decision.policies.iter().filter(is_own).cloned().collect()
+}
+
+/// Removes the client's values of the headers that a failed service's policies replace or remove, and returns their names.
+pub(super) fn remove_owned(
+    table: &Snapshot,
+    chain: &[AttachedPolicy],
+    shaping: &[AttachedPolicy],
+    head: &mut request::Parts,
+) -> Vec<HeaderName> {
+    let mut names = head
+        .extensions
+        .remove::<ScriptedHeaders>()
+        .unwrap_or_default()
+        .0;
+    let failed = chain
+        .iter()
+        .filter(|attached| shaping.iter().all(|own| own.name != attached.name));
+    for filter in failed
+        .filter_map(|attached| table.modifiers_of(attached))
+        .flat_map(|options| &options.filters)
+    {
+        if let Filter::RequestHeaderModifier(modifier) = filter {
+            let set = modifier.set.iter().map(|header| &header.name);
+            let templates = modifier.templates.iter().map(|template| &template.name);
+            names.extend(set.chain(templates).chain(&modifier.remove).cloned());
+        }
+    }
+    // These come from the gateway, or describe the message.
+    names.retain(|name| !is_impersonal(name) && !name.as_str().starts_with("content-"));
+    remove_where(&mut head.headers, |name| {
+        names.iter().any(|own| is_spelled_like(name, own))
+    });
+    names
 }
 
 /// A request on its way to the next service.

@@ -219,7 +219,7 @@ impl Exchange<'_> {
                 file_search = Box::pin(search).await.map_err(Box::new);
             }
             // The spare is a copy of the request, if its service has a fallback.
-            let spare = self.adapt(routed, &mut request, &decision);
+            let mut spare = self.adapt(routed, &mut request, &decision);
             self.begin(routed, &mut request.head, &decision)?;
             let mut backend = Backend::of(routed.matched, &decision, course.session);
 
@@ -229,6 +229,9 @@ impl Exchange<'_> {
             }
             if self.scripts.is_some() {
                 Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
+                if let Some((spare, caller)) = spare.as_mut().zip(self.caller.as_ref()) {
+                    spare.note_scripted(&caller.of_service_scripts);
+                }
             }
             file_search.map_err(|error| *error)?;
 

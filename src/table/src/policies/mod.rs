@@ -295,13 +295,29 @@ impl Snapshot {
         of_rules.chain(of_policies.flat_map(|(_, headers)| headers))
     }
 
-    /// Returns true if some requests for `service` pass `policy`, although the service does not name it.
+    /// Returns all headers in which a policy names the caller.
+    #[doc(hidden)]
+    pub fn identity_headers_of(
+        &self,
+        policy: &Name,
+    ) -> impl Iterator<Item = &HeaderName> + use<'_> {
+        let own = self
+            .policy(policy)
+            .into_iter()
+            .flat_map(|policy| policy.identity_headers());
+        own.chain(self.policies.templates.get(policy).into_iter().flatten())
+    }
+
+    /// Returns true if some requests for `service` pass `policy` before or after it, although the service does not name it.
     fn precedes(&self, policy: &Name, service: &Service) -> bool {
-        self.any_front(&service.id.name, &|name| {
-            let front = || self.service(name).filter(|_| *name != service.id.name);
-            self.guards.protect(name, policy)
-                || front().is_some_and(|it| it.spec.policies.contains(policy))
-        })
+        self.with_fallbacks(service)
+            .skip(1)
+            .any(|fallback| fallback.spec.policies.contains(policy))
+            || self.any_front(&service.id.name, &|name| {
+                let front = || self.service(name).filter(|_| *name != service.id.name);
+                self.guards.protect(name, policy)
+                    || front().is_some_and(|front| front.spec.policies.contains(policy))
+            })
     }
 
     /// Returns the header modifiers of a policy, if it applies and has any.

@@ -9,7 +9,7 @@ use super::identity::CallerHeaders;
 use super::login::renewal::{self, Renewed};
 use super::{login, resource_metadata};
 use crate::exchange::cached::lookup::Lookup;
-use crate::exchange::failover::shaping;
+use crate::exchange::failover::{remove_owned, shaping};
 use crate::exchange::prepare::backend::Backend;
 use crate::exchange::prepare::variables::Variables;
 use crate::exchange::respond::{Content, Reply};
@@ -74,6 +74,10 @@ impl Exchange<'_> {
         renewed.add_access_token(&mut passed.claim_headers);
         if is_fallback {
             keep_own_claims(table, chain, &shaping, &mut passed);
+            caller
+                .reserved
+                .names
+                .extend(remove_owned(table, chain, &shaping, head));
         }
         let keyed = has_options.then(|| Lookup::keyed_headers(table, chain, &head.headers));
         hide(&passed.hidden, &mut head.headers, &mut head.uri);

@@ -29,7 +29,7 @@ pub(crate) struct CallerHeaders {
     pub(crate) confinement: Confinement,
     claims: Vec<(HeaderName, HeaderValue)>,
     /// The headers that the scripts of the service's policies have changed.
-    of_service_scripts: Vec<HeaderName>,
+    pub(crate) of_service_scripts: Vec<HeaderName>,
     pub(crate) scripted: Scripted,
     /// The lowest limit that the policies have for the caller's body.
     pub(crate) body_bytes_max: Option<u64>,
