@@ -115,6 +115,13 @@ impl Guards {
             .contains_key(&(service.clone(), policy.clone()))
     }
 
+    /// Returns the services that have policies, or are behind a rule that has any.
+    pub(super) fn guarded_services(&self) -> impl Iterator<Item = &Name> {
+        self.services
+            .iter()
+            .chain(self.policies_of_services.keys().map(|(service, _)| service))
+    }
+
     /// Adds a route.
     pub(super) fn insert(&mut self, route: &CompiledRoute) {
         self.identity_templates.insert(route);

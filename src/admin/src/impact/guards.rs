@@ -21,6 +21,8 @@ const DELAY: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The time for which `status` waits for the check of the live table.
 const WAIT_MAX: Duration = Duration::from_secs(3);
+/// The size of a table from which `status` leaves the check to the background.
+const AWAITED_MATCHES_MAX: usize = 2_000;
 /// The time for which a loss is reported.
 const LOSS_MILLIS: u64 = 24 * 3_600_000;
 /// The number of notices, so that they do not crowd out other problems.
@@ -88,6 +90,16 @@ fn refresh(shared: &Shared) {
 
 /// Examines the live table. Returns false if that takes too long; the check then continues.
 pub(crate) async fn catch_up(shared: &Arc<Shared>) -> bool {
+    let table = shared.admin.live.load();
+    if table.may_have_guards()
+        && table
+            .all_rules()
+            .flat_map(|rule| rule.rule.matches.iter())
+            .nth(AWAITED_MATCHES_MAX)
+            .is_some()
+    {
+        return shared.admin.live.guard_findings().until >= table.revision;
+    }
     let own = Arc::clone(shared);
     ends_in_time(&shared.guard_turn, move || refresh(&own)).await
 }

@@ -16,10 +16,10 @@ use crate::model::{Kind, ResourceKey, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
+use crate::table::RouteOutline;
 use crate::table::impact::{
     Assessment, Comparison, Effect, HARM_SHARE_MIN, Line, REQUESTS_MIN, Samples, Shape,
 };
-use crate::table::{RouteOutline, Snapshot};
 use crate::{Shared, api};
 
 /// The number of shapes from all members together, which is about 16 MiB of JSON.

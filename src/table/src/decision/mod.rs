@@ -13,9 +13,11 @@
 //! | `obstacle` | lists the reasons for a refusal |
 //! | `literal` | applies `literalPath` |
 //! | `places` | applies `appliesTo` |
-//! | `protection` | compares the guards and the backends of two decisions |
+//! | `protection` | compares the guards and the backends of two rules of one table |
+//! | `callers` | finds the guards whose refused callers other policies admit |
 //! | `detours` | refuses a request that belongs to a guarded rule which cannot take it |
 
+mod callers;
 mod detours;
 mod literal;
 mod obstacle;
@@ -29,9 +31,9 @@ use http::Method;
 use http::header::{ACCEPT, CONTENT_LENGTH};
 use itertools::Itertools as _;
 
+pub(crate) use self::callers::Gate;
 pub(crate) use self::detours::{CALL_TYPE, Detached, spellings};
 pub use self::obstacle::Obstacle;
-pub(crate) use self::protection::lost_guards;
 use crate::model::Name;
 use crate::model::accept::prefers_html;
 use crate::model::path::{check_slashes, has_dot_segment};

@@ -2,8 +2,6 @@
 
 use std::collections::HashSet;
 
-use http::StatusCode;
-
 use super::{Decision, Facts, Target};
 use crate::model::Name;
 use crate::model::spec::Guard;
@@ -128,42 +126,4 @@ impl Matched {
             self.skipped_guard(&own.policies, &wanted)
         })
     }
-}
-
-/// Returns the policies in `before` with a guard that `after` lacks. A policy that is new for the
-/// request replaces the same kind of guard, as after a renaming.
-pub(crate) fn lost_guards<'p>(
-    old: &Snapshot,
-    before: &'p [AttachedPolicy],
-    new: &Snapshot,
-    after: &[AttachedPolicy],
-) -> Vec<&'p Name> {
-    let is_new = |heir: &AttachedPolicy| {
-        !before
-            .iter()
-            .any(|former| former.name == heir.name && former.spec().is_some())
-    };
-    let is_lost = |attached: &&AttachedPolicy| {
-        let heirs = || {
-            after
-                .iter()
-                .filter(|heir| heir.name == attached.name || is_new(heir))
-        };
-        let Some(sections) = old.sections_of(attached) else {
-            // A missing policy may have been any guard.
-            return attached.is_missing()
-                && !heirs().any(|heir| heir.name == attached.name || heir.spec().is_some());
-        };
-        Guard::ALL.into_iter().any(|guard| {
-            let is_maintenance = sections.status(guard) == Some(StatusCode::SERVICE_UNAVAILABLE);
-            sections.protects(guard)
-                && !is_maintenance
-                && !heirs().any(|heir| new.protects(heir, guard))
-        })
-    };
-    before
-        .iter()
-        .filter(is_lost)
-        .map(|attached| &attached.name)
-        .collect()
 }

@@ -14,7 +14,7 @@ use crate::model::spec::{AddressRules, PathMatch, Place, PolicySpec};
 use crate::model::{Kind, Name, ResourceKey};
 
 use super::forecast::{Branch, Forecaster, id, is_revoked};
-use crate::decision::lost_guards;
+use crate::decision::Gate;
 use crate::{AttachedPolicy, CompiledRule, Snapshot};
 
 /// The number of new paths with identifiers that each masked shape is compared with.
@@ -300,7 +300,16 @@ impl<'t> Comparison<'t> {
                             "the caller's credential".to_owned(),
                         ));
                     }
-                    let lost = lost_guards(self.old, former, self.new, &branch.chain)
+                    let old = Gate {
+                        table: self.old,
+                        policies: former,
+                    };
+                    let new = Gate {
+                        table: self.new,
+                        policies: &branch.chain,
+                    };
+                    let lost = old
+                        .lost(new, &shape.method.parse().unwrap_or_default(), &|| true)
                         .into_iter()
                         .unique();
                     changes.extend(lost.map(|name| Effect::Unguarded(name.to_string())));

@@ -85,6 +85,7 @@ pub use self::sessions::{
     CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, LOGOUT_MARK_PREFIX, Session, SessionCookies, SessionError,
     Sessions, is_cross_origin, login_cookie, login_cookies,
 };
+pub(crate) use self::strangers::ADDRESS as STRANGER;
 pub use self::strangers::section_against_strangers;
 pub use self::tokens::Claims;
 use self::tokens::Tokens;
@@ -95,8 +96,7 @@ use crate::model::Name;
 use crate::model::spec::{
     AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse,
 };
-use crate::time;
-use crate::{AttachedPolicy, Consumer, Consumers, Matched, Policy};
+use crate::{AttachedPolicy, Consumer, Consumers, Matched, Policy, time};
 
 /// The request to evaluate.
 #[derive(Debug)]
@@ -526,16 +526,14 @@ impl<S: AuthService> Evaluation<'_, S> {
     }
 
     fn address(&self, rules: &AddressRules) -> Verdict {
-        let is_allowed = |address| {
-            !rules.deny.contains(address)
-                && rules
-                    .allow
-                    .as_ref()
-                    .is_none_or(|allow| allow.contains(address))
-        };
-        match self.question.client.is_some_and(is_allowed) {
-            true => Verdict::Passes,
-            false => Verdict::Refuses(Reason::Address(self.question.client)),
+        if self
+            .question
+            .client
+            .is_some_and(|address| rules.allows(address))
+        {
+            Verdict::Passes
+        } else {
+            Verdict::Refuses(Reason::Address(self.question.client))
         }
     }
 

@@ -6,17 +6,14 @@ use super::Section;
 use crate::model::spec::{AccessRule, PolicySpec};
 
 /// An address that only a list for the whole internet contains.
-const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 88, 99, 1));
+pub(crate) const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 88, 99, 1));
 
 /// Returns a section that refuses all requests of a stranger. An authorization service is assumed to.
 pub fn section_against_strangers(spec: &PolicySpec) -> Option<Section> {
-    let by_address = spec.addresses.as_ref().is_some_and(|rules| {
-        rules.deny.contains(ADDRESS)
-            || rules
-                .allow
-                .as_ref()
-                .is_some_and(|allowed| !allowed.contains(ADDRESS))
-    });
+    let by_address = spec
+        .addresses
+        .as_ref()
+        .is_some_and(|rules| !rules.allows(ADDRESS));
     let by_credential = spec
         .authentication
         .as_ref()

@@ -1,9 +1,7 @@
 //! Lists the matches whose requests a change may affect, and those that can overlap with them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-
-use itertools::Either;
 
 use super::language::literal_start;
 use crate::index::key::ANY_HOST;
@@ -32,7 +30,7 @@ pub(super) fn common_host<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
 }
 
 impl<'t> Area<'t> {
-    fn all_of(rule: &'t CompiledRule, kind: Kind) -> impl Iterator<Item = Area<'t>> {
+    pub(super) fn all_of(rule: &'t CompiledRule, kind: Kind) -> impl Iterator<Item = Area<'t>> {
         let is_stream = kind.is_stream_route();
         rule.scope.hostnames.iter().flat_map(move |host| {
             rule.rule.matches.iter().map(move |conditions| Area {
@@ -262,6 +260,49 @@ impl<'t> Changes<'t> {
         areas
     }
 
+    /// Returns the areas of the new table that may give a backend's pages a new URL.
+    pub(super) fn new_urls(&self) -> Vec<Area<'t>> {
+        let [old, new] = self.tables;
+        let mut areas = Vec::new();
+        for key in &self.routes {
+            let [before, after] = self
+                .tables
+                .map(|table| route_of(table, key).map_or(&[][..], |route| &route.rules));
+            let changed = after
+                .iter()
+                .enumerate()
+                .filter(|(index, rule)| before.get(*index) != Some(rule));
+            areas.extend(changed.flat_map(|(_, rule)| Area::all_of(rule, key.kind)));
+        }
+        let has_moved = |name: &&&Name| {
+            let [before, after] = [old, new]
+                .map(|table| Some((&table.service(name)?.spec, table.service_options(name))));
+            after.is_some() && before != after
+        };
+        let moved = BTreeSet::from_iter(
+            self.services
+                .iter()
+                .filter(has_moved)
+                .flat_map(|name| new.fronts_of(name).into_iter().chain([*name])),
+        );
+        if !moved.is_empty() || !self.listeners.is_empty() {
+            areas.extend(areas_of(
+                new.routes.values().chain(new.streams.all.values()),
+                |rule| {
+                    self.listeners
+                        .iter()
+                        .any(|listener| rule.is_bound_to(listener))
+                        || rule
+                            .rule
+                            .backend_refs
+                            .iter()
+                            .any(|backend| moved.contains(&backend.name))
+                },
+            ));
+        }
+        areas
+    }
+
     /// Returns true if some requests of an area may be in a place that has hostnames.
     fn is_near_place(&self, area: &Area<'_>) -> bool {
         self.places.iter().any(|place| {
@@ -333,37 +374,4 @@ pub(super) fn areas_of<'t>(
     rules
         .filter(move |(rule, _)| is_wanted(rule))
         .flat_map(|(rule, kind)| Area::all_of(rule, kind))
-}
-
-/// Areas by their host, or under [`ANY_HOST`] if that is a wildcard.
-#[derive(Default)]
-pub(super) struct ByHost<'t>(BTreeMap<&'t str, Vec<Area<'t>>>);
-
-impl<'t> ByHost<'t> {
-    pub(super) fn add(&mut self, area: Area<'t>) {
-        let key = if area.host.starts_with('*') {
-            ANY_HOST
-        } else {
-            area.host
-        };
-        self.0.entry(key).or_default().push(area);
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns the areas that may have a host in common with a pattern.
-    pub(super) fn near(&self, host: &str) -> impl Iterator<Item = &Area<'t>> {
-        let lists = if host.starts_with('*') {
-            Either::Left(self.0.values())
-        } else {
-            Either::Right(
-                [self.0.get(host), self.0.get(ANY_HOST)]
-                    .into_iter()
-                    .flatten(),
-            )
-        };
-        lists.flatten()
-    }
 }

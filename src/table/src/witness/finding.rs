@@ -47,6 +47,9 @@ pub struct Finding {
     /// The request, unless another member has reported the finding.
     #[serde(skip)]
     pub witness: Option<Witness>,
+    /// The identities of the backend and the path, if the request is a new URL for that page.
+    #[serde(skip)]
+    pub page: Option<(Vec<String>, String)>,
 }
 
 /// All results of an examination.
@@ -62,6 +65,8 @@ pub struct Findings {
     pub is_incomplete: bool,
     /// The revision after which losses are known.
     pub since: Revision,
+    /// The revision that was examined last.
+    pub until: Revision,
 }
 
 impl Class {

@@ -7,11 +7,11 @@ use super::finding::{Class, Finding};
 use super::language::{FILLER, Solver};
 use super::request::{Arrival, Site, Witness};
 use crate::bypass::host_specificity;
-use crate::decision::{Decision, Facts, Obstacle, lost_guards};
+use crate::decision::{Decision, Facts, Gate, Obstacle};
 use crate::impact::RouteId;
 use crate::model::spec::{PathMatchType, StreamMode};
 use crate::model::{Kind, Name};
-use crate::{CompiledRule, Matched, Snapshot};
+use crate::{AttachedPolicy, CompiledRule, Matched, Snapshot};
 
 /// Returns a host that a pattern matches, and that no other route is likely to name.
 pub(super) fn example_host(pattern: &str) -> String {
@@ -23,7 +23,7 @@ pub(super) fn example_host(pattern: &str) -> String {
 }
 
 /// Returns true if a client can get to the backend, if it passes the guards.
-fn is_open(decision: &Decision<'_>) -> bool {
+pub(super) fn is_open(decision: &Decision<'_>) -> bool {
     decision.reached().is_some() && !Snapshot::stops_all(&decision.policies)
 }
 
@@ -32,7 +32,14 @@ fn service_of<'t>(decision: &Decision<'t>) -> Option<&'t Name> {
 }
 
 impl Arrival<'_> {
-    fn finding(
+    pub(super) fn gate<'a>(&'a self, policies: &'a [AttachedPolicy]) -> Gate<'a> {
+        Gate {
+            table: &self.matched.snapshot,
+            policies,
+        }
+    }
+
+    pub(super) fn finding(
         &self,
         class: Class,
         policy: &Name,
@@ -60,11 +67,17 @@ impl Arrival<'_> {
             revision: self.matched.snapshot.revision,
             is_new: true,
             witness: None,
+            page: None,
         }
     }
 
     /// Returns the guards that the witness passed in the `former` table, and now does not.
-    pub(super) fn losses(&self, decisions: &[Decision<'_>], former: &Arrival<'_>) -> Vec<Finding> {
+    pub(super) fn losses(
+        &self,
+        decisions: &[Decision<'_>],
+        former: &Arrival<'_>,
+        solver: &Solver,
+    ) -> Vec<Finding> {
         let before = former.decisions();
         let mut findings = Vec::new();
         for after in decisions {
@@ -89,11 +102,10 @@ impl Arrival<'_> {
                 .filter(|decision| same.is_none() || is_same(decision) || !is_kept(decision))
             {
                 if decision.meets_guards {
-                    let lost = lost_guards(
-                        &former.matched.snapshot,
-                        &decision.policies,
-                        &self.matched.snapshot,
-                        &after.policies,
+                    let lost = former.gate(&decision.policies).lost(
+                        self.gate(&after.policies),
+                        self.request.method,
+                        &|| solver.spend(1).is_some(),
                     );
                     findings
                         .extend(lost.into_iter().map(|policy| {

@@ -13,7 +13,8 @@
 //! | `language` | finds texts that several patterns match |
 //! | `request` | has the witness, and finds its listener and rule |
 //! | `changes` | lists the matches whose requests a change may affect |
-//! | `search` | builds the witnesses of those matches, and of their overlaps with others |
+//! | `nearby` | finds the matches that may overlap |
+//! | `search` | builds the witnesses of those matches, and of their overlaps with others; `search::pages` follows a page to its new URLs |
 //! | `judge` | decides whether one witness shows a finding |
 //! | `openings` | decides whether it passes without a credential |
 //! | `finding` | describes the result |
@@ -24,6 +25,7 @@ mod finding;
 mod judge;
 mod language;
 mod monitor;
+mod nearby;
 mod openings;
 mod request;
 mod search;

@@ -16,6 +16,7 @@ use super::search::{FINDINGS_MAX, WRITE_BUDGET, examine_with, sites};
 use crate::decision::Obstacle;
 use crate::model::spec::Guard;
 use crate::model::{Revision, State};
+use crate::policy::section_against_strangers;
 use crate::{AttachedPolicy, Live, Snapshot};
 
 const BUDGET: usize = 10 * WRITE_BUDGET;
@@ -80,6 +81,7 @@ impl Live {
         {
             findings.follow(old, new, known);
         }
+        findings.until = table.revision;
         self.guard_monitor.findings.store(Arc::new(findings));
         self.guard_findings()
     }
@@ -202,9 +204,23 @@ fn lasts(finding: &Finding, old: &Site<'_>, new: &Site<'_>, solver: &Solver) -> 
                     && (attached.name == finding.policy
                         || matches!(guard, Guard::Authentication | Guard::ExternalAuth))
             };
+            let own = decision
+                .policies
+                .iter()
+                .filter(|attached| attached.name == finding.policy);
             guards.filter(counts).count()
+                + own
+                    .filter_map(|attached| section_against_strangers(attached.spec()?))
+                    .count()
         });
         counts.min()
     };
-    guard_count(new).is_some_and(|count| guard_count(old).is_none_or(|former| count <= former))
+    // A URL that was new for a page ends its loss by no longer leading there.
+    let leads_there = |page| {
+        new.receive(witness)
+            .is_some_and(|arrival| arrival.leads_to(page))
+    };
+    finding.page.as_ref().is_none_or(leads_there)
+        && guard_count(new)
+            .is_some_and(|count| guard_count(old).is_none_or(|former| count <= former))
 }

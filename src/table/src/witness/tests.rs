@@ -13,7 +13,7 @@ use crate::impact::tests::{changed, table};
 use crate::model::State;
 
 /// Parses a route such as `/admin +keys`. A path can start with `=` or `~`. The other words are
-/// `@HOST`, `>SERVICE`, `-POLICY`, `#LISTENER`, `HEADER:VALUE` and a method.
+/// `@HOST`, `>SERVICE`, `-POLICY`, `#LISTENER`, `^NEW_PREFIX`, `&MIRROR`, `HEADER:VALUE` and a method.
 fn route(text: &str) -> Value {
     let mut spec = json!({"hostnames": ["a.test"]});
     let mut rule = json!({"backendRefs": [{"name": "s"}]});
@@ -32,6 +32,12 @@ fn route(text: &str) -> Value {
             ("-", policy) => {
                 rule["filters"] =
                     json!([{"type": "Policy", "policy": {"name": policy, "enabled": false}}])
+            }
+            ("^", start) => {
+                rule["filters"] = json!([{"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": start}}}])
+            }
+            ("&", mirror) => {
+                rule["filters"] = json!([{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": mirror}}}])
             }
             (">", service) => rule["backendRefs"][0]["name"] = json!(service),
             _ if let Some((name, value)) = word.split_once(':') => {
@@ -56,7 +62,17 @@ fn basics() -> State {
         "Policy/keys": {"authentication": keys}, "Policy/basic": {"authentication": {"basic": {}}},
         "Policy/staff": {"authentication": keys, "appliesTo": {"hostnames": ["a.test"], "paths": ["/staff"]}},
         "Policy/limit": {"rateLimit": {"requests": 1, "per": "1s"}},
-        "Policy/closed": {"respond": {"statusCode": 403}}, "Policy/pause": {"respond": {}},
+        "Policy/closed": {"respond": {"statusCode": 403}}, "Service/front": {"endpoints": at(5), "fallback": {"service": "s"}},
+        "Service/www": {"files": {"root": "www"}},
+        "Service/private": {"files": {"root": "www", "path": "private"}},
+        "Policy/keys2": {"authentication": {"apiKey": {"header": "x-key"}}},
+        "Policy/office": {"addresses": {"allow": ["10.0.0.0/8"]}},
+        "Policy/desk": {"addresses": {"allow": ["10.0.0.0/24"]}},
+        "Policy/deny": {"addresses": {"deny": ["192.0.2.0/24"]}},
+        "Policy/admins": {"authentication": keys, "access": {"allow": [{"groups": ["admins"]}]}},
+        "Policy/readers": {"authentication": keys, "access": {"allow": [{"groups": ["admins"], "methods": ["GET"]}]}},
+        "Policy/crew": {"authentication": keys, "access": {"allow": [{"groups": ["admins", "staff"]}]}},
+        "Policy/pause": {"respond": {}},
     });
     changed(&State::default(), &documents).0
 }
@@ -104,7 +120,28 @@ const CASES: &str = "\
  | / >placed, / >placed @b.test | OtherHost http://b.test/staff
  | / >placed, /shop >placed @b.test |
 /admin +keys | /admin | Loss /admin
-/admin +keys | /admin +basic |
+/admin +keys | /admin +basic | Loss /admin
+/admin +keys | /admin +keys2 |
+/admin +office, / +deny | /other +office, / +deny | Loss /admin
+/a +office | /a +desk |
+/a +desk | /a +office | Loss /a
+/a +deny | /a +office |
+/a +admins, /b +admins | /a +crew, /b +admins | Loss /a
+/a +crew | /a +admins |
+/a +readers | /a +admins | Loss -X POST /a
+/ >placed | / >placed @b.test | Loss http://b.test/staff
+/admin +keys | , / @b.test | Loss http://b.test/admin
+/admin +keys | , / @b.test >twin | Loss http://b.test/admin
+/admin +keys | , / @b.test >front | Loss http://b.test/admin
+/admin +keys | , / @b.test >t &s | Loss http://b.test/admin
+/admin +keys | , / @b.test +keys2 |
+/admin +keys | , / @b.test >t |
+/admin +limit | , / @b.test |
+/admin +keys, / @c.test | , , / @b.test |
+/admin +keys | , /old ^/ | Loss /old/admin
+/a +keys ^/admin | , / | Loss /admin
+/a POST +keys | , / @b.test | Loss -X POST http://b.test/a
+/ +keys >private | , / @b.test >www | Loss http://b.test/private/any
 /admin +keys | /other +keys |
 /admin +keys, / >t | /other +keys, / >t | Loss /admin
 /admin +keys | /admin +keys, /admin/health | Loss /admin/health
@@ -176,7 +213,7 @@ fn a_write_pays_only_for_its_overlaps_and_admits_what_it_has_skipped() {
             &tables[index + 1],
             &[],
             &BTreeSet::new(),
-            4_000,
+            1_500,
         )
         .is_incomplete
     };
@@ -211,4 +248,48 @@ fn findings_last_until_their_requests_are_guarded() {
         restarted.examine_guards(&state, None).all,
         live.guard_findings().all
     );
+}
+
+#[test]
+fn an_edited_list_is_a_loss_only_if_it_admits_strangers() {
+    let old = with_routes(&basics(), "/a +office");
+    for (addresses, expected) in [
+        (json!({"allow": ["10.0.0.0/8", "172.16.0.0/12"]}), ""),
+        (json!({"allow": ["10.0.0.0/8", "::/0"]}), "Loss /a"),
+        (json!({"deny": ["10.0.0.0/8"]}), "Loss /a"),
+    ] {
+        let new = changed(&old, &json!({"Policy/office": {"addresses": addresses}})).0;
+        assert_eq!(summary(&examine(&table(&old), &table(&new), &[])), expected);
+    }
+}
+
+#[test]
+fn ten_thousand_prefixes_on_one_host_are_checked_completely() {
+    let routes = (1..10_000)
+        .map(|index| format!("/p{index}{}", [" +keys", ""][index % 2]))
+        .join(", ");
+    let state = with_routes(&basics(), &format!("/, {routes}"));
+    let tables = [&basics(), &state, &with_routes(&state, "/ >twin, , /p2")].map(table);
+    assert_eq!(summary(&examine(&tables[0], &tables[1], &[])), "");
+    assert_eq!(summary(&examine(&tables[1], &tables[2], &[])), "Loss /p2");
+}
+
+#[test]
+fn the_loss_of_a_page_ends_with_its_new_url() {
+    let live = Live::new();
+    let mut state = basics();
+    for (routes, count) in [
+        ("/admin +keys, /, /old", 0),
+        (", , /old ^/", 1),
+        (", , , /x", 1),
+        (", , /old", 0),
+    ] {
+        state = with_routes(&state, routes);
+        live.store(Arc::new(live.load().rebuilt(&state)));
+        assert_eq!(
+            live.examine_guards(&state, None).all.len(),
+            count,
+            "{routes}"
+        );
+    }
 }

@@ -105,7 +105,14 @@ impl<'p> Sections<'p> {
 
     /// Returns true if all guards of both policies have the same settings.
     pub fn guards_like(self, other: Sections<'_>) -> bool {
-        Guard::ALL.into_iter().all(|guard| match guard {
+        Guard::ALL
+            .into_iter()
+            .all(|guard| self.has_same(other, guard))
+    }
+
+    /// Returns true if one guard has the same settings in both policies.
+    pub fn has_same(self, other: Sections<'_>, guard: Guard) -> bool {
+        match guard {
             Guard::Addresses => self.spec.addresses == other.spec.addresses,
             Guard::Respond => self.spec.respond == other.spec.respond,
             Guard::RateLimit => {
@@ -118,7 +125,7 @@ impl<'p> Sections<'p> {
             Guard::ExternalAuth => self.spec.external_auth == other.spec.external_auth,
             Guard::Access => self.spec.access == other.spec.access,
             Guard::Script => self.script() == other.script(),
-        })
+        }
     }
 
     /// Returns the section `quota`, if it can refuse requests.
@@ -129,11 +136,13 @@ impl<'p> Sections<'p> {
             .filter(|quota| quota.can_refuse())
     }
 
-    fn login(self) -> Option<&'p Login> {
+    /// Returns the section `authentication.oidc`.
+    pub fn login(self) -> Option<&'p Login> {
         self.options?.login.as_ref()
     }
 
-    fn script(self) -> Option<&'p Script> {
+    /// Returns the section `script`.
+    pub fn script(self) -> Option<&'p Script> {
         self.options?.script.as_deref()
     }
 }

@@ -43,6 +43,21 @@ impl Networks {
         covers(&self.v4, &other.v4) && covers(&self.v6, &other.v6)
     }
 
+    /// Returns the first address of each network, and the one after its last.
+    #[doc(hidden)]
+    pub fn edges(&self) -> impl Iterator<Item = IpAddr> {
+        let v4 = self
+            .v4
+            .iter()
+            .flat_map(|(first, last)| [*first, last.wrapping_add(1)]);
+        let v6 = self
+            .v6
+            .iter()
+            .flat_map(|(first, last)| [*first, last.wrapping_add(1)]);
+        v4.map(|bits| IpAddr::V4(bits.into()))
+            .chain(v6.map(|bits| IpAddr::V6(bits.into())))
+    }
+
     /// Returns true if any network contains `address`. IPv4-mapped IPv6 addresses count as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         match address.to_canonical() {

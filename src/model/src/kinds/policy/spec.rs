@@ -8,12 +8,9 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 
 use crate::Name;
-use crate::spec::Compression;
-use crate::spec::Cors;
-use crate::spec::ErrorPage;
-use crate::spec::Networks;
-use crate::spec::{ClaimPath, JwtMethod};
-use crate::spec::{Filter, RouteSpec};
+use crate::spec::{
+    ClaimPath, Compression, Cors, ErrorPage, Filter, JwtMethod, Networks, RouteSpec,
+};
 
 /// The entry of [`PolicySpec::listeners`] that selects every listener.
 pub const ALL_LISTENERS: &str = "*";
@@ -67,6 +64,18 @@ pub struct AddressRules {
     pub allow: Option<Networks>,
     /// The denied networks, which take precedence over `allow`.
     pub deny: Networks,
+}
+
+impl AddressRules {
+    /// Returns true if a client with this address passes.
+    #[doc(hidden)]
+    pub fn allows(&self, address: std::net::IpAddr) -> bool {
+        !self.deny.contains(address)
+            && self
+                .allow
+                .as_ref()
+                .is_none_or(|allow| allow.contains(address))
+    }
 }
 
 /// A response that the gateway sends without contacting a backend.

@@ -1,27 +1,28 @@
 //! Builds the witnesses of the affected matches, alone and where they overlap with another.
 
+mod pages;
+mod requests;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method};
 use itertools::Itertools as _;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::changes::{Area, ByHost, Changes, areas_of, common_host};
+use super::changes::{Area, Changes, areas_of, common_host};
 use super::finding::{Class, Finding, Findings};
-use super::judge::example_host;
 use super::language::{FILLER, Solver, prefix};
+use super::nearby::ByHost;
 use super::openings::{OPENINGS_MAX, Openings};
-use super::request::{Entrance, FileListener, Site, Witness};
+use super::request::{FileListener, Site, Witness};
 use crate::decision::CALL_TYPE;
 use crate::impact::RouteId;
 use crate::index::accepts;
-use crate::index::key::ANY_HOST;
 use crate::model::spec::{ALL_LISTENERS, PathMatch, PathMatchType, UrlRewrite};
 use crate::model::{Name, ResourceKey};
 use crate::rewrite::url_rewrite;
-use crate::{Matched, Snapshot};
+use crate::{AttachedPolicy, Matched, Snapshot};
 
 /// The budget of a write, in the units of [`Solver`].
 pub(super) const WRITE_BUDGET: usize = 5_000_000;
@@ -91,7 +92,7 @@ pub(super) fn examine_with(
         found: BTreeMap::new(),
         openings: None,
     };
-    let is_complete = search.run().is_some();
+    let is_complete = search.run().and_then(|()| search.follow_pages()).is_some();
     Findings {
         unserved: changes
             .policies
@@ -100,6 +101,7 @@ pub(super) fn examine_with(
             .collect(),
         unattached: changes.unattached().cloned().collect(),
         since: old.table.revision,
+        until: new.table.revision,
         all: search.found.into_values().collect(),
         is_incomplete: !is_complete || solver.is_incomplete(),
     }
@@ -184,6 +186,24 @@ fn rewrites<'t>(area: &Area<'t>) -> impl Iterator<Item = &'t UrlRewrite> {
     lists.filter_map(|filters| url_rewrite(filters))
 }
 
+/// Returns the methods other than GET that `access` may treat differently.
+fn other_methods<'p>(policies: impl Iterator<Item = &'p AttachedPolicy>) -> Vec<Method> {
+    let rules = policies
+        .filter_map(|attached| attached.spec()?.access.as_deref())
+        .flatten();
+    let mut named = rules.flat_map(|rule| &rule.methods).unique().collect_vec();
+    named.extend(
+        METHODS[1..]
+            .iter()
+            .find(|method| !named.is_empty() && !named.contains(method)),
+    );
+    named
+        .into_iter()
+        .filter(|method| *method != Method::GET)
+        .cloned()
+        .collect()
+}
+
 fn rewrites_path(area: &Area<'_>) -> bool {
     rewrites(area).any(|rewrite| rewrite.path.is_some())
 }
@@ -215,16 +235,11 @@ impl<'a> Search<'a> {
         let needs_all = !special.is_empty() || has_outer_guards;
         let id = |area: &Area<'_>| (std::ptr::from_ref(area.conditions), area.host.as_ptr());
         for other in changes.all_areas(|rule| needs_all || changes.is_guarded(rule)) {
-            let of_plain =
-                (!plain.is_empty() && is_special(&other)).then(|| plain.near(other.host));
-            for area in special
-                .near(other.host)
-                .chain(of_plain.into_iter().flatten())
-            {
+            let of_plain = (!plain.is_empty() && is_special(&other)).then(|| plain.near(other));
+            for area in special.near(other).chain(of_plain.into_iter().flatten()) {
                 self.solver.spend(1)?;
-                let may_overlap = area.may_start_with(other.start)
-                    && area.is_stream == other.is_stream
-                    && !std::ptr::eq(area.rule, other.rule);
+                let may_overlap =
+                    area.is_stream == other.is_stream && !std::ptr::eq(area.rule, other.rule);
                 if may_overlap
                     && common_host(area.host, other.host).is_some()
                     && seen.insert([id(area).min(id(&other)), id(area).max(id(&other))])
@@ -368,11 +383,23 @@ impl<'a> Search<'a> {
             findings.extend(
                 before
                     .iter()
-                    .flat_map(|before| after.losses(&decisions, before)),
+                    .flat_map(|before| after.losses(&decisions, before, self.solver)),
             );
             findings
                 .into_iter()
                 .try_for_each(|finding| self.record(finding, witness))?;
+            // `access` can refuse a caller only some methods.
+            if let Some(before) = before.as_ref().filter(|_| witness.method == Method::GET) {
+                let all = [before.decisions(), decisions];
+                for method in
+                    other_methods(all.iter().flatten().flat_map(|decision| &decision.policies))
+                {
+                    self.judge(&Witness {
+                        method,
+                        ..witness.clone()
+                    })?;
+                }
+            }
         }
         let both = [before, after];
         let is_clear = both
@@ -437,110 +464,6 @@ impl<'a> Search<'a> {
             }
         }
         Some(())
-    }
-
-    /// Returns a request with the method, headers and query of all areas, unless they contradict each other.
-    fn conditions(&self, areas: &[Area<'_>]) -> Option<Witness> {
-        let is_call = areas.iter().any(|area| area.rule.is_grpc);
-        let named = areas
-            .iter()
-            .filter_map(|area| area.conditions.method.cloned());
-        let methods = named
-            .chain(is_call.then_some(Method::POST))
-            .chain(areas[0].is_stream.then_some(Method::CONNECT));
-        let method = methods.dedup().at_most_one().ok()?.unwrap_or_default();
-        let mut headers = HeaderMap::from_iter(is_call.then_some((CONTENT_TYPE, CALL_TYPE)));
-        let wanted = areas.iter().flat_map(|area| &area.conditions.headers);
-        for header in wanted.clone() {
-            let same = wanted.clone().filter(|other| other.name == header.name);
-            let value = self
-                .solver
-                .value(&same.map(|other| &other.value).collect_vec())?;
-            headers.insert(&header.name, value.try_into().ok()?);
-        }
-        let mut query = Vec::new();
-        let wanted = areas.iter().flat_map(|area| &area.conditions.query_params);
-        for name in wanted.clone().map(|parameter| &parameter.name).unique() {
-            let same = wanted.clone().filter(|other| other.name == *name);
-            let value = self
-                .solver
-                .value(&same.map(|other| &other.value).collect_vec())?;
-            query.push(
-                [name, &value]
-                    .iter()
-                    .map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC))
-                    .join("="),
-            );
-        }
-        Some(Witness {
-            entrance: Entrance::Port(0),
-            host: String::new(),
-            path: String::new(),
-            method,
-            query: (!query.is_empty()).then(|| query.join("&")),
-            headers,
-        })
-    }
-
-    /// Returns the sockets and hosts at which a rule of `areas` can get the requests that all of them match.
-    fn destinations(&self, areas: &[Area<'_>]) -> BTreeSet<(Entrance, String)> {
-        let mut destinations = BTreeSet::new();
-        let shared = areas
-            .iter()
-            .try_fold(ANY_HOST, |host, area| common_host(host, area.host));
-        for (entrance, listeners) in self.old.entrances.iter().chain(&self.new.entrances) {
-            for open in listeners.iter().map(|listener| &listener.open) {
-                let is_served = open.role.stream.is_some() == areas[0].is_stream
-                    && areas.iter().any(|area| open.serves(area.rule.listeners()));
-                let host = shared.filter(|_| is_served).and_then(|host| {
-                    common_host(host, open.hostname.as_deref().unwrap_or(ANY_HOST))
-                });
-                let Some(host) = host else { continue };
-                let covered = self
-                    .changes
-                    .places
-                    .iter()
-                    .flat_map(|place| &place.hostnames);
-                let hosts = covered
-                    .filter_map(|covered| common_host(host, covered))
-                    .chain([host]);
-                destinations.extend(hosts.map(|host| (entrance.clone(), example_host(host))));
-            }
-        }
-        destinations
-    }
-
-    /// Returns the prefixes within `areas` at which a place may begin or end.
-    fn borders(&self, areas: &[Area<'_>]) -> Option<Vec<PathMatch>> {
-        let mut borders = BTreeSet::new();
-        let places = self.changes.places.iter();
-        for path in places.flat_map(|place| place.paths.iter().chain(&place.except_paths)) {
-            self.solver.spend(1)?;
-            borders.insert(path.clone());
-            // A place also covers other spellings, which only patterns route alike.
-            if areas
-                .iter()
-                .any(|area| area.start != area.path().value.as_str())
-            {
-                borders.insert(path.to_ascii_uppercase());
-            }
-            // A rewrite can replace the start of a path with any start of the place.
-            for area in areas.iter().filter(|area| rewrites_path(area)) {
-                let start = area.start.trim_end_matches('/');
-                borders.extend(
-                    path.match_indices('/')
-                        .map(|(index, _)| format!("{start}{}", &path[index..])),
-                );
-            }
-        }
-        borders.retain(|path| areas.iter().all(|area| area.may_start_with(path)));
-        Some(
-            borders
-                .iter()
-                .sorted_by_key(|path| path.contains(char::is_uppercase))
-                .map(|path| prefix(path))
-                .collect(),
-        )
     }
 
     /// Returns the hosts and paths of a policy's place that no rule serves.
