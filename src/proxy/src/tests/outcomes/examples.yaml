@@ -5,13 +5,13 @@ Policy:
   enabled: [true, true, false]
   listeners: [["*"]]
   appliesTo: generated
-  addresses: [{allow: [10.0.0.0/8]}, {deny: [192.0.2.0/24]}]
+  addresses: [{allow: [10.0.0.0/8]}, {deny: [192.0.2.0/24]}, {allow: [10.0.0.0/16]}]
   respond: [{statusCode: 429}, {statusCode: 429, exemptAddresses: [10.0.0.0/8]}, {statusCode: 202}]
   quota: [{}]
   rateLimit: [{requests: 1000000, per: 1s}]
   authentication: generated
   externalAuth: [{backendRef: {name: auth}, timeout: 30s}]
-  access: [{allow: [{consumers: [ada]}]}, {allow: [{groups: [staff], methods: [GET]}]}]
+  access: [{allow: [{consumers: [ada]}]}, {allow: [{consumers: [bob]}]}, {allow: [{groups: [staff], methods: [GET]}]}]
   limits: [{maxRequestBody: 2}, {maxRequestBody: 5}]
   script:
   - source: function envoy_on_request(h) if h:headers():get("referer") == "stranger" then h:respond({[":status"] = "403"}, "") end end
@@ -53,7 +53,7 @@ Policy.cache:
   forceTtl: [1h]
   useCdnCacheControl: [true]
 Route:
-  hostnames: [[a.example], ["*.example"], [a.example, b.example]]
+  hostnames: [[a.example], ["*.example"], [a.example, b.example], [b.example]]
   listeners: [[default]]
   policies: &policies [[p0], [p1], [p2], [p0, p2]]
   rules: generated

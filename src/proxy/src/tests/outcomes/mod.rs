@@ -5,6 +5,7 @@
 //! unknown results.
 
 mod generator;
+mod pages;
 mod properties;
 mod request;
 

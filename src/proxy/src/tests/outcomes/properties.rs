@@ -323,7 +323,7 @@ impl Exchange<'_> {
 
     fn has_opened(&self, before: &Observed) -> bool {
         self.request.caller == STRANGER
-            && matches!(before.outcome, Outcome::Own(401 | 403 | 429))
+            && before.is_refused()
             && self.observed.outcome == Outcome::Reached
     }
 
@@ -331,7 +331,11 @@ impl Exchange<'_> {
     pub(super) fn loss(&self, edit: &Edit<'_>, before: &Observed) -> Checked {
         // A call is refused only on its way to the guarded backend.
         let has_left = before.response.contains("only with gRPC") && self.received().is_none();
-        if !self.has_opened(before) || has_left || self.is_weighted(edit.old) {
+        // The edit of a policy or a consumer is meant to admit its callers.
+        let has_gained = !matches!(edit.key.kind, Kind::Policy | Kind::Consumer)
+            && before.is_refused()
+            && self.observed.outcome == Outcome::Reached;
+        if !(self.has_opened(before) || has_gained) || has_left || self.is_weighted(edit.old) {
             return Ok("");
         }
         let is_reported =

@@ -54,6 +54,12 @@ pub(super) struct Observed {
     pub(super) response: String,
 }
 
+impl Observed {
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(self.outcome, Outcome::Own(401 | 403 | 429))
+    }
+}
+
 impl Outcome {
     pub(super) fn is_error(&self) -> bool {
         matches!(self, Outcome::Own(400..))
@@ -149,10 +155,10 @@ impl Request {
     }
 
     pub(super) fn address(&self) -> &'static str {
-        if self.caller == STRANGER {
-            "192.0.2.1"
-        } else {
-            "10.0.0.1"
+        match self.caller {
+            STRANGER => "192.0.2.1",
+            "ada" => "10.0.0.1",
+            _ => "172.16.0.1",
         }
     }
 
