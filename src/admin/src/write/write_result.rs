@@ -185,7 +185,7 @@ impl WriteResult {
             warnings: texts(&[Class::Risk, Class::Warning, Class::Remark]),
             risks: texts(&[Class::Risk]),
             lost_guards: texts(&[Class::Loss]),
-            notes: texts(&[Class::Unchecked, Class::Note]),
+            notes: texts(&[Class::Unchecked, Class::Note, Class::Hint]),
             advice: all
                 .iter()
                 .filter_map(|(_, finding)| api::Advice::of(finding))

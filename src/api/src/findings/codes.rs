@@ -197,6 +197,13 @@ codes! {
     sticky_drain(service, route): Advice, "the sessions of {route} stay on the endpoints with weight 0" fix "remove those endpoints to move them";
     nginx_host(route): Advice, "the hostname `_` matches only itself" fix "for all hosts, omit `hostnames`";
     nginx_variable(resource, variable, replacement): Advice, "a `value` is sent literally" fix "replace ${variable} with {replacement}";
+    unserved_hosts(policy, hosts): Hint, "{policy} guards nothing, because no route serves {hosts}" fix "correct `appliesTo.hostnames`";
+    place_closes_stream(policy, route): Hint, "{policy} applies to every connection of {route}, because a connection has no path"
+        fix "if it is meant for HTTP, attach it only to HTTP listeners, routes or services";
+    fallback_lacks_identity(service, fallback, policy, header): Hint, "{service}: its fallback {fallback} does not get the header {header} from {policy}"
+        fix "if it needs that identity, add the policy to the fallback too";
+    exception_admits_nothing(policy, exception, route, path): Remark,
+        "{policy}: the exception {exception} admits nothing, because {route} rewrites it to {path}, which is covered" fix "add {path} to `exceptPaths`";
     unused_guard(policy): Hint, "{policy} guards nothing" fix "set `listeners`, or name it in a service or route";
 
     // The status of members.
@@ -283,6 +290,7 @@ codes! {
     route_recovering(route, reason): Recovery("RouteFailing"), "Route {route:name} is recovering"
         detail "{reason} The figures need 40 seconds to follow.";
     harm_unexplained(harm): Notice("RouteFailing"), "{harm}" detail "They used to succeed, and no revision explains it.";
+    harm_of_endpoints(harm, change): Notice("RouteFailing"), "{harm}" detail "This began after {change}.";
     change_harmful(revision, harm, advice): Effect("ChangeHarmful"), "Since revision {revision}, {harm}" detail "{advice}";
     guard_skipped(revision, policy, example): Effect("GuardSkipped"), "Requests can get around {policy:plain|a policy}" detail "{example}."
         fix "If this is intended, run `raftgate dismiss {revision}`.";

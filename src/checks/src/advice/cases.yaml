@@ -65,3 +65,28 @@ unused-guard:
 - Route/r: null
 - Policy/a: {access: *staff, offeredTo: [shop]}
 - Policy/a: {access: *staff}
+unserved-hosts:
+- Policy/a: {listeners: ["*"], addresses: &office {allow: [10.0.0.0/8]}, appliesTo: {hostnames: [a.test]}}
+  Route/r: {hostnames: [a.test], rules: *app}
+- Route/r: {hostnames: [b.test], rules: *app}
+place-closes-stream:
+- Policy/a: &admin {listeners: ["*"], addresses: *office, appliesTo: {paths: [/admin]}}
+- TCPRoute/db: {listeners: [db], rules: *app}
+- Policy/a: {listeners: [web], addresses: *office, appliesTo: {paths: [/admin]}}
+  TCPRoute/db: {listeners: [db], rules: *app}
+- Policy/a: *admin
+fallback-lacks-identity:
+- Policy/auth: {externalAuth: {backendRef: {name: auth}, http: {pathOverride: /check, allowedResponseHeaders: [X-User]}}}
+  Service/a: {policies: [auth], fallback: {service: b}}
+  Service/b: {policies: [auth]}
+- Service/b: {}
+exception-admits-nothing:
+- Policy/a: &health {listeners: ["*"], addresses: *office, appliesTo: {exceptPaths: [/api/health]}}
+  Service/app: {}
+  Route/r: {rules: *app}
+- Route/r: &stripping
+    rules: [{matches: [{path: /api}], backendRefs: [app], filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]}]
+- Policy/a: {listeners: ["*"], addresses: *office, appliesTo: {exceptPaths: [/api/health, /health]}}
+  Service/app: {}
+  Route/r: *stripping
+- Policy/a: *health

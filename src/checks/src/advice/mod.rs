@@ -3,6 +3,7 @@
 //! `lint` checks every resource of a table. A write checks those that it may affect, in the tables before and
 //! after, and reports the difference. Advice never fails a write.
 
+mod places;
 mod rules;
 mod site;
 #[cfg(test)]
@@ -77,7 +78,7 @@ pub fn of_files(operations: Vec<Operation>) -> Vec<Finding> {
     for operation in operations {
         apply(&mut state, vec![operation]);
     }
-    Site::new(&state, &Snapshot::build(&state), &[]).lint()
+    Site::new(&state, &Snapshot::build(&state).into(), &[]).lint()
 }
 
 /// Returns false if the write certainly causes no advice, which spares most writes a compilation.
@@ -112,7 +113,7 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
     (!change.effect.is_partial && may_arise(change)).then_some(())?;
     let versions = change.versions()?.each_ref();
     let [before, after] = versions.map(|version| {
-        Site::new(&version.state, &version.table, &change.place.listeners).without_hints()
+        Site::new(&version.state, &version.table, &change.place.listeners).of_write()
     });
     let mut keys = BTreeSet::from_iter(change.keys().cloned());
     let mut affects_policies = false;
@@ -121,6 +122,7 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
             key.kind,
             Kind::Policy | Kind::Consumer | Kind::Service | Kind::LISTENER
         );
+        affects_policies |= key.kind.is_stream_route();
         found.add(rules::still_accepted(&before, &after, key));
         for rule in [&before, &after]
             .into_iter()
@@ -132,6 +134,7 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
                 .filters
                 .iter()
                 .any(|filter| matches!(filter, Filter::Policy(_)));
+            affects_policies |= after.table.has_places() && places::has_rewrite(rule);
             let sticky = rule
                 .rule
                 .backend_refs
@@ -143,6 +146,11 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
         }
     }
     if affects_policies {
+        let fronts = after
+            .table
+            .services_with_options()
+            .filter(|(_, options)| options.failover.is_some());
+        keys.extend(fronts.map(|(name, _)| ResourceKey::new(Kind::Service, name.clone())));
         keys.extend(
             after
                 .state

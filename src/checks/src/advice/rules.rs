@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::places;
 use super::site::Site;
 use crate::model::managed::ManagedBy;
 use crate::model::spec::{
@@ -26,6 +27,9 @@ const OF_POLICIES: &[PolicyRule] = &[
     unknown_in_policy,
     variable_in_policy,
     unused_guard,
+    places::unserved_hosts,
+    places::closed_stream,
+    places::useless_exception,
 ];
 
 /// The providers at which anybody can create an account.
@@ -57,7 +61,10 @@ pub(super) fn about(site: &Site<'_>, key: &ResourceKey) -> Vec<Finding> {
             .iter()
             .filter_map(|rule| rule(site, key, site.table.sections(&key.name)?))
             .collect(),
-        Kind::Service => Vec::from_iter(sticky_drain(site, key)),
+        Kind::Service => sticky_drain(site, key)
+            .into_iter()
+            .chain(fallback_lacks_identity(site, key))
+            .collect(),
         Kind::Discovery => Vec::from_iter(every_service(site, key)),
         _ => {
             let rules = site.table.rules_of(key).unwrap_or_default().iter();
@@ -314,7 +321,8 @@ fn nginx_variable(key: &ResourceKey, filter: &Filter) -> Option<Finding> {
 }
 
 fn unused_guard(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
-    (policy.has_guard()
+    (!site.is_of_write
+        && policy.has_guard()
         && policy.spec.enabled
         && policy.spec.listeners.is_empty()
         && site.unnamed().contains(key))
@@ -346,4 +354,27 @@ fn sticky_drain(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {
         .iter()
         .find(|endpoint| endpoint.weight == 0)?;
     Some(codes::sticky_drain(key, site.uses().sticky.get(&key.name)?))
+}
+
+fn fallback_lacks_identity(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {
+    let table = site.table;
+    let fallback = table.service(&table.service_options(&key.name)?.failover.as_ref()?.service)?;
+    let own = table.service(&key.name)?.spec.policies.iter();
+    own.filter(|name| !fallback.spec.policies.contains(name))
+        .find_map(|name| {
+            let header = table.identity_headers_of(name).find(|header| {
+                !fallback
+                    .spec
+                    .policies
+                    .iter()
+                    .flat_map(|own| table.identity_headers_of(own))
+                    .any(|own| own == *header)
+            })?;
+            Some(codes::fallback_lacks_identity(
+                key,
+                (Kind::Service, &fallback.id.name),
+                (Kind::Policy, name),
+                header.as_str(),
+            ))
+        })
 }

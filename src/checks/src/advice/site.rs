@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use itertools::iproduct;
 
@@ -14,8 +15,9 @@ use crate::table::{CompiledRule, Snapshot};
 #[derive(Debug)]
 pub struct Site<'a> {
     pub(super) state: &'a State,
-    pub(super) table: &'a Snapshot,
+    pub(super) table: &'a Arc<Snapshot>,
     listeners: &'a [FileListener],
+    pub(super) is_of_write: bool,
     uses: OnceCell<Uses>,
     unnamed: OnceCell<BTreeSet<ResourceKey>>,
 }
@@ -33,20 +35,25 @@ pub(super) struct Uses {
 
 impl<'a> Site<'a> {
     /// Describes `state`, whose table is served at these HTTP listeners. Without a node, there are none.
-    pub fn new(state: &'a State, table: &'a Snapshot, listeners: &'a [FileListener]) -> Site<'a> {
+    pub fn new(
+        state: &'a State,
+        table: &'a Arc<Snapshot>,
+        listeners: &'a [FileListener],
+    ) -> Site<'a> {
         Site {
             state,
             table,
             listeners,
+            is_of_write: false,
             uses: OnceCell::new(),
             unnamed: OnceCell::new(),
         }
     }
 
-    /// Counts every policy as named, because a policy is usually written before its routes.
-    pub(super) fn without_hints(self) -> Site<'a> {
+    /// Omits the hints about unused policies, because a policy is usually written before its routes.
+    pub(super) fn of_write(self) -> Site<'a> {
         Site {
-            unnamed: BTreeSet::new().into(),
+            is_of_write: true,
             ..self
         }
     }
@@ -68,7 +75,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the listeners of a rule that names none. The empty name stands for an unknown one.
-    fn open_listeners(&self) -> BTreeSet<&str> {
+    pub(super) fn open_listeners(&self) -> BTreeSet<&str> {
         let open = self.listeners.iter().map(|listener| {
             (
                 listener.open.name(),

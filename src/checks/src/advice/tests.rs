@@ -11,6 +11,10 @@ use crate::{Class, Effect, Place, codes, examine};
 
 type Resources = BTreeMap<String, Value>;
 
+fn is_advice(code: &Code) -> bool {
+    matches!(code.class, Class::Advice | Class::Hint) || code.name() == "exception-admits-nothing"
+}
+
 /// Applies a write, and returns its advice and then that of `lint`, each as `CODE NAME`.
 fn write(state: &mut State, resources: &Resources) -> [Vec<String>; 2] {
     let keyring = Arc::new(Keyring::for_dry_runs());
@@ -42,9 +46,9 @@ fn write(state: &mut State, resources: &Resources) -> [Vec<String>; 2] {
     apply(state, change.effect.operations.clone());
     let of_write = examine(&change)
         .list()
-        .filter(|finding| finding.code.class == Class::Advice)
+        .filter(|finding| is_advice(finding.code))
         .collect();
-    let of_lint = Site::new(state, &empty.rebuilt(state), &[]).lint();
+    let of_lint = Site::new(state, &empty.rebuilt(state).into(), &[]).lint();
     let line = |finding: Finding| {
         format!(
             "{} {}",
@@ -59,10 +63,7 @@ fn write(state: &mut State, resources: &Resources) -> [Vec<String>; 2] {
 fn each_rule_advises_once() {
     let cases: BTreeMap<String, Vec<Resources>> =
         serde_norway::from_str(include_str!("cases.yaml")).unwrap();
-    for code in codes::ALL
-        .iter()
-        .filter(|code| matches!(code.class, Class::Advice | Class::Hint))
-    {
+    for code in codes::ALL.iter().filter(|code| is_advice(code)) {
         let expected = format!("{} a", code.name());
         for case in cases[&code.name()].chunks(2) {
             let mut state = State::default();
@@ -73,9 +74,10 @@ fn each_rule_advises_once() {
             );
             let [of_write, of_lint] = write(&mut state, &case[1]);
             assert!(
-                of_write
-                    .iter()
-                    .eq((code.class == Class::Advice).then_some(&expected)),
+                of_write.iter().eq(
+                    (!matches!(&*code.name(), "unused-guard" | "unserved-hosts"))
+                        .then_some(&expected)
+                ),
                 "{of_write:?}: {case:?}"
             );
             assert_eq!(
