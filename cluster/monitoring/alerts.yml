@@ -183,7 +183,7 @@ groups:
           summary: "A certificate of {{ $labels.instance }} expires within 14 days"
           remedy: docs/operate/node-tls.md
       - alert: RaftgateChangeHarmful
-        expr: sum by (job) (raftgate_harmed_requests) >= 10
+        expr: sum by (job) (raftgate_harmed_requests) > 0
         labels: {severity: warning}
         annotations:
           summary: "A recent revision makes the gateway refuse or misroute requests"

@@ -73,7 +73,7 @@ pub struct RevisionVerdict {
     /// The revision.
     pub revision: Revision,
     /// The result so far: `harm`, `harmless`, `quiet` for too few requests, `ended` for harm that is over,
-    /// `accepted` for dismissed harm, or `unjudged`.
+    /// `accepted` for dismissed harm, `unclear` for new failures that are not shown to be its harm, `undone`, or `unjudged`.
     pub result: String,
     /// The result in words.
     pub summary: String,
@@ -81,6 +81,8 @@ pub struct RevisionVerdict {
     pub requests: u64,
     /// Whether there has been an affected request in the last ten seconds.
     pub has_traffic: bool,
+    /// The affected requests in the sample, by outcome.
+    pub outcomes: Vec<OutcomeCount>,
     /// The largest kinds of harm.
     pub harm: Vec<String>,
     /// The effects that are not harm, or that the revision does not explain.
@@ -91,4 +93,18 @@ pub struct RevisionVerdict {
     pub caution: Option<String>,
     /// The members whose requests are not included.
     pub missing: Vec<MissingNode>,
+}
+
+/// The sampled requests with one outcome.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OutcomeCount {
+    /// The outcome in words, such as `succeed` or `get 500`.
+    pub outcome: String,
+    /// The number in the control group.
+    pub before: u64,
+    /// The number since the revision.
+    pub after: u64,
+    /// Whether it is a failure that the control group lacks, or has clearly less often.
+    pub is_new_failure: bool,
 }

@@ -102,6 +102,17 @@ async fn watch(
             break result.context(unverified.clone())?;
         }
     };
+    if !verdict.outcomes.is_empty() {
+        note("  BEFORE   AFTER  SAMPLED REQUESTS THAT");
+    }
+    for row in &verdict.outcomes {
+        note(format!(
+            "{:8}{:8}  {}",
+            row.before,
+            row.after,
+            printable(&row.outcome)
+        ));
+    }
     for (label, texts) in [
         (styled(BAD, "harm:"), &verdict.harm),
         (styled(WARN, "note:"), &verdict.notes),

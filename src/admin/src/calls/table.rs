@@ -225,7 +225,7 @@ fn history() -> Vec<Entry> {
             .call(
                 Method::GET,
                 "/v1/revisions/{revision}/verdict",
-                crate::judge::report::get,
+                crate::judge::verdict::get,
                 "getRevisionVerdict",
                 "Judge a revision by the outcomes of its requests on all nodes",
             )

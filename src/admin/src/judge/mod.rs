@@ -1,8 +1,9 @@
 //! Feeds the [judge](crate::checks::judge) with this node's requests, and collects the counts of all members.
 //!
-//! `report` words the notices, and responds to `GET /v1/revisions/{revision}/verdict`. The cluster never undoes a revision.
+//! `report` words the notices, and `verdict` responds to `GET /v1/revisions/{revision}/verdict`. The cluster never undoes a revision.
 
 pub(crate) mod report;
+pub(crate) mod verdict;
 
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError, Weak};

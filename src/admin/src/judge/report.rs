@@ -1,41 +1,27 @@
-//! Describes harm in notices, in events, and in the verdict on a revision.
+//! Describes harm in notices and events.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::State as Shares;
-use axum::response::Response;
-use http::StatusCode;
 use itertools::Itertools as _;
 
-use super::Hearing;
-use crate::Shared;
 use crate::access::Principal;
-use crate::api::{self};
-use crate::checks::judge::evidence::{Coverage, Evidence};
-use crate::checks::judge::harm::{Harm, SAMPLES_MIN, is_comparable};
+use crate::checks::judge::harm::Harm;
 use crate::checks::judge::suspect::{is_managed, undo_risk};
 use crate::checks::{Cause, Finding, codes};
 use crate::impact::wording::{named, percent};
 use crate::model::access::Role;
 use crate::model::managed::ManagedBy;
-use crate::model::trial::{Class, Outcome, Sender, Symptom};
+use crate::model::trial::{Class, Sender, Symptom};
 use crate::model::{Kind, Revision, State};
-use crate::protocol::call::Call;
-use crate::protocol::consistency::state_for;
-use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, time};
-use crate::protocol::target::Segments;
+use crate::protocol::render::time;
 use crate::table::impact::Way;
 
 /// The number of effects that a notice or a verdict describes.
-const EFFECTS_MAX: usize = 4;
+pub(super) const EFFECTS_MAX: usize = 4;
 
-fn sees(way: &Way, client: &Principal) -> bool {
+pub(super) fn sees(way: &Way, client: &Principal) -> bool {
     client.scope.is_none() || way.route.as_ref().is_some_and(|route| client.sees(route))
 }
 
-fn is_visible(harm: &Harm, client: &Principal) -> bool {
+pub(super) fn is_visible(harm: &Harm, client: &Principal) -> bool {
     sees(&harm.former_way, client) || sees(&harm.way, client) || is_caused_by_own(harm, client)
 }
 
@@ -80,7 +66,7 @@ fn effect(harm: &Harm, client: &Principal) -> String {
 }
 
 /// Describes the harm by its host, without a path.
-fn summary(harm: &Harm, client: &Principal) -> String {
+pub(super) fn summary(harm: &Harm, client: &Principal) -> String {
     format!(
         "{} of the {} {}",
         percent(harm.recent.value()),
@@ -90,7 +76,7 @@ fn summary(harm: &Harm, client: &Principal) -> String {
 }
 
 /// Describes the harm by its worst cohort, if the client may see that.
-fn detail(harm: &Harm, client: &Principal) -> String {
+pub(super) fn detail(harm: &Harm, client: &Principal) -> String {
     let (cohort, [before, after]) = &harm.cohort;
     let owner = if harm.former_way.route.is_some() {
         &harm.former_way
@@ -196,7 +182,10 @@ pub(crate) fn notices(harms: &[Harm], state: &State, client: &Principal) -> Vec<
         });
     let unexplained = others.iter().map(|harm| Finding {
         nodes: harm.nodes.clone(),
-        ..codes::harm_unexplained(summary(harm, client))
+        ..other_cause(harm, client).map_or_else(
+            || codes::harm_unexplained(summary(harm, client)),
+            |cause| codes::harm_of_endpoints(summary(harm, client), cause),
+        )
     });
     of_revisions.chain(unexplained).collect()
 }
@@ -214,110 +203,16 @@ fn causes(harms: &[&Harm]) -> Vec<Cause> {
     )
 }
 
-/// Returns the number of affected requests that have been judged, or else that of connections.
-fn judged_requests(evidence: &Evidence, client: &Principal) -> f64 {
-    let mut sums = [0.0_f64; 2];
-    for (cohort, counts) in &evidence.cohorts {
-        if sees(&counts.former_way, client) || counts.ways.values().any(|way| sees(way, client)) {
-            // A few failures may be the start of harm, so they are no evidence against it.
-            let successes = counts
-                .all_after()
-                .share(|outcome| {
-                    Outcome::is_success(outcome)
-                        && (is_comparable(cohort, counts) || outcome.response.status().is_none())
-                })
-                .part;
-            if cohort.is_unrouted() {
-                sums[1] = sums[1].max(successes);
-            } else {
-                sums[0] += successes;
-            }
-        }
-    }
-    sums[0].max(sums[1])
-}
-
-/// `GET /v1/revisions/{revision}/verdict`
-pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Segments(text): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
-    let client = &call.principal;
-    let state = state_for(&shared, &call).await?;
-    let Some(revision) = text
-        .parse()
-        .ok()
-        .filter(|number| (1..=state.revision().0).contains(number))
-        .map(Revision)
-    else {
-        return Err(Problem::not_found(format!(
-            "revision {text} does not exist; see `raftgate history`"
-        )));
+/// Names the change of endpoints that has preceded a harm, as in `Service a gained 10.0.0.1:80`.
+pub(crate) fn other_cause(harm: &Harm, client: &Principal) -> Option<String> {
+    let (service, change) = harm.endpoints.as_ref()?;
+    let change = if client.sees(service) {
+        change
+    } else {
+        "changed its endpoints"
     };
-    let Hearing {
-        mut cases,
-        harms,
-        missing,
-    } = Hearing::of_all(&shared, Some(revision)).await;
-    let evidence = cases.remove(&revision).unwrap_or_default();
-    let own = harms
-        .iter()
-        .filter(|harm| harm.revision == revision && is_visible(harm, client));
-    let harmful = own
-        .clone()
-        .filter(|harm| harm.is_blamed && harm.symptom.is_harm());
-    let current = harmful
-        .clone()
-        .filter(|harm| !harm.is_over && !harm.is_dismissed)
-        .collect_vec();
-    let requests = judged_requests(&evidence, client);
-    let is_foreign = state.history_at(revision).is_some_and(|entry| {
-        entry.omitted.is_none()
-            && !entry
-                .changes
-                .iter()
-                .any(|change| client.sees(change.key.name.as_str()))
-    });
-    let (result, summary) = match (harmful.clone().next(), evidence.coverage) {
-        _ if !current.is_empty() => ("harm", "it harms its requests".to_owned()),
-        (Some(harm), _) if harm.is_dismissed => ("accepted", format!("its effect was accepted: {}", summary(harm, client))),
-        (Some(harm), _) => ("ended", format!("its harm has ended; it made {} {}", harm.cohort.0.audience(), harm.symptom.describe(&harm.example))),
-        _ if is_foreign && requests == 0.0 => ("unjudged", "its resources and requests are outside your scope".to_owned()),
-        (_, Coverage::Unknown) => ("unjudged", "it was not judged, or no longer is: a node follows its recent revisions for an hour, and until it restarts".to_owned()),
-        (_, Coverage::Partial) => ("unjudged", "it was not judged in full, because there were too many other changes or paths".to_owned()),
-        _ if requests < SAMPLES_MIN => ("quiet", format!("too few affected requests to tell ({requests} sampled successes)")),
-        _ => ("harmless", format!("no harm in {requests} sampled requests that it affects")),
-    };
-    let notes = own.filter(|harm| {
-        !harm.is_over && !harm.is_dismissed && (!harm.is_blamed || !harm.symptom.is_harm())
-    });
-    let note = |harm: &Harm| {
-        detail(harm, client)
-            + if harm.is_blamed {
-                ""
-            } else {
-                ", but this revision does not explain it"
-            }
-    };
-    let advice = current.first().map(|harm| advice(harm, &state, client));
-    let verdict = api::RevisionVerdict {
-        revision,
-        result: result.to_owned(),
-        summary,
-        requests: requests as u64,
-        has_traffic: evidence.has_traffic,
-        harm: current
-            .iter()
-            .take(EFFECTS_MAX)
-            .map(|harm| detail(harm, client))
-            .collect(),
-        notes: notes.take(EFFECTS_MAX).map(note).collect(),
-        can_undo: advice.as_ref().is_some_and(|(undone, _)| undone.is_some()),
-        caution: advice
-            .map(|(_, text)| text.trim().to_owned())
-            .filter(|text| !text.is_empty()),
-        missing,
-    };
-    Ok(json_at(StatusCode::OK, state.revision(), &verdict))
+    Some(format!(
+        "{} {change}",
+        named(Kind::Service, service, client)
+    ))
 }

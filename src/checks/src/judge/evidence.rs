@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::handling::Difference;
 use crate::model::trial::{Outcomes, Response};
 use crate::model::{NodeId, Revision};
 use crate::table::impact::{Cohort, Way};
@@ -36,6 +37,14 @@ pub struct Counts {
     pub(super) is_former_route_used: bool,
     /// The way of the last request with each result.
     pub ways: BTreeMap<Response, Way>,
+    /// The difference between the rules before and after the revision.
+    pub(super) difference: Difference,
+    /// The first service whose endpoints have changed without a revision, with a description.
+    pub(super) endpoints: Option<(String, String)>,
+    /// The outcomes since that change.
+    pub(super) since_endpoints: Outcomes,
+    /// Whether these are the counts of an earlier revision, with which this one is judged.
+    pub is_shared: bool,
     /// The outcomes after the revision on each node.
     #[serde(skip)]
     pub(super) nodes: Vec<(NodeId, Outcomes)>,
@@ -50,7 +59,15 @@ impl Counts {
     }
 
     fn add(&mut self, node: NodeId, other: Counts) {
+        self.difference = if self.nodes.is_empty() {
+            other.difference
+        } else {
+            self.difference.max(other.difference)
+        };
         self.nodes.push((node, other.all_after()));
+        self.endpoints = self.endpoints.take().or(other.endpoints);
+        self.since_endpoints += &other.since_endpoints;
+        self.is_shared |= other.is_shared;
         self.causes.extend(other.causes);
         self.before += &other.before;
         self.just_before += &other.just_before;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
 
+use super::chance::by_chance;
 use super::dismissals::is_dismissed;
 use super::evidence::{Cases, Counts, Evidence, PERIOD_ENDS};
 use super::suspect::Suspect;
@@ -15,13 +16,16 @@ use crate::model::trial::{Class, Norm, Outcome, Outcomes, Sender, Share, Symptom
 use crate::model::{NodeId, ResourceKey, Revision, State};
 use crate::table::impact::{Cohort, HARM_SHARE_MIN, Way};
 
-/// The number of recorded requests that must show a symptom. The alert has the same number.
+/// The number of requests below which one client may have caused a symptom, unless that is a 5xx.
 pub const SAMPLES_MIN: f64 = 10.0;
-const DEVIATIONS: f64 = 4.0;
-/// The deviations for one cohort, of which a host may have many.
-const COHORT_DEVIATIONS: f64 = 5.0;
-/// The deviations that show a symptom to have begun or ended at another time.
-const TIMING_DEVIATIONS: f64 = 2.5;
+/// The probability below which a difference is not taken for chance. The cohorts with a symptom share it.
+const HARM_CHANCE: f64 = 1e-4;
+/// The same for the signs that a symptom has begun or ended at another time.
+const TIMING_CHANCE: f64 = 0.02;
+/// The time by which the harm of a change in steps may follow one of them.
+const STEP_SECONDS: f64 = 4.0;
+/// The index of the period by which a new backend must be warm.
+const WARM_PERIOD: usize = 4;
 /// The share of failures from which requests without a control group count as harmed.
 const NEW_SHARE_MIN: f64 = 0.3;
 /// The index of the period until which a backend must fail to raise a notice.
@@ -42,10 +46,14 @@ pub struct Harm {
     pub is_dismissed: bool,
     /// Whether the harm is more than a backend's brief failure at the time of the revision.
     is_lasting: bool,
+    /// Whether the harm began so soon that the next steps of the same change may have caused it.
+    may_be_step: bool,
     /// The changed resources that the requests depend on.
     pub causes: Vec<ResourceKey>,
     /// The Kubernetes objects behind `causes`.
     pub objects: Vec<ManagedBy>,
+    /// The service whose endpoints had just changed without a revision, and that change.
+    pub endpoints: Option<(String, String)>,
     /// The routes of the harmed requests.
     pub routes: BTreeSet<String>,
     /// The cohort with the most harmed requests, and its shares before and after the revision.
@@ -92,7 +100,7 @@ impl Harm {
 pub fn is_comparable(cohort: &Cohort, counts: &Counts) -> bool {
     let successes = counts.before.share(Outcome::is_success);
     if cohort.is_others() {
-        return successes.part >= 2.0 * SAMPLES_MIN && successes.value() > 0.5;
+        return successes.value() > 0.5;
     }
     // Choosing among tiny groups by their results would make the chosen ones look too good.
     successes.value() > 0.5 || (!cohort.has_connections() && (1.0..5.0).contains(&successes.all))
@@ -120,7 +128,23 @@ pub fn find(cases: &Cases, state: &State) -> Vec<Harm> {
             .for_each(|harm| harm.is_dismissed = is_accepted);
         harms.extend(own);
     }
+    blame_steps(&mut harms);
     without_rivals(harms, cases)
+}
+
+/// Names a revision for harm that has grown over three or more steps, none of which stands out.
+fn blame_steps(harms: &mut [Harm]) {
+    let series = harms
+        .iter_mut()
+        .into_group_map_by(|harm| (harm.cohort.0.clone(), harm.example.response.0));
+    for steps in series
+        .into_values()
+        .filter(|steps| steps.iter().all(|harm| !harm.is_blamed))
+    {
+        if let Some(harm) = steps.into_iter().skip(2).find(|harm| harm.may_be_step) {
+            harm.is_blamed = true;
+        }
+    }
 }
 
 fn after_revision(revision: Revision, evidence: &Evidence, state: &State) -> Vec<Harm> {
@@ -157,14 +181,15 @@ fn after_revision(revision: Revision, evidence: &Evidence, state: &State) -> Vec
                 symptom,
                 is_new,
             };
-            let alone = members
-                .chunks(1)
-                .filter(|_| members.len() > 1 && !is_new)
-                .map(|one| (group(one), COHORT_DEVIATIONS));
-            let groups = [(group(&members), DEVIATIONS)].into_iter().chain(alone);
-            let found = groups.filter_map(|(group, deviations)| {
-                group.harm(revision, state, deviations, requests)
+            let alone = members.chunks(1).filter(|one| {
+                members.len() > 1 && !is_new && one[0].norm.share(&one[0].after, symptom).part > 0.0
             });
+            let chance = HARM_CHANCE / alone.clone().count() as f64;
+            let groups = [(group(&members), HARM_CHANCE)]
+                .into_iter()
+                .chain(alone.map(|one| (group(one), chance)));
+            let found =
+                groups.filter_map(|(group, chance)| group.harm(revision, state, chance, requests));
             harms.extend(found.min_by_key(|harm| !harm.is_blamed));
         }
     }
@@ -253,6 +278,12 @@ impl<'e> Group<'e> {
             .sum()
     }
 
+    fn since(&self, first: usize) -> Share {
+        (first..=PERIOD_ENDS.len())
+            .map(|period| self.share(|member| member.counts.after.get(period)))
+            .sum()
+    }
+
     fn includes(&self, member: &Member<'_>) -> bool {
         match self.symptom {
             Symptom::Broken | Symptom::Status(Class::ServerError) => true,
@@ -285,59 +316,71 @@ impl<'e> Group<'e> {
         }
     }
 
-    fn is_worse(&self, after: Share, before: Share, deviations: f64) -> bool {
+    fn is_worse(&self, after: Share, before: Share, chance: f64) -> bool {
         // A busy machine delays some requests at any time.
         let excess_min = if self.symptom == Symptom::Slow {
             NEW_SHARE_MIN
         } else {
             HARM_SHARE_MIN
         };
-        let is_clear = if self.is_new {
-            before.part == 0.0 && after.value() > NEW_SHARE_MIN
-        } else {
-            after.deviations_above(before) > deviations
+        // Failures come in bursts, so even a flawless control group is taken to have a few.
+        let tolerated = Share {
+            part: before.part.max(HARM_SHARE_MIN * before.all),
+            ..before
         };
-        is_clear && after.part >= SAMPLES_MIN && after.value() - before.value() > excess_min
+        let is_failure = matches!(
+            self.symptom,
+            Symptom::Broken | Symptom::Status(Class::ServerError)
+        );
+        let lacks_control = self.is_new || (is_failure && before.all < SAMPLES_MIN);
+        let is_clear = (!self.is_new && by_chance(after, tolerated) < chance)
+            || (lacks_control
+                && before.part == 0.0
+                && after.part >= SAMPLES_MIN
+                && after.value() > NEW_SHARE_MIN);
+        let may_be_one_client =
+            after.part < SAMPLES_MIN && self.symptom != Symptom::Status(Class::ServerError);
+        is_clear && !may_be_one_client && after.value() - before.value() > excess_min
     }
 
     /// Returns the share in the first periods that are clearly worse, and the seconds for which it was not.
-    fn onset(&self, before: Share, deviations: f64) -> Option<(Share, f64)> {
+    fn onset(&self, before: Share, chance: f64) -> Option<(Share, f64)> {
         let periods = Vec::from_iter(
             (0..PERIOD_ENDS.len())
                 .map(|period| self.share(|member| member.counts.after.get(period))),
         );
         let sum = |periods: &[Share]| periods.iter().copied().sum::<Share>();
-        let mut spans = (1..=periods.len())
+        let spans = (1..=periods.len())
             .map(|count| &periods[..count])
-            .filter(|span| self.is_worse(sum(span), before, deviations));
-        let span = spans.next()?;
+            .filter(|span| self.is_worse(sum(span), before, chance));
+        let span = spans.find_or_last(|span| sum(span).part >= SAMPLES_MIN)?;
         let delays = (1..span.len()).filter_map(|split| {
             let [early, late] = [&span[..split], &span[split..]].map(sum);
-            let step = late.deviations_above(early);
-            (step > TIMING_DEVIATIONS && 2.0 * early.value() < before.value() + late.value())
-                .then_some((step, PERIOD_ENDS[split - 1]))
+            let step = by_chance(late, early);
+            // A few failures after a good start may be an outage, which only more of them can show.
+            let is_undecided = early.part == 0.0 && early.all >= 2.0 && late.part < SAMPLES_MIN;
+            ((step < TIMING_CHANCE || is_undecided)
+                && by_chance(early, before) > TIMING_CHANCE
+                && 2.0 * early.value() < before.value() + late.value())
+            .then_some((step, PERIOD_ENDS[split - 1]))
         });
         Some((
             sum(span),
             delays
-                .max_by(|one, other| one.0.total_cmp(&other.0))
+                .min_by(|one, other| one.0.total_cmp(&other.0))
                 .map_or(0.0, |(_, seconds)| seconds),
         ))
     }
 
     /// Returns the harm, if the cohorts have clearly become worse. `requests` is the host's recent number.
-    fn harm(
-        &self,
-        revision: Revision,
-        state: &State,
-        deviations: f64,
-        requests: f64,
-    ) -> Option<Harm> {
+    fn harm(&self, revision: Revision, state: &State, chance: f64, requests: f64) -> Option<Harm> {
         let symptom = self.symptom;
-        let after = Some(self.share(|member| Some(&member.after)))
-            .filter(|after| after.part >= SAMPLES_MIN)?;
+        let after = self.share(|member| Some(&member.after));
         let before = self.before(after);
-        let (onset, delay) = self.onset(before, deviations)?;
+        let (onset, delay) = self.onset(before, chance)?;
+        if symptom == Symptom::Slow && !self.is_worse(self.since(WARM_PERIOD), before, chance) {
+            return None;
+        }
         let harmed = self
             .members
             .iter()
@@ -358,18 +401,28 @@ impl<'e> Group<'e> {
         let just_before = self.share(|member| Some(&member.counts.just_before));
         let began_earlier = just_before.part >= 2.0
             && !is_low(just_before)
-            && just_before.deviations_above(before) > TIMING_DEVIATIONS;
-        let later: Share = (LASTING_PERIOD..=PERIOD_ENDS.len())
-            .map(|period| self.share(|member| member.counts.after.get(period)))
-            .sum();
+            && by_chance(just_before, before) < TIMING_CHANCE;
+        let later = self.since(LASTING_PERIOD);
         let recent = self.share(|member| Some(&member.counts.recent));
         let latest = self.share(|member| Some(&member.counts.latest));
         // The latest streams have not had the time to break.
         let can_recover = symptom != Symptom::Broken || worst.counts.is_superseded;
         let has_recovered =
-            can_recover && is_low(latest) && onset.deviations_above(latest) > TIMING_DEVIATIONS;
-        let is_blamed =
-            !began_earlier && suspect.can_cause(&example) && delay <= suspect.delay_max(&example);
+            can_recover && is_low(latest) && by_chance(onset, latest) < TIMING_CHANCE;
+        let since_endpoints = self.share(|member| Some(&member.counts.since_endpoints));
+        let until_endpoints = Share {
+            part: after.part - since_endpoints.part,
+            all: after.all - since_endpoints.all,
+        };
+        let can_cause = suspect.can_cause(&example, symptom, worst.counts.difference);
+        let is_of_endpoint = example.sender == Sender::Backend
+            || (example.sender == Sender::Gateway && example.response.0 > 500);
+        let endpoints = worst.counts.endpoints.clone().filter(|_| {
+            is_of_endpoint && (is_low(until_endpoints) || !can_cause) && !suspect.changes_registry()
+        });
+        let is_possible =
+            !began_earlier && can_cause && endpoints.is_none() && !worst.counts.is_shared;
+        let is_blamed = is_possible && delay <= suspect.delay_max(&example);
         let nodes = harmed.clone().flat_map(|(member, _)| {
             member
                 .counts
@@ -389,6 +442,8 @@ impl<'e> Group<'e> {
                 || recent.part + latest.part == 0.0
                 || (is_blamed && suspect.is_undone()),
             is_dismissed: false,
+            may_be_step: is_possible && delay <= STEP_SECONDS && !suspect.is_undone(),
+            endpoints,
             causes: suspect.keys().cloned().collect(),
             objects: suspect.objects(),
             nodes: nodes.map(|(node, _)| *node).sorted().dedup().collect(),

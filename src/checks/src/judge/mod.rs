@@ -8,15 +8,23 @@
 //! |---|---|
 //! | `changes` | finds the recent revisions that a request depends on |
 //! | `track`, `watch` | keep the outcomes of one cohort, and of all cohorts of a node |
+//! | `handling` | compares the rules and endpoints of a cohort's requests |
 //! | `evidence` | the counts that members exchange |
 //! | `suspect` | says what a revision can cause, and what its undo would open |
 //! | `harm` | compares the counts, and names the revision |
+//! | `chance` | the statistical test |
+//! | `outcomes` | lists all affected requests, whatever their cause |
 //! | `dismissals` | the effects that a person has accepted |
 
+mod chance;
 mod changes;
 pub mod dismissals;
 pub mod evidence;
+mod handling;
 pub mod harm;
+pub mod outcomes;
 pub mod suspect;
 mod track;
 pub mod watch;
+
+pub use self::track::SERIES;

@@ -6,9 +6,10 @@ use itertools::Itertools as _;
 use serde_json::Value;
 
 use super::changes::{EVERYTHING, id_of};
+use super::handling::Difference;
 use crate::model::managed::ManagedBy;
-use crate::model::schema::walk::references_in;
-use crate::model::trial::{Outcome, Sender};
+use crate::model::schema::walk::{references_in, secrets};
+use crate::model::trial::{Class, Outcome, Sender, Symptom};
 use crate::model::{Change, HistoryEntry, Kind, ResourceKey, Revision, State};
 
 /// The sections of a policy that do nothing but refuse clients.
@@ -20,6 +21,14 @@ const REFUSING: [&str; 7] = [
     "authentication",
     "externalAuth",
     "access",
+];
+/// The sections of a policy that only change a response, and so cause no 5xx.
+const OF_RESPONSES: [&str; 5] = [
+    "cors",
+    "securityHeaders",
+    "compression",
+    "errorPages",
+    "responseHeaderModifier",
 ];
 /// The fields of a policy that say which requests it applies to.
 const REACH: [&str; 3] = ["enabled", "listeners", "appliesTo"];
@@ -157,7 +166,8 @@ impl<'s> Edit<'s> {
         };
         let weakens = match self.change.key.kind {
             Kind::Consumer => {
-                return (!self.before.is_null()).then_some("restore a credential or a group of");
+                return (!self.before.is_null() || self.after["enabled"] == false)
+                    .then_some("restore a credential or a group of");
             }
             Kind::Policy => self.fields().any(|field| {
                 is_guard(field) && (field == "authentication" || !self.after[field].is_null())
@@ -175,7 +185,24 @@ impl<'s> Edit<'s> {
                     || self.attached(state).iter().any(has_guard)
             }
         };
-        weakens.then_some("remove or weaken a guard of")
+        weakens
+            .then_some("remove or weaken a guard of")
+            .or_else(|| (has_both && self.replaces_secret()).then_some("restore a secret of"))
+    }
+
+    /// Returns true if the former version has a secret that the new one lacks. A certificate's key does not count,
+    /// because only an undo repairs its handshakes.
+    fn replaces_secret(&self) -> bool {
+        let kind = self.change.key.kind;
+        let [old, new] = [&self.before, &self.after].map(|spec| {
+            let values = secrets(kind, spec)
+                .into_iter()
+                .filter_map(|secret| spec.pointer(&secret.pointer));
+            values
+                .map(|value| value.get("secretDigest").unwrap_or(value))
+                .collect_vec()
+        });
+        kind != Kind::Certificate && old.iter().any(|secret| !new.contains(secret))
     }
 }
 
@@ -183,6 +210,33 @@ impl<'s> Edit<'s> {
 pub fn undo_risk(state: &State, revision: Revision) -> Option<(&'static str, &ResourceKey)> {
     let mut changes = state.history_at(revision)?.changes.iter();
     changes.find_map(|change| Some((Edit::of(change).undo_risk(state)?, &change.key)))
+}
+
+/// Returns the first later revision that has restored the resource of a change.
+fn restored_by(state: &State, revision: Revision, change: &Change) -> Option<Revision> {
+    let restores = |other: &Change| {
+        other.key == change.key
+            && other.after.as_ref().map(|version| &version.spec)
+                == change.before.as_ref().map(|version| &version.spec)
+    };
+    let later = state
+        .history()
+        .rev()
+        .take_while(|entry| entry.revision > revision);
+    later
+        .filter(|entry| entry.changes.iter().any(restores))
+        .map(|entry| entry.revision)
+        .min()
+}
+
+/// Returns the revision by which all changes of `revision` were undone.
+pub fn undone_by(state: &State, revision: Revision) -> Option<Revision> {
+    let each = state
+        .history_at(revision)?
+        .changes
+        .iter()
+        .map(|change| restored_by(state, revision, change));
+    each.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
 /// The changes of a revision that some cohorts depend on. There are none if the history lacks them.
@@ -209,22 +263,44 @@ impl<'s> Suspect<'s> {
         }
     }
 
-    /// Returns false if the changes only refuse clients, and the outcome is no refusal.
-    pub(super) fn can_cause(&self, outcome: &Outcome) -> bool {
+    /// Returns false if the changes have left alone all that can lead to this outcome.
+    pub(super) fn can_cause(
+        &self,
+        outcome: &Outcome,
+        symptom: Symptom,
+        of_rule: Difference,
+    ) -> bool {
         // A guard can also delay a request, or remove the credential that the backend expects.
         let waits = outcome.response.status().is_none() && self.changes_any(&["externalAuth"]);
         let is_refusal =
             outcome.sender == Sender::Policy || matches!(outcome.response.0, 401 | 403);
-        is_refusal
-            || waits
-            || self.edits.is_empty()
-            || !self.edits.iter().all(|edit| edit.only_refuses(self.state))
+        let is_timeout =
+            outcome.sender == Sender::Gateway && matches!(outcome.response.0, 408 | 504);
+        let can_cause = |edit: &Edit<'_>| match (edit.change.key.kind, of_rule) {
+            (kind, Difference::Nothing) if kind.is_route() || kind.is_stream_route() => false,
+            (kind, Difference::Slight) if kind.is_route() => {
+                is_timeout || !matches!(symptom, Symptom::Status(_) | Symptom::Slow)
+            }
+            (Kind::Policy, _)
+                if !is_refusal
+                    && edit.change.after.is_some()
+                    && edit.fields().all(|field| OF_RESPONSES.contains(&field)) =>
+            {
+                symptom != Symptom::Status(Class::ServerError)
+            }
+            _ => is_refusal || waits || !edit.only_refuses(self.state),
+        };
+        self.edits.is_empty() || self.edits.iter().any(can_cause)
+    }
+
+    /// Returns true if the changes can make a registry report other endpoints.
+    pub(super) fn changes_registry(&self) -> bool {
+        self.changes_any(&["discovery"]) || self.keys().any(|key| key.kind == Kind::Discovery)
     }
 
     /// Returns the seconds that the changes may take to cause the outcome.
     pub(super) fn delay_max(&self, outcome: &Outcome) -> f64 {
-        let is_gradual =
-            self.changes_any(&GRADUAL) || self.keys().any(|key| key.kind == Kind::Discovery);
+        let is_gradual = self.changes_any(&GRADUAL) || self.changes_registry();
         if is_gradual
             && outcome.sender != Sender::Backend
             && matches!(outcome.response.0, 429 | 503)
@@ -246,21 +322,11 @@ impl<'s> Suspect<'s> {
 
     /// Returns true if later revisions have restored all resources, even if they have changed again since.
     pub(super) fn is_undone(&self) -> bool {
-        let is_undone = |Edit { change, .. }: &Edit<'_>| {
-            let later = self
-                .state
-                .history()
-                .rev()
-                .take_while(|entry| entry.revision > self.revision);
-            let mut versions = later
-                .flat_map(|entry| &entry.changes)
-                .filter(|other| other.key == change.key);
-            versions.any(|other| {
-                other.after.as_ref().map(|version| &version.spec)
-                    == change.before.as_ref().map(|version| &version.spec)
-            })
-        };
-        !self.edits.is_empty() && self.edits.iter().all(is_undone)
+        !self.edits.is_empty()
+            && self
+                .edits
+                .iter()
+                .all(|edit| restored_by(self.state, self.revision, edit.change).is_some())
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &ResourceKey> {

@@ -9,6 +9,7 @@ use itertools::Itertools as _;
 
 use super::changes::{Changes, USES_MAX};
 use super::evidence::{Counts, PERIOD_ENDS};
+use super::handling::{Difference, Handler, Handlers};
 use super::harm::SAMPLES_MIN;
 use crate::model::Revision;
 use crate::model::trial::{Norm, Outcome, Outcomes, Response, Sender};
@@ -34,6 +35,8 @@ const CONTROL_SIZE_MIN: f64 = 0.1;
 const ERA_REQUESTS_MIN: usize = 3;
 /// The time before a revision whose failures show that it is not the cause.
 const JUST_BEFORE: Duration = Duration::from_secs(2);
+/// The time within which revisions are steps of one change.
+pub const SERIES: Duration = Duration::from_secs(60);
 /// The time whose requests show whether harm continues.
 pub(super) const LATEST: Duration = Duration::from_secs(10);
 /// The time after the last harmed request at which a notice ends.
@@ -57,6 +60,9 @@ pub(super) struct Seen {
 pub(super) struct Case {
     pub(super) revision: Revision,
     pub(super) live_at: Instant,
+    /// The last of the following revisions that are judged with this one.
+    pub(super) through: Revision,
+    former_rules: Vec<Handler>,
     counts: Counts,
     /// Whether a later revision has ended the harm, so that further harm is not its own.
     is_repaired: bool,
@@ -86,6 +92,9 @@ impl Case {
         let after = &mut self.counts.after;
         after.resize(after.len().max(period + 1), Outcomes::default());
         after[period].add(outcome, count);
+        if self.counts.endpoints.is_some() {
+            self.counts.since_endpoints.add(outcome, count);
+        }
         self.suspicion.take();
     }
 
@@ -122,6 +131,11 @@ pub(super) struct Track {
     /// The IDs of the resources that the requests in `seen` depend on, each with its last use.
     uses: Vec<(u64, Instant)>,
     way: Way,
+    handlers: Handlers,
+    /// The latest change of endpoints, with the time at which a request has shown it.
+    endpoints: Option<(Instant, (String, String))>,
+    /// The first request, which counts here once its path repeats.
+    pub(super) first: Option<Seen>,
     /// The latest revision that has handled a request.
     revision: Revision,
     /// The latest revision that has changed one of `uses`.
@@ -141,6 +155,7 @@ impl Track {
             ref way,
             ..
         } = observation;
+
         let oldest = self.seen.front().map(|seen| seen.at);
         self.uses
             .retain(|(id, used_at)| !uses.contains(id) && Some(*used_at) >= oldest);
@@ -153,6 +168,14 @@ impl Track {
         self.way.clone_from(way);
         let later = self.cases.iter().filter(|case| case.revision > revision);
         let era = self.era.wrapping_sub(later.count() as u8);
+        self.note_handlers(observation, era);
+        if let Some(first) = self
+            .first
+            .take()
+            .filter(|first| first.revision >= self.changed)
+        {
+            self.push(Seen { era, ..first });
+        }
         self.push(Seen {
             at,
             revision,
@@ -161,6 +184,83 @@ impl Track {
             target: target_of(way),
             era,
         });
+    }
+
+    fn note_handlers(&mut self, observation: &Observation, era: u8) {
+        let service = observation.service.as_ref();
+        let change = service.and_then(|service| {
+            Some((
+                service.id.name.to_string(),
+                self.handlers.note_service(service)?,
+            ))
+        });
+        for case in self
+            .cases
+            .iter_mut()
+            .filter(|case| case.revision <= observation.revision)
+        {
+            let counts = &mut case.counts;
+            if case.through >= self.changed || counts.after.is_empty() {
+                let differences = case
+                    .former_rules
+                    .iter()
+                    .map(|former| Difference::between(former, &observation.rule));
+                counts.difference = counts
+                    .difference
+                    .max(differences.min().unwrap_or(Difference::Unknown));
+            }
+            counts.endpoints = counts.endpoints.take().or_else(|| change.clone());
+        }
+        self.endpoints = change
+            .map(|change| (observation.at, change))
+            .or(self.endpoints.take());
+        if era == self.era {
+            self.handlers.note_rule(
+                &observation.rule,
+                self.seen.back().is_none_or(|last| last.era != era),
+            );
+        }
+    }
+
+    /// Makes room for a case. The least suspicious one joins its predecessor if they are steps of one change.
+    fn drop_case(&mut self, changes: &mut Changes) {
+        let is_step = |index: usize| {
+            index > 0 && self.cases[index].live_at < self.cases[index - 1].live_at + SERIES
+        };
+        let least = (0..self.cases.len()).min_by_key(|index| {
+            (
+                self.cases[*index].suspicion() as u32 / SUSPICION_STEP,
+                !is_step(*index),
+            )
+        });
+        let Some((index, is_step)) = least.map(|index| (index, is_step(index))) else {
+            return;
+        };
+        let dropped = self.cases.remove(index);
+        if is_step {
+            self.cases[index - 1].through = dropped.through;
+        } else {
+            (dropped.revision.0..=dropped.through.0)
+                .map(Revision)
+                .for_each(|revision| changes.skip(revision));
+        }
+    }
+
+    /// Returns the case that has the counts for a revision.
+    pub(super) fn case_of(&self, revision: Revision, changes: &Changes) -> Option<&Case> {
+        let is_affected = || {
+            !changes
+                .touching(
+                    self.uses.iter().map(|(id, _)| *id),
+                    Revision(revision.0 - 1),
+                    revision,
+                )
+                .is_empty()
+        };
+        self.cases.iter().find(|case| {
+            case.revision == revision
+                || (case.revision < revision && revision <= case.through && is_affected())
+        })
     }
 
     fn push(&mut self, seen: Seen) {
@@ -237,16 +337,15 @@ impl Track {
             .len()
             .saturating_sub(if is_new { 1 } else { CASES_MAX });
         for (index, (revision, causes)) in touching.into_iter().enumerate() {
-            if let Some(known) = self.cases.iter_mut().find(|case| case.revision == revision) {
+            if let Some(known) = self
+                .cases
+                .iter_mut()
+                .find(|case| (case.revision..=case.through).contains(&revision))
+            {
                 known.counts.causes.extend(causes);
             } else if let Some(live_at) = changes.live_at(revision).filter(|_| index >= excess) {
-                if self.cases.len() == CASES_MAX
-                    && let Some(least) = self
-                        .cases
-                        .iter()
-                        .position_min_by_key(|case| case.suspicion() as u32 / SUSPICION_STEP)
-                {
-                    changes.skip(self.cases.remove(least).revision);
+                if self.cases.len() == CASES_MAX {
+                    self.drop_case(changes);
                 }
                 self.note_repairs();
                 let mut case = self.new_case(revision, live_at, causes);
@@ -297,6 +396,8 @@ impl Track {
             revision,
             live_at,
             is_repaired: false,
+            through: revision,
+            former_rules: self.handlers.rules.clone(),
             suspicion: OnceCell::new(),
             target: target.filter(|[route, _]| first.is_none_or(|[first, _]| first == *route)),
             counts: Counts {
@@ -304,6 +405,12 @@ impl Track {
                 before: control.iter().map(|seen| seen.outcome).collect(),
                 just_before: just_before.map(|seen| seen.outcome).collect(),
                 former_way: self.way.clone(),
+                difference: Difference::Unknown,
+                endpoints: self
+                    .endpoints
+                    .clone()
+                    .filter(|(at, _)| *at + JUST_BEFORE >= live_at)
+                    .map(|(_, change)| change),
                 ..Counts::default()
             },
         }
@@ -328,6 +435,7 @@ impl Track {
         };
         let undone = &self.cases[first];
         case.target = undone.target;
+        case.former_rules.clone_from(&undone.former_rules);
         case.counts.before.clone_from(&undone.counts.before);
         case.counts.former_way.clone_from(&undone.counts.former_way);
         // Failures since the undo show that the harm has another cause.

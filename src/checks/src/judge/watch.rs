@@ -108,7 +108,12 @@ impl Watch {
                 .add(&observation, &uses, &mut self.changes);
         }
         if observation.outcome.is_success() {
-            self.tracks.entry(observation.cohort).or_default();
+            let first = self
+                .tracks
+                .get(&observation.cohort.others())
+                .and_then(|track| track.seen.back().copied());
+            let track = self.tracks.entry(observation.cohort).or_default();
+            track.first = first.filter(|first| track.seen.is_empty() && first.at == observation.at);
         }
     }
 
@@ -182,7 +187,7 @@ impl Watch {
         let shared = self
             .tracks
             .values()
-            .filter(|track| track.cases.iter().any(|case| case.revision == revision));
+            .filter(|track| track.case_of(revision, &self.changes).is_some());
         let rivals = shared
             .flat_map(|track| &track.cases)
             .filter(|case| case.suspicion() > 0.0);
@@ -220,14 +225,10 @@ impl Watch {
                 ..Evidence::default()
             };
             let cases = self.tracks.iter().filter_map(|(cohort, track)| {
-                Some((
-                    cohort,
-                    track,
-                    track.cases.iter().find(|case| case.revision == revision)?,
-                ))
+                Some((cohort, track, track.case_of(revision, &self.changes)?))
             });
             let ranked = cases.sorted_by_cached_key(|(_, track, case)| {
-                Reverse((case.suspicion() as u32 / 3, track.seen.len()))
+                Reverse(((case.suspicion() / 3.0).ceil() as u32, track.seen.len()))
             });
             for (cohort, track, case) in ranked.take(COHORTS_MAX) {
                 let neighbours = audiences.get(&cohort.audience()).into_iter().flatten();
@@ -251,6 +252,7 @@ impl Watch {
                     });
                 evidence.has_traffic |= track.since(now.checked_sub(LATEST)).next().is_some();
                 let mut counts = track.counts(case, start, end);
+                counts.is_shared = case.revision != revision;
                 let has_moved = counts
                     .all_after()
                     .iter()

@@ -110,6 +110,9 @@ pub struct Outcome {
     /// Whether the route and the service differ from those of the control group.
     #[serde(skip_serializing_if = "is_default")]
     pub is_moved: bool,
+    /// Whether a cache has lacked the response. Its delay is compared only with that of other misses.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_miss: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -290,7 +293,8 @@ impl Symptom {
 pub struct Norm {
     /// The media type, if nearly all successes have the same.
     media: Option<Media>,
-    slow_millis: f64,
+    /// The delay that is slow for other responses, and for a cache's misses.
+    slow_millis: [f64; 2],
 }
 
 impl Norm {
@@ -306,22 +310,27 @@ impl Norm {
         let is_usual = |media: &Media| {
             control.share(|outcome| outcome.media == Some(*media)).part >= NORMAL_SHARE * typed
         };
-        let succeeded = control.share(Outcome::is_success).part;
-        let is_long = |limit: &Outcome| {
-            control
-                .share(|outcome| outcome.is_success() && outcome.delay <= limit.delay)
-                .part
-                >= NORMAL_SHARE * succeeded
-        };
-        let usual = successes()
-            .filter(is_long)
-            .min_by_key(|outcome| outcome.delay);
-        let millis = usual.map_or(f64::INFINITY, |outcome| outcome.millis());
+        let slow_millis = [false, true].map(|is_miss| {
+            let counts = |outcome: &Outcome| outcome.is_success() && (outcome.is_miss || !is_miss);
+            let succeeded = control.share(counts).part;
+            let is_long = |limit: &Outcome| {
+                counts(limit)
+                    && control
+                        .share(|outcome| counts(outcome) && outcome.delay <= limit.delay)
+                        .part
+                        >= NORMAL_SHARE * succeeded
+            };
+            let usual = successes()
+                .filter(is_long)
+                .min_by_key(|outcome| outcome.delay);
+            let millis = usual.map_or(f64::INFINITY, |outcome| outcome.millis());
+            (3.0 * millis).max(millis + 200.0)
+        });
         Norm {
             media: successes()
                 .filter_map(|outcome| outcome.media)
                 .find(is_usual),
-            slow_millis: (3.0 * millis).max(millis + 200.0),
+            slow_millis,
         }
     }
 
@@ -339,7 +348,9 @@ impl Norm {
                 Some(Symptom::OtherMedia)
             }
             _ if outcome.is_unshared => Some(Symptom::Unshared),
-            _ if outcome.millis() >= self.slow_millis => Some(Symptom::Slow),
+            _ if outcome.millis() >= self.slow_millis[usize::from(outcome.is_miss)] => {
+                Some(Symptom::Slow)
+            }
             _ if outcome.is_retried => Some(Symptom::Retried),
             _ => outcome.is_moved.then_some(Symptom::Moved),
         }

@@ -88,6 +88,9 @@ impl Exchange<'_> {
                 .note_places(&matched.snapshot, &routed.admitted.view(head));
             return Err(self.own_response(routed, head, decision, None));
         }
+        if self.record.watched.is_some() {
+            self.record.note_places(&decision.policies);
+        }
         if decision.is_path_sensitive {
             remove_where(&mut head.headers, overrides_path);
         }

@@ -111,7 +111,7 @@ impl Exchange<'_> {
                 request.method.as_str(),
                 request.path,
             );
-            let rule = matched.map(|matched| (matched.rule.kind(), &*matched.rule));
+            let rule = matched.map(|matched| (matched.rule.kind(), &matched.rule));
             Observation::new(table, cohort, rule, draw.weight, self.record.started())
         });
         let participant = self

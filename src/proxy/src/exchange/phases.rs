@@ -143,6 +143,9 @@ impl<'c> Exchange<'c> {
                 return Box::pin(serve_file(*routed, backend, files, prepared)).await;
             }
             if let Some(lookup) = self.cache.take() {
+                if let Some(watched) = &record.watched {
+                    watched.has_cache.set(true);
+                }
                 return Box::pin(forward_cached(*routed, lookup, backend, prepared, record)).await;
             }
             let options = &prepared.options;

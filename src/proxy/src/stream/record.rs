@@ -125,7 +125,7 @@ impl StreamRecord {
             let observation = Observation::new(
                 &self.worker.live.load(),
                 cohort,
-                rule.map(|rule| (kind, rule)),
+                matched.map(|matched| (kind, &matched.rule)),
                 draw.weight,
                 self.started,
             );

@@ -26,6 +26,8 @@ const MISSING_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct Watched {
     started: Instant,
     wants_page: bool,
+    /// Whether a cache handles the request.
+    pub(crate) has_cache: Cell<bool>,
     cross_origin: Option<CrossOrigin>,
     outcome: Cell<Option<Outcome>>,
     observation: Option<(RefCell<Observation>, Arc<Shapes>)>,
@@ -44,6 +46,7 @@ impl Watched {
                 .is_some_and(|types| types.contains("text/html")),
             cross_origin: CrossOrigin::of(request),
             outcome: Cell::new(None),
+            has_cache: Cell::new(false),
             observation: observation
                 .map(|(observation, shapes)| (RefCell::new(observation), shapes)),
             participant,
@@ -94,6 +97,7 @@ impl Watched {
             response,
             ..self.outcome.get().unwrap_or(Outcome {
                 delay,
+                is_miss: self.has_cache.get(),
                 ..Outcome::default()
             })
         });
@@ -133,6 +137,7 @@ impl Watched {
                     .is_some_and(|request| !request.may_read(head.headers())),
             is_retried,
             is_moved: false,
+            is_miss: self.has_cache.get() && !head.headers().contains_key(http::header::AGE),
         });
     }
 

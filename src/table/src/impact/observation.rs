@@ -12,7 +12,7 @@ use super::shape::{Shape, cut, masked};
 use crate::model::trial::Outcome;
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::policies::references;
-use crate::{CompiledRule, Snapshot};
+use crate::{CompiledRule, Service, Snapshot};
 
 /// The end of the path of a cohort whose paths have not repeated.
 const OTHERS: &str = "/**";
@@ -167,6 +167,10 @@ pub struct Observation {
     pub port: Option<u16>,
     /// The resources that have handled it.
     pub way: Way,
+    /// The rule that has matched.
+    pub rule: Option<Arc<CompiledRule>>,
+    /// The chosen service, with its endpoints at that time.
+    pub service: Option<Arc<Service>>,
     /// The outcome so far.
     pub outcome: Outcome,
     /// The outcome that was reported earlier, and that this one replaces.
@@ -178,7 +182,7 @@ impl Observation {
     pub fn new(
         table: &Snapshot,
         cohort: Cohort,
-        rule: Option<(Kind, &CompiledRule)>,
+        rule: Option<(Kind, &Arc<CompiledRule>)>,
         weight: u32,
         at: Instant,
     ) -> Observation {
@@ -222,6 +226,8 @@ impl Observation {
             },
             outcome: Outcome::default(),
             replaces: None,
+            rule: rule.map(|(_, rule)| Arc::clone(rule)),
+            service: None,
         }
     }
 }

@@ -79,7 +79,7 @@ pub(super) fn of_routes(
         let key = ResourceKey::new(kind.parse().ok()?, Name::in_effect(name).ok()?);
         let exists = name.contains(':') || state.get(&key).is_some();
         let is_cause = |harm: &&Harm| {
-            harm.is_blamed
+            (harm.is_blamed || harm.endpoints.is_some())
                 && harm.symptom == Symptom::Status(Class::ServerError)
                 && harm.routes.contains(name)
         };
@@ -90,7 +90,7 @@ pub(super) fn of_routes(
                 harms
                     .iter()
                     .filter(is_cause)
-                    .min_by_key(|harm| harm.is_over),
+                    .min_by_key(|harm| (harm.is_over, !harm.is_blamed)),
                 reports.received.len(),
                 state,
                 client,
@@ -108,6 +108,8 @@ fn failing_route(
     state: &State,
     client: &Principal,
 ) -> Finding {
+    let of_endpoints = cause.and_then(|harm| crate::judge::report::other_cause(harm, client));
+    let cause = cause.filter(|harm| harm.is_blamed);
     let stored = related(state, key)
         .into_iter()
         .filter_map(|it| state.get(&it).map(|it| (it.revision, it.updated_at)));
@@ -153,7 +155,10 @@ fn failing_route(
             format!("{began} {advice}").trim_end().to_owned()
         }
         (None, Some(id)) => format!("Began during trial {id}, which has changed no resource."),
-        (None, None) => "No revision is known to have caused this.".to_owned(),
+        (None, None) => of_endpoints.map_or(
+            "No revision is known to have caused this.".to_owned(),
+            |change| format!("Began after {change}."),
+        ),
     };
     if nodes.len() < node_count {
         detail = format!("{detail} Seen on {}.", node_list(&nodes));

@@ -11,16 +11,22 @@ use serde_json::{Value, json};
 use self::world::{World, catalogue, outcome};
 use crate::Cluster as _;
 use crate::checks::judge::evidence::{self, Coverage};
-use crate::checks::judge::harm;
 use crate::checks::judge::suspect::undo_risk;
 use crate::checks::judge::watch::Watch;
+use crate::checks::judge::{harm, outcomes};
 use crate::model::trial::Symptom;
 use crate::table::impact::Observation;
 
 const FAILS: &str = "500 backend";
 
-fn timeout(seconds: u32) -> Value {
-    json!({"Route/a-api": {"rule": {"timeouts": {"request": format!("{seconds}s")}}}})
+/// Returns an edit that changes the backend's requests.
+fn edit(number: u32) -> Value {
+    let modifier = json!({"remove": [format!("x-{number}")]});
+    json!({"Route/a-api": {"rule": {"filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": modifier}]}}})
+}
+
+fn canary(weight: u32) -> Value {
+    json!({"Route/a-api": {"rule": {"backendRefs": [{"name": "a-api", "weight": 10 - weight}, {"name": "a-green", "weight": weight}]}}})
 }
 
 async fn shop(nodes: usize, errors: f64) -> World {
@@ -32,7 +38,11 @@ async fn shop(nodes: usize, errors: f64) -> World {
 #[tokio::test]
 async fn each_mistake_is_named_within_15_seconds_and_no_harmless_change_is() {
     let catalogue = catalogue();
-    for (list, count) in [("mistakes", 40), ("harmless", 20)] {
+    for (list, count, rate) in [
+        ("mistakes", 42, 10.0),
+        ("harmless", 45, 10.0),
+        ("harmless", 45, 1.0),
+    ] {
         let cases = catalogue[list].as_object().unwrap();
         assert_eq!(cases.len(), count);
         for (name, case) in cases {
@@ -40,8 +50,15 @@ async fn each_mistake_is_named_within_15_seconds_and_no_harmless_change_is() {
                 ["client", "effect", "event"].map(|field| case[field].as_str().unwrap_or_default());
             let errors = if client == "flaky" { 0.2 } else { 0.0 };
             let mut world = World::new(&catalogue["base"], 3).await;
-            world.run(10.0, client, FAILS, errors);
+            world.rate = rate;
+            if case["setup"].is_object() {
+                world.change(&case["setup"]).await;
+            }
+            world.run(100.0 / rate, client, FAILS, errors);
             let revision = world.change(&case["change"]).await;
+            if matches!(event, "deploy" | "registration") {
+                world.register().await;
+            }
             if event == "dismissal" {
                 world
                     .api
@@ -63,13 +80,19 @@ async fn each_mistake_is_named_within_15_seconds_and_no_harmless_change_is() {
                 for number in (0..30).filter(|_| event == "scanner") {
                     world.send(&format!("/api/s{second}/n{number}"), "404 backend");
                 }
-                world.run(1.0, client, effect, share);
+                if event == "steps" && second < 7 {
+                    world.change(&canary(second + 2)).await;
+                }
+                let is_over = case["lasts"]
+                    .as_u64()
+                    .is_some_and(|end| u64::from(second) >= end);
+                world.run(1.0, client, effect, if is_over { 0.0 } else { share });
                 blamed.extend(world.blamed());
             }
             assert_eq!(
                 blamed,
                 BTreeSet::from_iter((list == "mistakes").then_some(revision)),
-                "{name}"
+                "{name} at {rate}"
             );
         }
     }
@@ -80,18 +103,18 @@ async fn the_revision_at_which_the_harm_began_is_named_until_its_repair() {
     for (errors, gap) in [(0.05, 60.0), (0.05, 1.0), (0.0, 0.3)] {
         let mut world = shop(3, errors).await;
         assert_eq!(world.blamed(), []);
-        world.change(&timeout(1)).await;
+        world.change(&edit(1)).await;
         world.run(gap, "", FAILS, errors);
-        let breaking = world.change(&timeout(2)).await;
+        let breaking = world.change(&edit(2)).await;
         world.run(gap, "", FAILS, 1.0);
-        world.change(&timeout(3)).await;
+        world.change(&edit(3)).await;
         world.run(5.0, "", FAILS, 1.0);
         assert_eq!(world.blamed(), [breaking], "{gap}");
-        world.change(&timeout(4)).await;
+        world.change(&edit(4)).await;
         world.run(3.0, "", FAILS, errors);
         assert_eq!(world.blamed(), [], "{gap}");
-        let again = world.change(&timeout(5)).await;
-        world.run(0.5, "", FAILS, 1.0);
+        let again = world.change(&edit(5)).await;
+        world.run(0.2, "", FAILS, 1.0);
         assert_eq!(world.blamed(), [], "{gap}");
         world.run(3.0, "", FAILS, 1.0);
         assert_eq!(world.blamed(), [again], "{gap}");
@@ -102,7 +125,7 @@ async fn the_revision_at_which_the_harm_began_is_named_until_its_repair() {
 async fn a_change_during_an_outage_is_not_its_cause() {
     let mut world = shop(3, 0.0).await;
     world.run(2.0, "", FAILS, 1.0);
-    world.change(&timeout(1)).await;
+    world.change(&edit(1)).await;
     world.run(10.0, "", FAILS, 1.0);
     assert_eq!(world.blamed(), []);
 }
@@ -111,7 +134,7 @@ async fn a_change_during_an_outage_is_not_its_cause() {
 async fn thirty_nodes_notice_as_quickly_as_one_and_retries_are_no_harm() {
     for nodes in [1, 30] {
         let mut world = shop(nodes, 0.0).await;
-        world.change(&timeout(1)).await;
+        world.change(&edit(1)).await;
         world.run(1.2, "", "retried", 1.0);
         assert_eq!(
             Vec::from_iter(
@@ -130,7 +153,7 @@ async fn paths_that_never_repeat_are_compared_in_bounded_memory() {
     let mut world = shop(1, 0.0).await;
     let mut revisions = Vec::new();
     for (count, effect) in [(8_000, ""), (20, "404 backend")] {
-        revisions.push(world.change(&timeout(count)).await);
+        revisions.push(world.change(&edit(count)).await);
         for _ in 0..count {
             let word = String::from_iter((0..12).map(|_| world.random.lowercase()));
             world.now += Duration::from_millis(10);
@@ -148,7 +171,7 @@ async fn a_revision_among_too_many_says_that_it_was_not_judged() {
     let mut world = shop(1, 0.0).await;
     let mut revisions = BTreeSet::new();
     for number in 1..=500 {
-        revisions.insert(world.change(&timeout(number)).await);
+        revisions.insert(world.change(&edit(number)).await);
     }
     world.run(2.0, "", FAILS, 1.0);
     let cases = world.cases(&revisions);
@@ -208,7 +231,7 @@ async fn harmless_revisions_are_rarely_blamed() {
         )
     };
     let before = era(&world);
-    let revision = world.change(&timeout(1)).await;
+    let revision = world.change(&edit(1)).await;
     let eras = [before, era(&world)];
     let state = world.api.cluster.state();
     let is_blamed = |seed: &u64| {
@@ -273,10 +296,10 @@ async fn a_port_may_lag_behind_its_table() {
 async fn a_mistake_is_named_however_often_it_is_repeated() {
     let mut world = shop(1, 0.0).await;
     for round in 1..=12 {
-        let broken = world.change(&timeout(2 * round)).await;
+        let broken = world.change(&edit(2 * round)).await;
         world.run(12.0, "", FAILS, 1.0);
         assert_eq!(world.blamed(), [broken], "round {round}");
-        world.change(&timeout(2 * round + 1)).await;
+        world.change(&edit(2 * round + 1)).await;
         world.run(5.0, "", "", 0.0);
     }
 }
@@ -284,18 +307,18 @@ async fn a_mistake_is_named_however_often_it_is_repeated() {
 #[tokio::test]
 async fn a_mistake_right_after_an_undo_is_named() {
     let deletion = (json!({"Route/a-api": null}), "404 gateway");
-    let mistakes = [deletion, (timeout(3), FAILS)];
+    let mistakes = [deletion, (edit(3), FAILS)];
     // After 25 seconds, a node has forgotten the requests from before the first mistake.
     for (outage, gap, (mistake, effect)) in itertools::iproduct!([5.0, 25.0], [0.0, 0.1], &mistakes)
     {
         let mut world = World::new(&catalogue()["base"], 1).await;
-        world.change(&timeout(1)).await;
+        world.change(&edit(1)).await;
         world.run(10.0, "", "", 0.0);
         for _ in 0..2 {
-            let broken = world.change(&timeout(2)).await;
+            let broken = world.change(&edit(2)).await;
             world.run(outage, "", FAILS, 1.0);
             assert_eq!(world.blamed(), [broken], "{outage} {gap}");
-            world.change(&timeout(1)).await;
+            world.change(&edit(1)).await;
             world.run(gap, "", "", 0.0);
         }
         let next = world.change(mistake).await;
@@ -308,8 +331,91 @@ async fn a_mistake_right_after_an_undo_is_named() {
 async fn an_outage_that_outlasts_an_undo_is_not_blamed_on_the_next_change() {
     let mut world = shop(1, 0.0).await;
     for (seconds, length, errors) in [(1, 10.0, 0.0), (2, 5.0, 1.0), (1, 0.5, 1.0), (3, 5.0, 1.0)] {
-        world.change(&timeout(seconds)).await;
+        world.change(&edit(seconds)).await;
         world.run(length, "", FAILS, errors);
     }
     assert_eq!(world.blamed(), []);
+}
+
+#[tokio::test]
+async fn eight_failures_are_harm_unless_one_client_can_cause_them() {
+    for (others, effect) in itertools::iproduct!([0.0, 0.9], [FAILS, "404 backend"]) {
+        let mut world = World::new(&catalogue()["base"], 3).await;
+        let checkouts = |world: &mut World, effect| {
+            for _ in 0..8 {
+                world.now += Duration::from_millis(300);
+                world.send("post", effect);
+                world.run(others, "", "", 0.0);
+            }
+        };
+        checkouts(&mut world, "");
+        checkouts(&mut world, "");
+        let revision = world.change(&edit(1)).await;
+        checkouts(&mut world, effect);
+        assert_eq!(
+            world.blamed(),
+            Vec::from_iter((effect == FAILS).then_some(revision)),
+            "{others} {effect}"
+        );
+        let rows = outcomes::count(world.cases(&[revision].into())[&revision].cohorts.iter());
+        assert_eq!(
+            (rows[1].before, rows[1].after, rows[1].is_new_failure),
+            (0, 8, true),
+            "{rows:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_registration_is_named_unless_the_harm_began_before_it() {
+    for errors in [0.0, 1.0] {
+        let mut world = shop(3, 0.0).await;
+        world.change(&edit(1)).await;
+        world.run(0.5, "", FAILS, errors);
+        world.register().await;
+        world.run(5.0, "", FAILS, 1.0);
+        let harm = world.all_harms().remove(0);
+        assert_eq!(harm.is_blamed, errors > 0.0);
+        assert_eq!(
+            harm.endpoints.map(|(_, change)| change).as_deref(),
+            (errors == 0.0).then_some("gained 127.0.0.1:7")
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_steps_of_a_canary_are_judged_together() {
+    for (errors, seed) in itertools::iproduct!([0.0, 0.1], 0..10) {
+        let mut world = shop(3, 0.0).await;
+        world.random.seed(seed);
+        let mut steps = BTreeSet::new();
+        for weight in 1..=8 {
+            steps.insert(world.change(&canary(weight)).await);
+            world.run(1.0, "", FAILS, errors * f64::from(weight));
+        }
+        world.run(5.0, "", FAILS, errors * 8.0);
+        assert!(
+            world
+                .cases(&steps)
+                .values()
+                .all(|evidence| evidence.coverage == Coverage::Complete
+                    && !evidence.cohorts.is_empty()),
+            "{errors} {seed}"
+        );
+        assert_eq!(world.blamed().len(), usize::from(errors > 0.0), "{seed}");
+    }
+}
+
+#[tokio::test]
+async fn an_undo_that_restores_a_replaced_secret_is_marked() {
+    let mut world = World::new(&catalogue()["base"], 0).await;
+    for (secret, port, is_risky) in [("old", 1, false), ("new", 1, true), ("new", 2, false)] {
+        let service = json!({"endpoints": [format!("127.0.0.1:{port}")], "credentials": {"headers": {"x-key": secret}}});
+        let revision = world.change(&json!({"Service/a-api": service})).await;
+        assert_eq!(
+            undo_risk(&world.api.cluster.state(), revision).is_some(),
+            is_risky,
+            "{service}"
+        );
+    }
 }

@@ -25,9 +25,19 @@ pub(super) fn catalogue() -> Value {
     ))
     .unwrap()
     .replace('$', "a");
-    for (index, word) in ["API", "GREEN", "SITE", "DEAD", "SLOW", "RESETTING"]
-        .iter()
-        .enumerate()
+    for (index, word) in [
+        "API",
+        "GREEN",
+        "SITE",
+        "DEAD",
+        "SLOW",
+        "RESETTING",
+        "COLD",
+        "BROKEN",
+        "READ_ONLY",
+    ]
+    .iter()
+    .enumerate()
     {
         text = text.replace(word, &format!("'127.0.0.1:900{index}'"));
     }
@@ -52,6 +62,10 @@ pub(super) fn outcome(effect: &str) -> Outcome {
         ("slow", _) => Outcome {
             delay: Outcome::delay_of(Duration::from_millis(500)),
             ..good
+        },
+        ("miss", _) => Outcome {
+            is_miss: true,
+            ..outcome("slow")
         },
         ("unshared", _) => Outcome {
             is_unshared: true,
@@ -85,6 +99,8 @@ pub(super) fn outcome(effect: &str) -> Outcome {
 pub(super) struct World {
     pub(super) api: Api,
     pub(super) now: Instant,
+    /// The requests per second.
+    pub(super) rate: f64,
     pub(super) random: fastrand::Rng,
     pub(super) nodes: Vec<(Watch, Vec<Observation>)>,
     specs: Map<String, Value>,
@@ -96,6 +112,7 @@ impl World {
         let mut world = World {
             api: Api::with_keys(&[7]),
             now: Instant::now(),
+            rate: 10.0,
             random: fastrand::Rng::with_seed(1),
             nodes: (0..nodes).map(|_| Default::default()).collect(),
             specs: Map::new(),
@@ -143,6 +160,30 @@ impl World {
         Revision(self.api.revision())
     }
 
+    /// Registers an instance, which makes no revision.
+    pub(super) async fn register(&self) {
+        let response = self
+            .api
+            .send(
+                "PUT /v1/services/a-api/endpoints/1",
+                &[],
+                json!({"address": "127.0.0.1:7"}).to_string(),
+            )
+            .await;
+        assert_eq!(
+            self.api
+                .live
+                .load()
+                .service(&Name::new("a-api").unwrap())
+                .unwrap()
+                .endpoints()
+                .len(),
+            2,
+            "{}",
+            response.text
+        );
+    }
+
     /// Describes a request of one of the catalogue's clients, or one for a path.
     pub(super) fn request(&self, client: &str) -> Observation {
         let table = self.api.live.load();
@@ -184,7 +225,7 @@ impl World {
         });
         let rule = matched
             .as_ref()
-            .map(|matched| (matched.rule.kind(), &*matched.rule));
+            .map(|matched| (matched.rule.kind(), &matched.rule));
         let mut observation = Observation::new(
             &table,
             Cohort::of_request("a", host, method.as_str(), path),
@@ -194,6 +235,11 @@ impl World {
         );
         observation.way.service =
             rule.and_then(|(_, rule)| Some(rule.rule.backend_refs.first()?.name.to_string()));
+        observation.service = rule.and_then(|(_, rule)| {
+            table
+                .service(&rule.rule.backend_refs.first()?.name)
+                .cloned()
+        });
         observation
             .uses
             .extend(path.starts_with("/api").then(|| key(Kind::Consumer)));
@@ -201,6 +247,13 @@ impl World {
     }
 
     pub(super) fn send(&mut self, client: &str, effect: &str) {
+        let name = (client == "names").then(|| {
+            format!(
+                "/api/{}",
+                String::from_iter((0..8).map(|_| self.random.lowercase()))
+            )
+        });
+        let client = name.as_deref().unwrap_or(client);
         let observation = Observation {
             outcome: outcome(effect),
             ..self.request(client)
@@ -209,10 +262,10 @@ impl World {
         self.nodes[node].1.push(observation);
     }
 
-    /// Sends ten requests a second, of which `share` have the effect.
+    /// Sends requests, of which `share` have the effect.
     pub(super) fn run(&mut self, seconds: f64, client: &str, effect: &str, share: f64) {
-        for _ in 0..(10.0 * seconds) as u32 {
-            self.now += Duration::from_millis(100);
+        for _ in 0..(self.rate * seconds) as u32 {
+            self.now += Duration::from_secs_f64(1.0 / self.rate);
             match if self.random.f64() < share {
                 effect
             } else {
@@ -248,7 +301,7 @@ impl World {
         evidence::sum((1..).zip(reports).collect())
     }
 
-    fn all_harms(&self) -> Vec<Harm> {
+    pub(super) fn all_harms(&self) -> Vec<Harm> {
         let suspects = self
             .nodes
             .iter()

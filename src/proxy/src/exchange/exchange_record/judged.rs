@@ -4,6 +4,7 @@ use super::ExchangeRecord;
 use crate::exchange::draw::set_cookies;
 use crate::model::trial::{Response, Sender};
 use crate::model::{Kind, Name, ResourceKey};
+use crate::table::AttachedPolicy;
 
 impl ExchangeRecord {
     /// Returns true if the response is that of a backend, a file or the cache.
@@ -19,6 +20,7 @@ impl ExchangeRecord {
         }
         if let Some(watched) = &self.watched {
             watched.describe(|observation| {
+                observation.service.clone_from(&self.service);
                 observation.way.service = self
                     .service
                     .as_ref()
@@ -37,6 +39,23 @@ impl ExchangeRecord {
     pub(crate) fn note_broken(&self) {
         if let Some(watched) = &self.watched {
             watched.note(Response::BROKEN);
+        }
+    }
+
+    /// Records that the request does not depend on the policies whose `appliesTo` omits it.
+    #[cold]
+    pub(crate) fn note_places(&self, policies: &[AttachedPolicy]) {
+        let applies = |name: &Name| {
+            policies
+                .iter()
+                .any(|attached| attached.name == *name && attached.switched_off_by.is_none())
+        };
+        if let Some(watched) = &self.watched {
+            watched.describe(|observation| {
+                observation
+                    .uses
+                    .retain(|key| key.kind != Kind::Policy || applies(&key.name))
+            });
         }
     }
 

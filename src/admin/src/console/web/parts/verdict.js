@@ -12,9 +12,10 @@ import { sentence } from '../core/format.js';
 export const readVerdict = (revision) => call(pathOf(['revisions', revision, 'verdict'], LOCAL));
 
 /** @param {Api['RevisionVerdict']} verdict */
-export function verdictText({ summary, harm, notes, caution, missing }) {
+export function verdictText({ summary, harm, notes, caution, missing, outcomes }) {
+  const counts = outcomes.length ? [outcomes.map(({ outcome, before, after }) => `${after} ${outcome} (${before} before)`).join(', ')] : [];
   const gaps = missing.map(({ id }) => `node ${id} is not included`);
-  return [...[summary, ...harm, ...notes, ...gaps].map(sentence), caution ?? ''].join(' ').trim();
+  return [...[summary, ...harm, ...notes, ...counts, ...gaps].map(sentence), caution ?? ''].join(' ').trim();
 }
 
 /** @param {Api['RevisionVerdict']} verdict */
