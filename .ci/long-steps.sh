@@ -176,6 +176,7 @@ step_verdicts() {
     after build
     needs browser
     check tests/run middleware catalogue busy-judge frontend
+    RATE=1 check tests/run middleware catalogue
 }
 
 step_quotas() {

@@ -55,6 +55,7 @@ async fn harm_is_shown_and_undone_unless_that_weakens_a_guard() {
                 "is still live. An undo would remove or weaken a guard of Policy office",
             ),
             ("verify LAST", 4, "now get 403 from Policy office"),
+            ("verify LAST", 4, "  get 403\n"),
             ("dismiss LAST", 0, "dismissed"),
             ("verify LAST --verify=1s", 0, "its effect was accepted"),
             ("verify 999", 1, "does not exist"),
@@ -157,5 +158,55 @@ async fn a_promotion_purges_the_old_versions_pages() {
             .contains("new")
             .then_some(())
     })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_caller_cannot_have_a_stricter_policy_undone() {
+    let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
+    let rule = |path: &str, policy: &str| {
+        format!(
+            "{{matches: [{{path: {path}}}], filters: [{{type: Policy, policy: {{name: {policy}}}}}], backendRefs: [api]}}"
+        )
+    };
+    let policies = "{kind: Policy, name: staff, spec: {addresses: {allow: [127.0.0.0/8, 10.0.0.0/8]}}}, {kind: Policy, name: admins, spec: {addresses: {allow: [10.0.0.0/8]}}}";
+    for policy in ["staff", "admins"] {
+        let rules = [rule("/api", policy), rule("/other", "admins")].join(", ");
+        shop.cluster.write(&format!("{policy}.yaml"), &format!("[{policies}, {{kind: Route, name: api, spec: {{hostnames: [shop.test], rules: [{rules}]}}}}]"));
+    }
+    expect(
+        &shop,
+        &[
+            ("apply -f staff.yaml", 0, "revision"),
+            (
+                "apply -f admins.yaml --undo-on-harm --verify=25s",
+                4,
+                "loses a guard of Policy \"admins\"",
+            ),
+        ],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_verdict_shows_a_few_failures_and_an_undo() {
+    let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
+    shop.succeed("route set new --host new.test --to 127.0.0.1:1")
+        .await;
+    let verify = format!("verify {} --verify=1s", shop.revision().await);
+    let request = shop
+        .cluster
+        .client
+        .get(shop.cluster.nodes[0].proxy("/"))
+        .header("host", "new.test");
+    assert_eq!(request.send().await.unwrap().status(), 502);
+    expect(
+        &shop,
+        &[
+            (&verify, 0, "1 of 1 sampled requests have new failures"),
+            ("undo LAST", 0, "revision"),
+            (&verify, 0, "it was undone by"),
+        ],
+    )
     .await;
 }

@@ -1,5 +1,5 @@
 // Applies the changes of tests/fixtures/catalogue.yaml to three nodes, with real clients, ten at a time.
-// Then it times `--undo-on-harm`. ONLY selects cases by a regular expression.
+// Then it times `--undo-on-harm`. ONLY selects cases by a regular expression. With RATE=1, only the harmless ones run, at that rate.
 import assert from 'node:assert/strict';
 import { execFile, execSync } from 'node:child_process';
 import { once } from 'node:events';
@@ -17,6 +17,7 @@ import { require } from '../helpers.mjs';
 const { WebSocket, WebSocketServer } = require('ws');
 const read = (file) => readFileSync(file, 'utf8');
 const ignore = () => {};
+const rate = Number(process.env.RATE ?? 10);
 
 function issue(name, issuer, host) {
   const leaf = host ? `-addext basicConstraints=CA:FALSE -addext 'subjectAltName=DNS:${host}'` : '';
@@ -36,9 +37,11 @@ async function listen(server) {
 
 // The share of each tenant's requests that fail.
 const failing = new Map();
-function startApi({ delay = 0, resets = false } = {}) {
-  const server = http.createServer(async ({ url, headers }, response) => {
-    await setTimeout(delay);
+function startApi({ delay = 0, resets = false, isCold = false, fails = /^$/ } = {}) {
+  const starts = {};
+  const server = http.createServer(async ({ url, headers, method }, response) => {
+    await setTimeout(isCold && Date.now() < (starts[headers['x-tenant']] ??= Date.now()) + 2000 ? 900 : delay);
+    if (fails.test(method)) return response.writeHead(500).end();
     if (url === '/health') return response.end();
     if (!headers['x-tenant'] || !headers.host.includes('.test')) return response.writeHead(400).end();
     if (url === '/v1/events') return response.writeHead(200, { 'content-type': 'text/event-stream' }).write('data: 1\n\n');
@@ -52,6 +55,9 @@ const addresses = {
   API: await startApi(),
   GREEN: await startApi(),
   SLOW: await startApi({ delay: 900 }),
+  COLD: await startApi({ isCold: true }),
+  BROKEN: await startApi({ fails: /./ }),
+  READ_ONLY: await startApi({ fails: /POST/ }),
   RESETTING: await startApi({ resets: true }),
   SITE: await listen(http.createServer((_, response) => response.setHeader('content-type', 'text/html').end('<p>'))),
   GRPC: await listen(http2.createServer((_, response) => response.writeHead(200, { 'content-type': 'application/grpc', 'grpc-status': 0 }).end())),
@@ -70,7 +76,8 @@ function call({ tenant, port }, client, onStatus = ignore) {
   const servername = `${tenant}${client === 'grpc' ? '-grpc' : ''}.shop.test`;
   const to = { host: `127.0.1.${1 + Math.floor(3 * Math.random())}`, port, servername, secureContext };
   const headers = { host: servername, 'x-tenant': tenant, 'x-api-key': `${tenant}-the-key-of-the-client`, ...(client !== 'page' && { origin: 'https://app.test' }) };
-  const paths = { page: '/', events: '/api/events', scanner: `/api/${Math.random().toString(36).replace(/[^a-z]/g, '')}` };
+  const word = Math.random().toString(36).replace(/[^a-z]/g, '');
+  const paths = { page: '/', events: '/api/events', scanner: `/api/${word}`, names: `/api/orders/${word}`, few: `/api/orders/${word.length}` };
   const request = { ...to, headers, agent: false, method: client === 'post' ? 'POST' : 'GET', path: paths[client] ?? `/api/orders/${Date.now()}` };
   const clients = {
     tcp: () => net.connect({ ...to, port: port + 1 }),
@@ -99,26 +106,55 @@ for (const id of [1, 2, 3]) await until(`node ${id} is ready`, async () => (awai
 let problems = [];
 setInterval(async () => ({ problems } = await api(admin(2), 'GET /v1/status')), 1000);
 
-// Returns true if `status` names the case's revision within 15 s of its first harm.
+// Plays the events that have several steps.
+async function play({ tenant, base }, event) {
+  const instance = (method, id, address) => api(admin(1), `${method} /v1/services/${tenant}-api/endpoints/${id}`, address && { address });
+  if (event === 'registration') await instance('PUT', 0, addresses.BROKEN);
+  for (const id of event === 'deploy' ? [1, 2, 3] : []) {
+    await instance('PUT', id, addresses.BROKEN);
+    await setTimeout(2000);
+    await instance('PUT', id, addresses.GREEN);
+  }
+  for (let weight = 2; event === 'steps' && weight <= 8; weight++) {
+    await setTimeout(1000);
+    await write(base, { [`Route/${tenant}-api`]: { rule: { backendRefs: [{ name: `${tenant}-api`, weight: 10 - weight }, { name: `${tenant}-green`, weight }] } } });
+  }
+  if (event === 'restart') {
+    failing.set(tenant, 1);
+    await setTimeout(4000);
+    failing.set(tenant, 0);
+  }
+}
+
+// Returns true if `status` or the verdict names the case's revision within 15 s of its first harm.
 async function isNamed([list, name, number]) {
   const shop = catalogueOf(number);
-  const { client, event, change, delay = 0 } = shop[list][name];
+  const { client, event, change, setup, delay = 0 } = shop[list][name];
+  Object.assign(shop.base, setup);
   await write({}, shop.base);
   failing.set(shop.tenant, client === 'flaky' ? 0.2 : 0);
-  const timers = [setInterval(() => call(shop, client), 100)];
-  await setTimeout(6000);
+  const timers = [setInterval(() => call(shop, client), event === 'browsing' ? 1000 : 1000 / rate)];
+  if (event === 'browsing') timers.push(setInterval(() => call(shop), 100));
+  await setTimeout(event === 'browsing' || rate < 10 ? 15_000 : 6000);
   const { revision } = await write(shop.base, change);
   const start = Date.now();
   if (event === 'scanner') timers.push(setInterval(() => call(shop, event), 50));
   if (event === 'dismissal') await api(admin(1), 'POST /v1/dismissals', { revision });
   if (event?.endsWith('outage')) setTimeout(1000 * delay).then(() => failing.set(shop.tenant, 1));
-  const notice = await until(name, () => problems.find((problem) => problem.revision === revision && problem.name !== 'RaftgateGuardSkipped'), 15 + delay).catch(ignore);
+  const events = play(shop, event);
+  const findNotice = async () => {
+    const { harm } = list === 'harmless' ? await api(admin(3), `GET /v1/revisions/${revision}/verdict`) : {};
+    await setTimeout(300);
+    return harm?.length ? { text: harm[0] } : problems.find((problem) => problem.revision === revision && problem.name !== 'RaftgateGuardSkipped');
+  };
+  const notice = await until(name, findNotice, 15 + delay).catch(ignore);
+  await events;
   timers.forEach(clearInterval);
   console.log(`${list}: ${name}: ${notice ? `after ${Date.now() - start} ms: ${notice.text}` : 'not named'}`);
   return Boolean(notice);
 }
 
-const all = ['mistakes', 'harmless'].flatMap((list) => Object.keys(catalogueOf(0)[list]).map((name) => [list, name]));
+const all = (rate < 10 ? ['harmless'] : ['mistakes', 'harmless']).flatMap((list) => Object.keys(catalogueOf(0)[list]).map((name) => [list, name]));
 const pending = all.map((entry, number) => [...entry, number]).filter(([, name]) => name.match(process.env.ONLY));
 const wrong = { mistakes: [], harmless: [] };
 async function work() {
