@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
@@ -12,8 +13,13 @@ use super::fields::keep_out_of_tables;
 
 /// The size from which a piece of a body is sent before the next one is read.
 const LARGE_BYTES: usize = 8 * 1024;
-/// The default window of a stream. A peer that has accepted no more may never read, so it gets no large buffer.
-const WINDOW_BYTES: usize = 64 * 1024;
+/// The number of a worker's streams that may have a large buffer, which a stalled peer ties up.
+const LARGE_STREAMS_MAX: usize = 16;
+
+thread_local! {
+    /// A count of those streams.
+    static LARGE_STREAMS: Arc<()> = Arc::new(());
+}
 
 /// A future that sends a body as fast as the peer accepts it. It holds at most one unsent chunk,
 /// which applies backpressure to the body's source.
@@ -23,7 +29,8 @@ pub struct Sending<B: Body> {
     body: B,
     /// The unsent chunk, and whether it is the last one.
     waiting: Option<(Bytes, bool)>,
-    sent_bytes: usize,
+    /// The permission to have a large buffer.
+    permit: Option<Arc<()>>,
     /// The function that maps a body error to the stream's reset code.
     reason_of: fn(&B::Error) -> Reason,
 }
@@ -39,7 +46,7 @@ impl<B: Body> Sending<B> {
             stream,
             body,
             waiting: None,
-            sent_bytes: 0,
+            permit: None,
             reason_of,
         }
     }
@@ -81,13 +88,17 @@ impl<B: Body<Data = Bytes> + Unpin> Sending<B> {
                 ready!(poll_room(&mut self.stream, cx))?;
             }
             if let Some((bytes, is_last)) = self.waiting.take() {
-                let is_large = bytes.len() >= LARGE_BYTES && self.sent_bytes >= WINDOW_BYTES;
-                self.sent_bytes = self.sent_bytes.saturating_add(bytes.len());
+                let is_large = bytes.len() >= LARGE_BYTES;
                 self.stream.send_data(bytes, is_last)?;
                 if is_last {
                     return Poll::Ready(Ok(()));
                 }
-                if is_large {
+                if is_large && self.permit.is_none() {
+                    self.permit = LARGE_STREAMS.with(|count| {
+                        (Arc::strong_count(count) <= LARGE_STREAMS_MAX).then(|| Arc::clone(count))
+                    });
+                }
+                if is_large && self.permit.is_some() {
                     // Once the connection has written this piece, the body can reuse its buffer for a larger read.
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
