@@ -101,7 +101,13 @@ fn a_caller_who_gains_a_page_is_a_loss() {
             let is_reported = examine(&old, &gateway.live.load(), &[])
                 .all
                 .iter()
-                .any(|finding| finding.class.is_loss());
+                .any(|finding| {
+                    finding.class.is_loss()
+                        && finding
+                            .page
+                            .as_ref()
+                            .is_none_or(|(_, page)| !page.starts_with("/old"))
+                });
             gains += usize::from(has_gained);
             failures.extend((has_gained != is_reported).then_some((round, seed, has_gained)));
             before = after;
