@@ -177,7 +177,7 @@ async fn undo(client: &Client, revision: Revision) -> anyhow::Result<String> {
         .find(may_lose_guard)
     {
         bail!(
-            "{}; if you accept that, run `raftgate undo {revision}`",
+            "after an undo, {}; if you accept that, run `raftgate undo {revision}`",
             printable(&loss.text)
         );
     }

@@ -143,7 +143,7 @@ pub(crate) async fn get(
         (_, Coverage::Unknown) => ("unjudged", "it was not judged, or no longer is: a node follows its recent revisions for an hour, and until it restarts".to_owned()),
         (_, Coverage::Partial) => ("unjudged", "it was not judged in full, because there were too many other changes or paths".to_owned()),
         _ if let Some(undo) = undone_by(&state, revision) => ("undone", format!("it was undone by revision {undo}")),
-_ if failures > 0 => ("unclear", format!("{failures} of {total} sampled requests have new failures, but it is not shown to be their cause")),
+_ if failures > 0 => ("unclear", format!("{failures} of {total} sampled requests have new failures, which may have another cause; see `raftgate tail`")),
 _ if requests < SAMPLES_MIN => ("quiet", format!("too few affected requests to tell ({total} sampled)")),
         _ => ("harmless", format!("no harm in {total} sampled requests that it affects{together}")),
     };

@@ -159,6 +159,21 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
         );
     }
     let scope = change.place.scope.as_ref();
+    let had_rules = change
+        .keys()
+        .any(|key| before.table.rules_of(key).is_some());
+    for policy in after
+        .state
+        .resources_after(Kind::Policy, None)
+        .take_while(|_| had_rules && after.table.has_places())
+    {
+        let key = &policy.key;
+        let unserved =
+            |site: &Site<'_>| places::unserved_hosts(site, key, site.table.sections(&key.name)?);
+        found.add(unserved(&after).filter(|_| {
+            unserved(&before).is_none() && scope.is_none_or(|scope| scope.owns(key.name.as_str()))
+        }));
+    }
     for key in keys
         .iter()
         .filter(|key| scope.is_none_or(|scope| scope.owns(key.name.as_str())))

@@ -48,8 +48,7 @@ pub(super) fn unserved_hosts(
     key: &ResourceKey,
     policy: Sections<'_>,
 ) -> Option<Finding> {
-    let place =
-        guarded_place(policy).filter(|place| !site.is_of_write && !place.hostnames.is_empty())?;
+    let place = guarded_place(policy).filter(|place| !place.hostnames.is_empty())?;
     let is_served = site.table.all_rules().any(|rule| shares_host(place, rule))
         || site
             .table

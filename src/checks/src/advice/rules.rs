@@ -27,7 +27,7 @@ const OF_POLICIES: &[PolicyRule] = &[
     unknown_in_policy,
     variable_in_policy,
     unused_guard,
-    places::unserved_hosts,
+    |site, key, policy| (!site.is_of_write).then(|| places::unserved_hosts(site, key, policy))?,
     places::closed_stream,
     places::useless_exception,
 ];

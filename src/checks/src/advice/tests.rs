@@ -74,10 +74,9 @@ fn each_rule_advises_once() {
             );
             let [of_write, of_lint] = write(&mut state, &case[1]);
             assert!(
-                of_write.iter().eq(
-                    (!matches!(&*code.name(), "unused-guard" | "unserved-hosts"))
-                        .then_some(&expected)
-                ),
+                of_write
+                    .iter()
+                    .eq((code.name() != "unused-guard").then_some(&expected)),
                 "{of_write:?}: {case:?}"
             );
             assert_eq!(

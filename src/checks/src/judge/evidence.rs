@@ -41,7 +41,7 @@ pub struct Counts {
     pub(super) difference: Difference,
     /// The first service whose endpoints have changed without a revision, with a description.
     pub(super) endpoints: Option<(String, String)>,
-    /// The outcomes since that change.
+    /// The outcomes since that change, without the responses of the former endpoints.
     pub(super) since_endpoints: Outcomes,
     /// Whether these are the counts of an earlier revision, with which this one is judged.
     pub is_shared: bool,

@@ -7,10 +7,13 @@ use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
 use crate::model::spec::Filter;
+use crate::model::trial::Sender;
+use crate::table::impact::Observation;
 use crate::table::{CompiledRule, Service};
 
 /// The number of rules, and of services, that a cohort remembers.
 const KEPT_MAX: usize = 4;
+const GAINED_MAX: usize = 32;
 
 /// The extent to which a request's rule differs from its former one. The greatest value of all nodes counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -69,9 +72,19 @@ impl Difference {
 pub(super) struct Handlers {
     pub(super) rules: Vec<Handler>,
     services: Vec<Arc<Service>>,
+    /// The addresses of the latest new endpoints.
+    gained: Vec<String>,
 }
 
 impl Handlers {
+    pub(super) fn is_of_old_endpoint(&self, observation: &Observation) -> bool {
+        observation.outcome.sender == Sender::Backend
+            && observation
+                .endpoint
+                .as_ref()
+                .is_some_and(|address| !self.gained.contains(address))
+    }
+
     /// Adds a rule. If it `is_first` since a revision, it replaces the others.
     pub(super) fn note_rule(&mut self, rule: &Handler, is_first: bool) {
         self.rules.retain(|known| !is_first && known != rule);
@@ -93,6 +106,9 @@ impl Handlers {
         let [old, new] = [&former, service].map(|own| {
             BTreeSet::from_iter(own.endpoints().iter().map(|endpoint| &endpoint.address))
         });
+        self.gained
+            .splice(..0, new.difference(&old).map(|address| (*address).clone()));
+        self.gained.truncate(GAINED_MAX);
         let gained = new
             .difference(&old)
             .take(2)

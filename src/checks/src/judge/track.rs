@@ -37,6 +37,8 @@ const ERA_REQUESTS_MIN: usize = 3;
 const JUST_BEFORE: Duration = Duration::from_secs(2);
 /// The time within which revisions are steps of one change.
 pub const SERIES: Duration = Duration::from_secs(60);
+/// The longest pause between two revisions that share their counts.
+const STEP: Duration = Duration::from_secs(10);
 /// The time whose requests show whether harm continues.
 pub(super) const LATEST: Duration = Duration::from_secs(10);
 /// The time after the last harmed request at which a notice ends.
@@ -49,6 +51,8 @@ pub(super) struct Seen {
     pub(super) revision: Revision,
     pub(super) weight: u32,
     outcome: Outcome,
+    /// Whether an endpoint that has not just come has responded.
+    is_of_old_endpoint: bool,
     /// The hashes of the names of the route and the service.
     target: [u16; 2],
     /// The track's `era` for the configuration that handled the request.
@@ -62,6 +66,7 @@ pub(super) struct Case {
     pub(super) live_at: Instant,
     /// The last of the following revisions that are judged with this one.
     pub(super) through: Revision,
+    through_at: Instant,
     former_rules: Vec<Handler>,
     counts: Counts,
     /// Whether a later revision has ended the harm, so that further harm is not its own.
@@ -92,7 +97,7 @@ impl Case {
         let after = &mut self.counts.after;
         after.resize(after.len().max(period + 1), Outcomes::default());
         after[period].add(outcome, count);
-        if self.counts.endpoints.is_some() {
+        if self.counts.endpoints.is_some() && !seen.is_of_old_endpoint {
             self.counts.since_endpoints.add(outcome, count);
         }
         self.suspicion.take();
@@ -182,6 +187,7 @@ impl Track {
             weight,
             outcome,
             target: target_of(way),
+            is_of_old_endpoint: self.handlers.is_of_old_endpoint(observation),
             era,
         });
     }
@@ -225,7 +231,7 @@ impl Track {
     /// Makes room for a case. The least suspicious one joins its predecessor if they are steps of one change.
     fn drop_case(&mut self, changes: &mut Changes) {
         let is_step = |index: usize| {
-            index > 0 && self.cases[index].live_at < self.cases[index - 1].live_at + SERIES
+            index > 0 && self.cases[index].live_at < self.cases[index - 1].through_at + STEP
         };
         let least = (0..self.cases.len()).min_by_key(|index| {
             (
@@ -239,6 +245,7 @@ impl Track {
         let dropped = self.cases.remove(index);
         if is_step {
             self.cases[index - 1].through = dropped.through;
+            self.cases[index - 1].through_at = dropped.through_at;
         } else {
             (dropped.revision.0..=dropped.through.0)
                 .map(Revision)
@@ -296,6 +303,7 @@ impl Track {
         let new = Seen {
             outcome: observation.outcome,
             target: target_of(&observation.way),
+            is_of_old_endpoint: self.handlers.is_of_old_endpoint(observation),
             ..*seen
         };
         let old = std::mem::replace(seen, new);
@@ -349,6 +357,7 @@ impl Track {
                 }
                 self.note_repairs();
                 let mut case = self.new_case(revision, live_at, causes);
+                self.join_steps(&mut case);
                 self.bridge_undo(&mut case, changes);
                 self.cases.push(case);
                 self.changed = self.changed.max(revision);
@@ -397,6 +406,7 @@ impl Track {
             live_at,
             is_repaired: false,
             through: revision,
+            through_at: live_at,
             former_rules: self.handlers.rules.clone(),
             suspicion: OnceCell::new(),
             target: target.filter(|[route, _]| first.is_none_or(|[first, _]| first == *route)),
@@ -413,6 +423,23 @@ impl Track {
                     .map(|(_, change)| change),
                 ..Counts::default()
             },
+        }
+    }
+
+    /// Gives a step the control group of the previous one if that is better, so that growing failures never become usual.
+    fn join_steps(&self, case: &mut Case) {
+        let failures = |case: &Case| {
+            case.counts
+                .before
+                .share(|outcome| outcome.response.0 >= 500)
+        };
+        let previous = self.cases.last().filter(|previous| {
+            case.live_at < previous.through_at + SERIES && failures(previous).all > 0.0
+        });
+        if let Some(previous) =
+            previous.filter(|previous| failures(previous).value() < failures(case).value())
+        {
+            case.counts.before.clone_from(&previous.counts.before);
         }
     }
 

@@ -171,6 +171,8 @@ pub struct Observation {
     pub rule: Option<Arc<CompiledRule>>,
     /// The chosen service, with its endpoints at that time.
     pub service: Option<Arc<Service>>,
+    /// The address of the last attempt.
+    pub endpoint: Option<String>,
     /// The outcome so far.
     pub outcome: Outcome,
     /// The outcome that was reported earlier, and that this one replaces.
@@ -228,6 +230,7 @@ impl Observation {
             replaces: None,
             rule: rule.map(|(_, rule)| Arc::clone(rule)),
             service: None,
+            endpoint: None,
         }
     }
 }

@@ -402,6 +402,14 @@ async fn the_steps_of_a_canary_are_judged_together() {
                     && !evidence.cohorts.is_empty()),
             "{errors} {seed}"
         );
+        let (_, last) = world.cases(&steps).pop_last().unwrap();
+        assert_eq!(
+            outcomes::count(last.cohorts.iter())
+                .iter()
+                .any(|row| row.is_new_failure && row.before == 0),
+            errors > 0.0,
+            "{seed}"
+        );
         assert_eq!(world.blamed().len(), usize::from(errors > 0.0), "{seed}");
     }
 }
@@ -418,4 +426,21 @@ async fn an_undo_that_restores_a_replaced_secret_is_marked() {
             "{service}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_registration_does_not_hide_the_failures_of_the_former_endpoints() {
+    let mut world = shop(1, 0.0).await;
+    let revision = world.change(&edit(1)).await;
+    world.register().await;
+    for address in ["127.0.0.1:7", "127.0.0.1:9000"].repeat(5) {
+        let request = Observation {
+            outcome: outcome(FAILS),
+            endpoint: Some(address.to_owned()),
+            ..world.request("")
+        };
+        world.nodes[0].1.push(request);
+    }
+    world.tick();
+    assert_eq!(world.blamed(), [revision]);
 }

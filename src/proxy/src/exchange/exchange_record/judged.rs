@@ -21,6 +21,11 @@ impl ExchangeRecord {
         if let Some(watched) = &self.watched {
             watched.describe(|observation| {
                 observation.service.clone_from(&self.service);
+                observation.endpoint = self
+                    .failure
+                    .endpoint
+                    .as_ref()
+                    .map(|endpoint| endpoint.address().to_owned());
                 observation.way.service = self
                     .service
                     .as_ref()
