@@ -68,6 +68,9 @@ impl BodyProgress {
         if self.state.replace(state) == BodyState::Unstarted {
             self.is_just_asked.set(true);
         }
+        if state == BodyState::Complete && self.completed_at().is_none() {
+            self.completed_at.set(Some(time::now()));
+        }
         if matches!(state, BodyState::Started | BodyState::Complete) {
             self.has_moved.set(true);
         }
@@ -412,9 +415,7 @@ impl Stream {
 
     fn complete(&self) {
         self.progress.set(BodyState::Complete);
-        self.progress
-            .completed_at
-            .set(self.progress.completed_at().or_else(|| Some(time::now())));
+
         self.taps.iter().for_each(Tap::complete);
     }
 }

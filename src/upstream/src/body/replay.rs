@@ -1,7 +1,7 @@
 //! A request body that can be sent again, because its beginning is buffered while it is forwarded.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -19,6 +19,9 @@ const LONG_BYTES_MAX: usize = 1024 * 1024;
 /// exhaust memory. Bodies that do not fit are sent only once.
 const KEPT_BYTES_PER_WORKER_MAX: usize = 64 * 1024 * 1024;
 
+/// The size from which a piece is kept on its own.
+const PIECE_BYTES_MIN: usize = 1024;
+
 /// How much of a body is buffered for retries. If a body exceeds this limit, the buffer is freed
 /// and the body is sent only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,45 +37,95 @@ pub enum Keep {
 
 thread_local! {
     static KEPT_BYTES: Cell<usize> = const { Cell::new(0) };
+    /// The piece that was passed on last. A body that is kept for its fallback and for retries shares it.
+    static LAST_PIECE: RefCell<Weak<Piece>> = const { RefCell::new(Weak::new()) };
+}
+
+/// A part of a body, which counts against the limits until it is dropped.
+#[derive(Debug)]
+struct Piece(Bytes);
+
+fn release(bytes: usize) {
+    KEPT_BYTES.set(KEPT_BYTES.get() - bytes);
+    KEPT_BODIES.count(bytes, 0);
+}
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        release(self.0.len());
+    }
+}
+
+fn lend(piece: &Rc<Piece>) -> Bytes {
+    LAST_PIECE.set(Rc::downgrade(piece));
+    piece.0.clone()
 }
 
 /// The buffered beginning of a body, and the buffer's size limit.
 #[derive(Debug)]
 struct Kept {
-    bytes: Vec<u8>,
+    /// The pieces, each with the offset of its end.
+    pieces: Vec<(usize, Rc<Piece>)>,
+    /// The small pieces after those, which would otherwise need more memory than their size.
+    tail: Vec<u8>,
+    length: usize,
     bytes_max: usize,
 }
 
 impl Kept {
     fn new(bytes_max: usize) -> Kept {
         Kept {
-            bytes: Vec::new(),
+            pieces: Vec::new(),
+            tail: Vec::new(),
+            length: 0,
             bytes_max,
         }
     }
 
-    /// Appends `data` and returns true if there is room. `length` is a lower bound for the length
-    /// of the whole body.
-    fn keep(&mut self, data: &[u8], length: usize) -> bool {
-        let own = self.bytes.len() + data.len();
+    /// Appends `data` and returns true if there is room. It may replace `data` with the kept copy.
+    fn keep(&mut self, data: &mut Bytes) -> bool {
+        let own = self.length + data.len();
+        let is_small = data.len() < PIECE_BYTES_MIN;
+        let shared = LAST_PIECE
+            .with_borrow(Weak::upgrade)
+            .filter(|piece| !is_small && std::ptr::eq(&*piece.0, &**data));
         let all = KEPT_BYTES.get() + data.len();
-        let has_room =
-            own <= self.bytes_max && all <= worker_limit(own) && !KEPT_BODIES.is_exceeded(own);
-        if has_room {
-            if self.bytes.is_empty() {
-                self.bytes.reserve_exact(
-                    length
-                        .min(self.bytes_max)
-                        .min(LONG_BYTES_MAX)
-                        .max(data.len()),
-                );
-            }
-            // Copy the data, so that many small pieces use no more memory than their total size.
-            self.bytes.extend_from_slice(data);
+        if own > self.bytes_max
+            || (shared.is_none() && (all > worker_limit(own) || KEPT_BODIES.is_exceeded(own)))
+        {
+            return false;
+        }
+        if shared.is_none() {
             KEPT_BYTES.set(all);
             KEPT_BODIES.count(0, data.len());
         }
-        has_room
+        if is_small {
+            self.tail.extend_from_slice(data);
+        } else {
+            if !self.tail.is_empty() {
+                self.pieces.push((
+                    self.length,
+                    Rc::new(Piece(std::mem::take(&mut self.tail).into())),
+                ));
+            }
+            // The original may be part of a larger buffer.
+            let piece = shared.unwrap_or_else(|| Rc::new(Piece(Bytes::copy_from_slice(data))));
+            *data = lend(&piece);
+            self.pieces.push((own, piece));
+        }
+        self.length = own;
+        true
+    }
+
+    /// Returns the next bytes after an offset.
+    fn after(&self, offset: usize) -> Option<Bytes> {
+        let next = self
+            .pieces
+            .get(self.pieces.partition_point(|(end, _)| *end <= offset));
+        (offset < self.length).then(|| match next {
+            Some((end, piece)) => lend(piece).slice(piece.0.len() - (end - offset)..),
+            None => Bytes::copy_from_slice(&self.tail[self.tail.len() - (self.length - offset)..]),
+        })
     }
 }
 
@@ -88,8 +141,7 @@ fn worker_limit(own: usize) -> usize {
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        KEPT_BYTES.set(KEPT_BYTES.get() - self.bytes.len());
-        KEPT_BODIES.count(self.bytes.len(), 0);
+        release(self.tail.len());
     }
 }
 
@@ -204,15 +256,11 @@ impl Replay {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let is_last_try = self.has_response && Rc::strong_count(&self.source) == 1;
         let mut source = self.source.borrow_mut();
-        if let Some(rest) = source
-            .kept
-            .bytes
-            .get(self.sent..)
-            .filter(|rest| !rest.is_empty())
-        {
-            let rest = Bytes::copy_from_slice(rest);
+        if let Some(rest) = source.kept.after(self.sent) {
             self.sent += rest.len();
-            let is_last = source.stream.state() == BodyState::Complete && source.trailers.is_none();
+            let is_last = self.sent == source.kept.length
+                && source.stream.state() == BodyState::Complete
+                && source.trailers.is_none();
             self.progress.set(if is_last {
                 BodyState::Complete
             } else {
@@ -229,9 +277,9 @@ impl Replay {
         if is_last_try && !source.is_cut {
             source.cut();
         }
-        let polled = source.stream.poll_frame(cx);
+        let mut polled = source.stream.poll_frame(cx);
         self.progress.set(source.stream.state());
-        if let Poll::Ready(Some(Ok(frame))) = &polled {
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled {
             self.sent += source.keep(frame);
             self.are_trailers_sent |= frame.is_trailers();
         }
@@ -242,13 +290,13 @@ impl Replay {
         let source = self.source.borrow();
         let are_trailers_through = source.trailers.is_none() || self.are_trailers_sent;
         source.stream.state() == BodyState::Complete
-            && self.sent >= source.kept.bytes.len()
+            && self.sent >= source.kept.length
             && are_trailers_through
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
         let source = self.source.borrow();
-        let left = source.kept.bytes.len().saturating_sub(self.sent) as u64;
+        let left = source.kept.length.saturating_sub(self.sent) as u64;
         let coming = source.stream.size_hint();
         let mut hint = SizeHint::new();
         hint.set_lower(coming.lower() + left);
@@ -267,15 +315,15 @@ impl Source {
     }
 
     /// Buffers `frame` if it fits completely. Returns the number of bytes buffered.
-    fn keep(&mut self, frame: &Frame<Bytes>) -> usize {
+    fn keep(&mut self, frame: &mut Frame<Bytes>) -> usize {
         if let Some(trailers) = frame.trailers_ref() {
             self.trailers = Some(trailers.clone());
         }
-        let Some(data) = frame.data_ref().filter(|_| !self.is_cut) else {
+        let Some(data) = frame.data_mut().filter(|_| !self.is_cut) else {
             return 0;
         };
-        let left = usize::try_from(self.stream.size_hint().lower()).unwrap_or(usize::MAX);
-        if self.is_too_long || !self.kept.keep(data, data.len().saturating_add(left)) {
+
+        if self.is_too_long || !self.kept.keep(data) {
             self.cut();
             return 0;
         }
@@ -288,25 +336,45 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_body_that_is_kept_twice_has_one_copy() {
+        let mut both = [Kept::new(LONG_BYTES_MAX), Kept::new(LONG_BYTES_MAX)];
+        let pieces = [vec![1; 3], vec![2; 5000], vec![3; 4]];
+        for mut piece in pieces.clone().map(Bytes::from) {
+            assert!(both.iter_mut().all(|kept| kept.keep(&mut piece)));
+        }
+        assert_eq!(KEPT_BYTES.get(), 5014);
+        let [_, inner] = both;
+        let mut read = vec![1];
+        while let Some(piece) = inner.after(read.len()) {
+            read.extend(piece);
+        }
+        assert_eq!(read, pieces.concat());
+    }
+
+    #[test]
     fn a_worker_limits_the_bytes_buffered_for_all_requests() {
         let fill = |bytes: usize, length: usize| {
             let part = vec![0; length];
             let mut all: Vec<Kept> = (0..bytes / length).map(|_| Kept::new(length)).collect();
-            assert!(all.iter_mut().all(|kept| kept.keep(&part, 0)));
+            assert!(
+                all.iter_mut()
+                    .all(|kept| kept.keep(&mut part.to_vec().into()))
+            );
             all
         };
         let half = KEPT_BYTES_PER_WORKER_MAX / 2;
         let long = fill(half, LONG_BYTES_MAX);
         let mut next = Kept::new(LONG_BYTES_MAX);
         assert!(
-            !next.keep(&[0; SHORT_BYTES_MAX + 1], 0),
+            !next.keep(&mut [0; SHORT_BYTES_MAX + 1].to_vec().into()),
             "the other half is for short ones"
         );
         let mut short = fill(half, SHORT_BYTES_MAX);
-        assert!(!next.keep(b"x", 0));
+        assert!(!next.keep(&mut b"x".to_vec().into()));
         short.pop();
         assert!(
-            next.keep(&[0; SHORT_BYTES_MAX], 0) && !next.keep(b"x", 0),
+            next.keep(&mut [0; SHORT_BYTES_MAX].to_vec().into())
+                && !next.keep(&mut b"x".to_vec().into()),
             "one takes the room of the other, and no more"
         );
         drop((short, long, next));
