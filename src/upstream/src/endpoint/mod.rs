@@ -237,6 +237,12 @@ impl Endpoint {
         self.health.is_excluded()
     }
 
+    /// Returns true if too many consecutive requests have failed.
+    #[doc(hidden)]
+    pub fn is_ejected(&self) -> bool {
+        self.exclusion() == Some(Exclusion::Ejected)
+    }
+
     /// Returns the reason why the endpoint is excluded.
     pub(super) fn exclusion(&self) -> Option<Exclusion> {
         self.health.exclusion()

@@ -193,6 +193,39 @@ impl Upstreams {
     /// ejected if the service has other usable endpoints.
     #[cold]
     pub fn note_error(&self, service: &Service, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
+        self.count_error(service, endpoint, reason, false);
+    }
+
+    /// Returns true if a service has a fallback that is not known to be down.
+    #[doc(hidden)]
+    pub fn has_usable_fallback(&self, table: &Snapshot, service: &Service) -> bool {
+        let services = self.services.borrow();
+        table.with_fallbacks(service).skip(1).any(|fallback| {
+            let has_files = table
+                .service_options(&fallback.id.name)
+                .is_some_and(|options| options.files.is_some());
+            let runtime = services
+                .get(&key_of(&fallback.id))
+                .filter(|runtime| std::ptr::eq(&*runtime.service, fallback));
+            has_files
+                || runtime.map_or(!fallback.endpoints().is_empty(), |runtime| {
+                    runtime.weighted().any(|(_, endpoint)| {
+                        runtime.probe(endpoint);
+                        !endpoint.is_excluded()
+                    })
+                })
+        })
+    }
+
+    /// Works like [`Upstreams::note_error`]. If the service `has_fallback`, all its endpoints can be ejected.
+    #[doc(hidden)]
+    pub fn count_error(
+        &self,
+        service: &Service,
+        endpoint: &Rc<Endpoint>,
+        reason: &dyn ToString,
+        has_fallback: bool,
+    ) {
         let policy = &service.spec.health_check().passive;
         let now = time::now();
         if !endpoint.health().note_error(policy, now) {
@@ -218,7 +251,8 @@ impl Upstreams {
             ejected += usize::from(other.exclusion() == Some(Exclusion::Ejected));
             others += usize::from(!other.is_excluded() && !Rc::ptr_eq(other, endpoint));
         }
-        if others == 0 || ejected * 100 > all * policy.max_ejected_percent as usize {
+        let is_needed = others == 0 || ejected * 100 > all * policy.max_ejected_percent as usize;
+        if is_needed && !(has_fallback && policy.max_ejected_percent > 0) {
             return;
         }
         if let Some(time) = endpoint

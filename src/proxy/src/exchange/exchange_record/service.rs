@@ -78,6 +78,7 @@ impl ExchangeRecord {
         let check = PassiveCheck {
             upstreams: &self.connection.worker().upstreams,
             service,
+            table: None,
             is_shielded: self.served_by().is_some() && service.id.trial().is_none(),
         };
         check.note_call(endpoint, is_unavailable);

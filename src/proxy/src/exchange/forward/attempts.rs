@@ -204,7 +204,9 @@ impl<'a> Attempts<'a> {
                 self.note_failed(record, !is_to_blame(first_started));
                 // The service does the work of a guest's retry, so it counts against the budget.
                 self.retries.is_excused &= !is_of_guest;
-                if is_to_blame(attempt_started) && !self.connection.is_stalled() {
+                if is_to_blame(attempt_started)
+                    && (!self.connection.is_stalled() || self.check().has_fallback())
+                {
                     self.check().note_error(endpoint, &"no response in time");
                 }
                 self.timed_out(progress.as_deref(), failed_request, false)

@@ -23,7 +23,9 @@ use crate::connection::ClientConnection;
 use crate::message::error::ProxyError;
 use crate::message::upgrade::Upgrade;
 use crate::model::spec::Rule;
-use crate::upstream::{Admission, Endpoint, RequestBody, Reuse, UpstreamBody, Upstreams};
+use crate::upstream::{
+    Admission, Endpoint, NoEndpoint, RequestBody, Reuse, UpstreamBody, Upstreams,
+};
 
 /// A backend's response and the deadline for its body.
 pub(crate) type Forwarded = (Response<UpstreamBody>, Option<Instant>);
@@ -79,6 +81,15 @@ pub(super) async fn forward(
             None => upstreams.endpoint_for(service, certificate.as_ref(), backend.key, &tried),
         };
         let endpoint = endpoint.map_err(|none| ProxyError::no_endpoint(&service.id.name, none))?;
+        if backend.options.is_some()
+            && endpoint.is_ejected()
+            && upstreams.has_usable_fallback(backend.table(), service)
+        {
+            return Err(ProxyError::no_endpoint(
+                &service.id.name,
+                NoEndpoint::Unhealthy,
+            ));
+        }
         record.note_try(&endpoint);
         if backend.names_endpoint() {
             set_host(request.headers_mut(), &endpoint);

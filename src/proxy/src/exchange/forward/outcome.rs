@@ -110,14 +110,17 @@ pub(crate) struct PassiveCheck<'a> {
     pub(crate) service: &'a Service,
     /// Whether the request is of a trial that has not changed the service, and so must not affect it.
     pub(crate) is_shielded: bool,
+    /// The table with the service's fallback.
+    pub(crate) table: Option<&'a Snapshot>,
 }
 
 impl<'a> PassiveCheck<'a> {
-    pub(crate) fn of(worker: &'a Worker, table: &Snapshot, service: &'a Service) -> Self {
+    pub(crate) fn of(worker: &'a Worker, table: &'a Snapshot, service: &'a Service) -> Self {
         PassiveCheck {
             upstreams: &worker.upstreams,
             service,
             is_shielded: table.shields(service),
+            table: Some(table),
         }
     }
 
@@ -175,8 +178,14 @@ impl<'a> PassiveCheck<'a> {
     /// Counts a failure against the endpoint.
     pub(crate) fn note_error(self, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
         if !self.is_shielded {
-            self.upstreams.note_error(self.service, endpoint, reason);
+            self.upstreams
+                .count_error(self.service, endpoint, reason, self.has_fallback());
         }
+    }
+
+    pub(crate) fn has_fallback(self) -> bool {
+        self.table
+            .is_some_and(|table| self.upstreams.has_usable_fallback(table, self.service))
     }
 }
 
