@@ -23,6 +23,9 @@ pub struct PeriodUsage {
     pub caller: String,
     /// The local start of the period, such as `2027-01`.
     pub period: String,
+    /// The unit, if the policy no longer counts in it: `requests`, `cost` or `tokens`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_unit: Option<String>,
     /// The amount.
     pub used: u64,
     /// The part of it that was estimated.

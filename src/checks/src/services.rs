@@ -1,17 +1,19 @@
 //! Checks the written services and consumers, and the references of all resources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admission::Content;
 use crate::change::{Change, Check};
 use crate::codes;
 use crate::findings::Findings;
+use crate::model::schema::walk::references_in;
 use crate::model::spec::{Dns, Registry, parse_discovery};
-use crate::model::{Kind, Name, ResourceKey};
+use crate::model::usage::Totals;
+use crate::model::{Kind, Name, ResourceKey, Stored as _};
 use crate::table::Credential;
 use crate::written::Document;
 
-pub(crate) const CHECKS: &[Check] = &[credentials, ports, references];
+pub(crate) const CHECKS: &[Check] = &[credentials, ports, references, abandoned_usage];
 
 fn credentials(change: &Change, found: &mut Findings) -> Option<()> {
     for Document { key, content, .. } in &change.written.documents {
@@ -83,5 +85,48 @@ fn references(change: &Change, found: &mut Findings) -> Option<()> {
         .written
         .references
         .check(&change.state, &change.effect.gone, scope, found);
+    Some(())
+}
+
+/// Finds the consumers and policies with usage that the write deletes or detaches, as a renaming does.
+fn abandoned_usage(change: &Change, found: &mut Findings) -> Option<()> {
+    let quotas = Some(change.live.quotas()).filter(|quotas| !quotas.is_empty())?;
+    let status = change.state.status();
+    let mut left = BTreeSet::new();
+    for operation in &change.effect.operations {
+        let key = operation.key();
+        match operation.spec().zip(change.state.get(key)) {
+            Some((new, old)) => {
+                let [old, new] = [&old.spec, new].map(|spec| {
+                    BTreeSet::from_iter(
+                        references_in(key.kind, spec)
+                            .map(|reference| reference.target)
+                            .filter(|target| target.kind == Kind::Policy),
+                    )
+                });
+                left.extend(
+                    old.difference(&new)
+                        .filter(|_| !new.is_subset(&old))
+                        .cloned(),
+                );
+            }
+            None => left.extend(operation.spec().is_none().then(|| key.clone())),
+        }
+    }
+    for (policy, quota) in quotas.iter().filter(|_| !left.is_empty()) {
+        let period = quota.calendar.period(change.place.now).label;
+        let is_used = |totals: Totals| totals.within(&period, quota.unit()).0 > 0;
+        let used = left.iter().filter(|key| match key.kind {
+            Kind::Policy => {
+                key.name == *policy && Totals::of_policy(status, policy.as_str()).any(is_used)
+            }
+            Kind::Consumer => {
+                quota.claim.is_none()
+                    && Totals::read(status, &format!("{policy}/{}", key.name)).is_some_and(is_used)
+            }
+            _ => false,
+        });
+        found.add(used.map(|key| codes::usage_left(key, (Kind::Policy, policy))));
+    }
     Some(())
 }

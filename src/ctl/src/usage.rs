@@ -111,7 +111,11 @@ pub(super) async fn run(client: &Client, arguments: UsageArguments) -> anyhow::R
 fn cells(item: &PeriodUsage) -> Vec<String> {
     let numbers =
         [Some(item.used), Some(item.estimated), item.limit].map(|number| number.iter().join(""));
-    [&item.policy, &item.caller, &item.period]
+    let period = [&item.period]
+        .into_iter()
+        .chain(&item.former_unit)
+        .join(" in ");
+    [&item.policy, &item.caller, &period]
         .map(|text| printable(text))
         .into_iter()
         .chain(numbers)

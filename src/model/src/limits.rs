@@ -52,11 +52,15 @@ use std::time::Duration;
 /// | 41 | a policy's `quota` |
 /// | 42 | Eureka; `mergeSlashes`, `respond.hidesNothing` and `jwt.withoutIssuer` |
 /// | 43 | a goal for the number of voters; invitations; the rotation of the CA |
+/// | 44 | units of usage; `includeUsage`, `fallback.replacePrefix`, `credentials.forHealthCheck` and `useVipAddress` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    44
+    45
 } else {
-    43
+    44
 };
+
+/// The feature level required for the units of usage, and for the settings that models' providers need.
+pub const MODELS_LEVEL: u32 = 44;
 
 /// The feature level required for the documents of [`crate::upkeep`].
 pub const UPKEEP_LEVEL: u32 = 43;

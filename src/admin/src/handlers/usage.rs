@@ -1,5 +1,6 @@
 //! Shows and resets the usage of quotas.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Extension;
@@ -8,7 +9,9 @@ use axum::response::Response;
 use http::StatusCode;
 use itertools::Itertools as _;
 
-use crate::model::usage::{Amount, Callers, ENTRY_ACCOUNTS_MAX, Entry, Totals};
+use crate::checks::{Finding, codes};
+use crate::model::spec::Cost;
+use crate::model::usage::{Amount, Callers, ENTRY_ACCOUNTS_MAX, Entry, Totals, split_label};
 use crate::model::{Kind, Name, Status, Stored as _};
 use crate::policy::{Caller, Step};
 use crate::protocol::call::Call;
@@ -21,6 +24,8 @@ use crate::write::failure::Shape;
 use crate::write::proposal::{propose, result_of};
 use crate::{Shared, api};
 
+/// The estimated amount from which a quota can get a notice.
+const ESTIMATED_MIN: u64 = 100;
 const PAGE_ACCOUNTS: usize = 1_000;
 
 /// Returns the client's own accounts that match, and whose IDs follow `after`. Each has its policy and its caller.
@@ -86,20 +91,26 @@ pub(crate) async fn list(
         (1..=PAGE_ACCOUNTS).zip(accounts(state.status(), &call, filter))
     {
         page.next = (count == PAGE_ACCOUNTS).then(|| format!("{policy}/{caller}"));
-        page.items.extend(
-            totals
-                .0
-                .into_iter()
-                .rev()
-                .map(|(period, Amount(used, estimated))| api::PeriodUsage {
-                    limit: limit(&table, &policy, caller, &period),
-                    policy: policy.to_string(),
-                    caller: caller.to_owned(),
-                    period,
-                    used,
-                    estimated,
-                }),
-        );
+        let present = table.quotas().get(&policy).map(|quota| quota.unit());
+        let mut periods: BTreeMap<_, Amount> = BTreeMap::new();
+        for (label, amount) in &totals.0 {
+            let (period, unit) = split_label(label);
+            let former = unit.filter(|_| unit != present);
+            *periods
+                .entry((period, former.is_none(), former))
+                .or_default() += *amount;
+        }
+        page.items.extend(periods.into_iter().rev().map(
+            |((period, is_present, unit), Amount(used, estimated))| api::PeriodUsage {
+                limit: limit(&table, &policy, caller, period).filter(|_| is_present),
+                policy: policy.to_string(),
+                caller: caller.to_owned(),
+                period: period.to_owned(),
+                former_unit: unit.map(str::to_owned),
+                used,
+                estimated,
+            },
+        ));
     }
     Ok(json_at(StatusCode::OK, state.revision(), &page))
 }
@@ -141,7 +152,7 @@ pub(crate) async fn reset(
                     .label
                     .to_string()
             };
-            (totals.within(&period) > 0).then(|| (format!("{policy}/{caller}"), period))
+            (totals.within(&period, "").0 > 0).then(|| (format!("{policy}/{caller}"), period))
         })
         .collect_vec();
     for policy in erased
@@ -179,6 +190,28 @@ pub(crate) fn full(table: &Snapshot) -> impl Iterator<Item = &Name> {
         .into_values()
         .filter(|names| table.room_for_callers(names[0]) == 0)
         .flatten()
+}
+
+/// Returns a notice for each quota whose first callers have paid over a quarter by estimates.
+pub(crate) fn mostly_estimated(table: &Snapshot) -> impl Iterator<Item = Finding> {
+    table
+        .quotas()
+        .iter()
+        .filter(|(_, quota)| quota.cost != Cost::Request)
+        .filter_map(|(policy, quota)| {
+            let period = quota.calendar.period(now()).label;
+            let mut sum = Amount::default();
+            Totals::of_policy(table.status(), policy.as_str())
+                .take(PAGE_ACCOUNTS)
+                .for_each(|totals| sum += totals.within(&period, quota.unit()));
+            let Amount(used, estimated) = sum;
+            (estimated >= ESTIMATED_MIN && estimated > used / 4).then(|| {
+                codes::quota_estimated(
+                    (Kind::Policy, policy),
+                    estimated.saturating_mul(100) / used.max(1),
+                )
+            })
+        })
 }
 
 /// Explains the quotas of a request, without counting it.

@@ -46,6 +46,8 @@ codes! {
         fix "set `port`, or set `service` to an SRV name such as \"_http._tcp.{host}\"";
     missing_root(service, nodes, root): Warning, "{service}: {nodes} has `files.roots.{root}`, so its requests get 503";
     shared_credential(consumer, other, credential): Warning, "{consumer}: {other:lower} has the same {credential}; the older consumer is used";
+    usage_left(resource, policy): Remark, "{resource}: the usage of this period stays with the old name, so a successor of it starts at zero"
+        fix "keep the name, or see `raftgate usage --policy {policy:name}`";
     awaits_registry(service, registry): Remark,
         "Service/{service:name} has no endpoints yet, because its registry has not responded: see `raftgate get discovery {registry:name}`";
 
@@ -326,6 +328,8 @@ codes! {
         detail "Its tokens get 503 once the stored keys are 24 hours old: {cause}";
     quota_full(policy): Problem("QuotaFull"), "The quota of policy {policy:name} has no room for further callers"
         detail "New callers are not counted, and get 503 if it has a limit." fix "Remove old ones with `raftgate usage reset --history`.";
+    quota_estimated(policy, percent): Notice("QuotaFull"), "{percent}% of the usage of policy {policy:name} is estimated"
+        detail "Those responses were cancelled, or stated no cost." fix "For OpenAI's streams, set `cost.tokens.includeUsage`.";
     registry_failing(registry, problems): Problem("RegistryFailing"), "Registry {registry:name} has a problem" detail "{problems}";
     listener_failed(listener, state, reason): Problem("ListenerFailed"), "{listener:plain} is {state}" detail "{reason}";
     listener_not_allowed(listener): Problem("ListenerFailed"), "{listener:plain} is NotAllowed on all nodes"

@@ -96,13 +96,37 @@ pub enum Entry {
     Erase(Vec<(String, String)>),
 }
 
+/// Splits a label into its period and its unit. Before feature level 44, labels had no unit.
+pub fn split_label(label: &str) -> (&str, Option<&str>) {
+    label
+        .split_once(' ')
+        .map_or((label, None), |(period, unit)| (period, Some(unit)))
+}
+
+/// Returns true if the amount with this label counts for a period and a unit.
+pub fn counts_for(label: &str, period: &str, unit: &str) -> bool {
+    label
+        .strip_prefix(period)
+        .is_some_and(|rest| rest.ends_with(unit) || !rest.contains(' '))
+}
+
 impl Totals {
-    /// Returns the amount that was used within a period.
-    pub fn within(&self, period: &str) -> u64 {
+    /// Returns the amount that was used within a period. The empty unit stands for all.
+    pub fn within(&self, period: &str, unit: &str) -> Amount {
+        let mut sum = Amount::default();
         self.0
             .iter()
-            .filter(|(label, _)| label.starts_with(period))
-            .fold(0, |sum, (_, amount)| sum.saturating_add(amount.0))
+            .filter(|(label, _)| counts_for(label, period, unit))
+            .for_each(|(_, amount)| sum += *amount);
+        sum
+    }
+
+    /// Returns the totals of a policy's callers.
+    pub fn of_policy(status: &Status, policy: &str) -> impl Iterator<Item = Totals> {
+        let start = format!("{policy}/");
+        let ids = status.under_from(Totals::PREFIX, &start).map(|(id, _)| id);
+        ids.take_while(move |id| id.starts_with(&start))
+            .filter_map(|id| Totals::read(status, id))
     }
 
     fn add(&mut self, period: &str, amount: Amount) {
@@ -174,10 +198,11 @@ impl Entry {
         };
         let starts = [(Unit::Hour, 1), (Unit::Day, 24), (Unit::Month, 31 * 24)].map(start);
         let is_old = |label: &String| {
+            let (label, _) = split_label(label);
             starts
                 .iter()
                 .flatten()
-                .any(|start| start.len() == label.len() && **label < **start)
+                .any(|start| start.len() == label.len() && *label < **start)
         };
         let idle = Totals::all(status).filter(|(_, totals)| totals.0.keys().all(is_old));
         let periods = idle.flat_map(|(account, totals)| {

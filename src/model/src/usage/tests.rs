@@ -112,7 +112,10 @@ fn a_report_counts_once_and_a_wrong_clock_resets_nothing() {
         (1, "2027-01", 5, 7),
         (4, "2027-01", u64::MAX, u64::MAX),
     ] {
-        assert_eq!(add(status, sequence, period, used).within("2027-01"), total);
+        assert_eq!(
+            add(status, sequence, period, used).within("2027-01", "").0,
+            total
+        );
     }
 }
 
@@ -121,7 +124,9 @@ fn old_periods_and_idle_callers_are_removed() {
     let status = &mut Status::default();
     for day in 1..=20 {
         assert_eq!(
-            add(status, day, &format!("2027-01-{day:02}"), 1).within(""),
+            add(status, day, &format!("2027-01-{day:02}"), 1)
+                .within("", "")
+                .0,
             day.min(13)
         );
     }

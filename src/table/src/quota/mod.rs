@@ -18,8 +18,9 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::Snapshot;
+use crate::model::limits::MODELS_LEVEL;
 use crate::model::spec::{Cost, Quota, QuotaSettings};
-use crate::model::usage::{Amount, Callers, Period, ReportId, Totals};
+use crate::model::usage::{Amount, Callers, Period, ReportId, Totals, counts_for, split_label};
 use crate::model::{Digest, Name, Status, Stored as _, Timestamp};
 use crate::policy::{Caller, LimitState};
 
@@ -77,6 +78,7 @@ struct Account {
     /// The settings from which `period` was computed.
     settings: Option<Arc<QuotaSettings>>,
     period: Period,
+    unit: &'static str,
     limit: Option<u64>,
     /// The totals as of `status_version`, and their part in `period`.
     totals: Totals,
@@ -98,11 +100,15 @@ struct Part {
 
 /// An admitted request. It is free unless [`Meters::charge`] is called.
 #[derive(Debug)]
-pub struct Ticket(Option<SharedAccount>);
+pub struct Ticket {
+    account: Option<SharedAccount>,
+    /// The unit at its admission, if the cluster stores units.
+    unit: Option<&'static str>,
+}
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if let Some(account) = &self.0 {
+        if let Some(account) = &self.account {
             lock(account).in_flight -= 1;
         }
     }
@@ -118,7 +124,7 @@ impl Account {
         if status.version() > self.status_version {
             self.status_version = status.version();
             self.totals = Totals::read(status, &self.id).unwrap_or_default();
-            self.logged = self.totals.within(&self.period.label);
+            self.logged = self.totals.within(&self.period.label, self.unit).0;
             self.unlogged
                 .retain(|part| part.report.is_none_or(|id| !id.is_logged(status)));
         }
@@ -132,8 +138,9 @@ impl Account {
                 .is_none_or(|own| !Arc::ptr_eq(own, settings))
         {
             self.settings = Some(Arc::clone(settings));
+            self.unit = settings.unit();
             self.period = settings.calendar.period(now);
-            self.logged = self.totals.within(&self.period.label);
+            self.logged = self.totals.within(&self.period.label, self.unit).0;
         }
     }
 
@@ -141,7 +148,7 @@ impl Account {
         let current = self
             .unlogged
             .iter()
-            .filter(|part| part.period.starts_with(&*self.period.label));
+            .filter(|part| counts_for(&part.period, &self.period.label, self.unit));
         current.fold(0, |sum, part| sum.saturating_add(part.amount.0))
     }
 }
@@ -245,29 +252,47 @@ impl Meters {
             })
             .transpose()?;
         if settings
-            .in_flight_max(account.limit)
+            .in_flight_max(
+                state
+                    .as_ref()
+                    .map(|state| (state.quota.requests, state.left)),
+            )
             .is_some_and(|most| account.in_flight >= most)
         {
             return Err(Denial::Busy);
         }
         account.in_flight += 1;
         drop(account);
-        Ok((Ticket(Some(shared)), state))
+        let unit = (table.feature_level() >= MODELS_LEVEL).then(|| settings.unit());
+        Ok((
+            Ticket {
+                account: Some(shared),
+                unit,
+            },
+            state,
+        ))
     }
 
     /// Counts the cost of an admitted request.
     pub fn charge(&self, mut ticket: Ticket, amount: Amount) {
-        let Some(shared) = ticket.0.take_if(|_| amount.0 > 0) else {
+        let Some(shared) = ticket.account.take_if(|_| amount.0 > 0) else {
             return;
         };
         let account = &mut *lock(&shared);
         account.in_flight -= 1;
         match account.unlogged.last_mut() {
-            Some(part) if part.report.is_none() && part.period == account.period.label => {
+            Some(part)
+                if part.report.is_none()
+                    && split_label(&part.period) == (&account.period.label, ticket.unit) =>
+            {
                 part.amount += amount
             }
             _ => account.unlogged.push(Part {
-                period: Arc::clone(&account.period.label),
+                period: ticket
+                    .unit
+                    .map_or(Arc::clone(&account.period.label), |unit| {
+                        format!("{} {unit}", account.period.label).into()
+                    }),
                 amount,
                 report: None,
             }),

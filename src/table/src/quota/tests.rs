@@ -94,7 +94,8 @@ fn a_flood_exceeds_the_quota_by_less_than_300_ms_of_traffic() {
         assert_eq!(
             Totals::read(world.state.status(), "p/a")
                 .unwrap()
-                .within(""),
+                .within("", "")
+                .0,
             admitted as u64
         );
     }
@@ -124,4 +125,41 @@ fn only_new_callers_are_refused_if_there_are_too_many() {
         ["old", "new"].map(|name| world.admitted(1, name, 1)),
         [1, 0]
     );
+}
+
+fn settings_with(fields: serde_json::Value) -> Arc<QuotaSettings> {
+    parse_policy_settings(&json!({"quota": fields}))
+        .unwrap()
+        .spec
+        .1
+        .quota
+        .unwrap()
+}
+
+#[test]
+fn amounts_in_different_units_are_not_added_and_older_ones_still_count() {
+    let mut world = World::new(1, 10);
+    assert_eq!(world.admitted(0, "a", 2), 2);
+    world.apply(CommandBody::RaiseFeatureLevel(MODELS_LEVEL));
+    let tokens = settings_with(
+        json!({"limit": 100, "per": "Day", "by": "claim:sub", "cost": {"tokens": {}}}),
+    );
+    let requests = std::mem::replace(&mut world.settings, tokens);
+    assert_eq!(world.admitted(0, "a", 50), 50);
+    world.settings = requests;
+    assert_eq!(world.admitted(0, "a", 3), 3);
+    world.tick();
+    assert_eq!(world.admitted(0, "a", 10), 5);
+}
+
+#[test]
+fn more_calls_may_be_in_flight_while_the_rest_covers_their_reserves() {
+    let [default, explicit] = [
+        json!({"cost": {"tokens": {}}}),
+        json!({"cost": {"tokens": {}}, "maxInFlight": 3}),
+    ]
+    .map(settings_with);
+    let limits = [(&default, 1_000_000), (&default, 5), (&explicit, 1_000_000)]
+        .map(|(settings, rest)| settings.in_flight_max(Some((1_000_000, rest))));
+    assert_eq!(limits, [62, 16, 3].map(Some));
 }

@@ -243,6 +243,7 @@ fn problems(
         .iter()
         .flat_map(|(_, report)| &report.lost_guards);
     problems.extend(guards::notices(shared, lost, state, client));
+    problems.extend(crate::handlers::usage::mostly_estimated(&table));
     problems.extend(super::ports::unopened(reports, &table));
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(resource_problems::of_certificates(state, &table));

@@ -88,7 +88,7 @@ pub(super) fn field() -> Field {
         .since(PLACE_LEVEL)
 }
 
-fn prefix(text: &str) -> Result<String, String> {
+pub(crate) fn prefix(text: &str) -> Result<String, String> {
     if text.contains(['*', '{', '^', '|', '[', '\\']) || text.contains("/:") || text.ends_with('$')
     {
         return Err("must be a plain path such as /admin, which includes all paths below it; `*` and other patterns are not supported".to_owned());

@@ -4,7 +4,7 @@ use http::HeaderName;
 
 use super::parse::group;
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::QUOTA_LEVEL;
+use crate::limits::{MODELS_LEVEL, QUOTA_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -18,7 +18,10 @@ const UNITS: [(&str, Unit); 3] = [
 ];
 /// The largest integer of a structured header (RFC 9651).
 const LIMIT_MAX: u64 = 999_999_999_999_999;
+/// The requests of unknown cost that a caller may always have in flight.
 const IN_FLIGHT_DEFAULT: u32 = 16;
+/// The tokens that must be left for each request beyond those.
+const RESERVED_TOKENS: u64 = 16_000;
 
 /// An amount that each caller may use in each period.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +36,8 @@ pub struct QuotaSettings {
     pub claim: Option<ClaimPath>,
     /// The price of a request.
     pub cost: Cost,
+    /// The field `cost.tokens.includeUsage`.
+    pub includes_usage: bool,
     /// The field `maxInFlight`.
     in_flight_max: Option<u32>,
 }
@@ -67,10 +72,26 @@ impl QuotaSettings {
             .unwrap_or(self.limit)
     }
 
-    /// Returns the number of requests that a caller with this limit may have in flight at one node.
-    pub fn in_flight_max(&self, limit: Option<u64>) -> Option<u32> {
-        self.in_flight_max
-            .or((limit.is_some() && self.cost != Cost::Request).then_some(IN_FLIGHT_DEFAULT))
+    /// Returns the number of requests that a caller may have in flight at one node, given its limit and the rest of it.
+    pub fn in_flight_max(&self, limit_and_rest: Option<(u64, u64)>) -> Option<u32> {
+        self.in_flight_max.or_else(|| {
+            let (limit, rest) = limit_and_rest?;
+            let reserve = match self.cost {
+                Cost::Request => return None,
+                Cost::Header(_) => limit / 100 + 1,
+                Cost::Tokens => RESERVED_TOKENS,
+            };
+            Some(IN_FLIGHT_DEFAULT.max(u32::try_from(rest / reserve).unwrap_or(u32::MAX)))
+        })
+    }
+
+    /// Returns the unit of the amounts. Totals keep 13 labels of each length, so these lengths must differ.
+    pub fn unit(&self) -> &'static str {
+        match self.cost {
+            Cost::Request => "requests",
+            Cost::Header(_) => "cost",
+            Cost::Tokens => "tokens",
+        }
     }
 }
 
@@ -91,8 +112,13 @@ pub(super) fn field() -> Field {
         ),
         field(
             "tokens",
-            Type::object([]),
-            "The tokens in the formats of OpenAI and Anthropic. Write `{}`.",
+            Type::object([field(
+                "includeUsage",
+                Type::Bool,
+                "Whether OpenAI's streams are asked to state their usage.",
+            )
+            .since(MODELS_LEVEL)]),
+            "The tokens that a model's response states. Write at least `{}`.",
         ),
     ]);
     let fields = Type::object([
@@ -124,7 +150,7 @@ pub(super) fn field() -> Field {
         field(
             "maxInFlight",
             Type::Integer(1..=1_000_000),
-            "The requests that a caller may have in flight at one node. With `cost` and a limit, it defaults to 16.",
+            "The requests that a caller may have in flight at one node. With `cost`, the default depends on the rest of its limit.",
         ),
     ]);
     field(
@@ -163,14 +189,16 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<QuotaSet
             }));
         }
     }
+    let (cost, includes_usage) = object
+        .optional("cost", |field| cost(field, report))?
+        .unwrap_or((Cost::Request, false));
     Some(QuotaSettings {
         limit: limit(&object, report)?,
         groups,
         calendar: calendar?,
         claim: object.read("by", claim, report)?,
-        cost: object
-            .optional("cost", |field| cost(field, report))?
-            .unwrap_or(Cost::Request),
+        cost,
+        includes_usage,
         in_flight_max: object.optional("maxInFlight", |field| field.integer(report))?,
     })
 }
@@ -191,11 +219,16 @@ fn limit(object: &Object<'_>, report: &mut Report) -> Option<Option<u64>> {
     })
 }
 
-fn cost(cursor: &Cursor<'_>, report: &mut Report) -> Option<Cost> {
+fn cost(cursor: &Cursor<'_>, report: &mut Report) -> Option<(Cost, bool)> {
     let object = cursor.object(report)?;
     match (object.get("header"), object.get("tokens")) {
-        (Some(field), None) => field.read(header_name, report).map(Cost::Header),
-        (None, Some(field)) => field.object(report).map(|_| Cost::Tokens),
+        (Some(field), None) => Some((Cost::Header(field.read(header_name, report)?), false)),
+        (None, Some(field)) => {
+            let asks = field
+                .object(report)?
+                .optional("includeUsage", |field| field.boolean(report))?;
+            Some((Cost::Tokens, asks == Some(true)))
+        }
         _ => cursor.check(report, Err("must have either `header` or `tokens: {}`")),
     }
 }
