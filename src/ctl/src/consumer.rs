@@ -14,11 +14,10 @@ use super::arguments::ConsumerCommand;
 use super::client::{CallError, Client};
 use super::print::{GOOD, note, out, styled};
 use super::stored::{add_if_unchanged, find, put};
-use crate::api::Transaction;
-use crate::api::WriteResult;
+use crate::api::{Transaction, WriteResult};
 use crate::apply::check_live;
 use crate::model::access::parse_lifetime;
-use crate::model::spec::parse_expiry;
+use crate::model::spec::{parse_expiry, with_colon};
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
@@ -31,7 +30,10 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             name,
             expires,
         } => {
-            let date = expires.clone().filter(|text| parse_expiry(text).is_ok());
+            let date = expires
+                .clone()
+                .filter(|text| parse_expiry(text).is_ok())
+                .or_else(|| with_colon(expires.as_ref()?));
             let lifetime = parse_lifetime(
                 expires
                     .as_deref()

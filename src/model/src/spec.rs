@@ -14,7 +14,7 @@ pub use super::kinds::acme_issuer::{parse_acme_issuer, parse_issuer_settings};
 pub use super::kinds::certificate::chain::{CertificateError, Chain, chain_end};
 pub use super::kinds::certificate::spec::*;
 pub use super::kinds::certificate::{parse_certificate, parse_certificate_resource};
-pub use super::kinds::consumer::expiry::{Expiries, expiries, parse as parse_expiry};
+pub use super::kinds::consumer::expiry::{Expiries, expiries, parse as parse_expiry, with_colon};
 pub use super::kinds::consumer::parse_consumer;
 pub use super::kinds::consumer::spec::*;
 pub use super::kinds::discovery::eureka::EurekaSpec;

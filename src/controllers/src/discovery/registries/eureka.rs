@@ -47,7 +47,7 @@ pub(super) async fn follow(eureka: &EurekaSpec, mut access: Access) {
         let server = connector.server();
         if last_body.as_ref() != Some(&body) {
             listed = body.clone().and_then(|body| {
-                read(&body, eureka.prefers_ip).ok_or_else(|| {
+                read(&body, eureka.prefers_ip, eureka.uses_vip).ok_or_else(|| {
                     format!("{server} has no list of applications at {}", eureka.path)
                 })
             });
@@ -121,7 +121,7 @@ fn text(value: &Value) -> String {
         .map_or_else(|| value.to_string(), str::to_owned)
 }
 
-fn read(body: &[u8], prefers_ip: bool) -> Option<Applications> {
+fn read(body: &[u8], prefers_ip: bool, uses_vip: bool) -> Option<Applications> {
     let document: Value = if body.starts_with(&[0x1f, 0x8b]) {
         serde_json::from_reader(BufReader::new(
             GzDecoder::new(body).take(MESSAGE_BYTES_MAX as u64),
@@ -132,14 +132,48 @@ fn read(body: &[u8], prefers_ip: bool) -> Option<Applications> {
     };
     let mut all = Applications::new();
     let mut names = Vec::new();
+    let mut services: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for application in list(
         &document
             .get("applications")
             .filter(|value| value.is_object())?["application"],
     ) {
         let name = application["name"].as_str()?.to_lowercase();
-        let mut found = Found::default();
+        services.extend((!uses_vip).then(|| {
+            (
+                name.clone(),
+                list(&application["instance"]).iter().collect(),
+            )
+        }));
         for entry in list(&application["instance"]) {
+            let addresses = entry["vipAddress"].as_str().unwrap_or(&name).to_lowercase();
+            for vip in addresses
+                .split(',')
+                .map(str::trim)
+                .filter(|vip| !vip.is_empty())
+            {
+                if uses_vip {
+                    services.entry(vip.to_owned()).or_default().push(entry);
+                }
+                // A service with the other name would silently have no instances.
+                if vip != name {
+                    let problem = format!(
+                        "application {name} has the vipAddress {vip}; `useVipAddress` chooses which one names a service"
+                    );
+                    all.insert(
+                        if uses_vip { &name } else { vip }.to_owned(),
+                        Ok(Found {
+                            problem: Some(problem),
+                            ..Found::default()
+                        }),
+                    );
+                }
+            }
+        }
+    }
+    for (name, entries) in services {
+        let mut found = Found::default();
+        for entry in &entries {
             match instances(entry, prefers_ip) {
                 Some(instances) => found.instances.extend(instances),
                 None => {
@@ -152,7 +186,7 @@ fn read(body: &[u8], prefers_ip: bool) -> Option<Applications> {
             .iter()
             .filter(|instance| instance.scheme.as_deref() == Some(Instance::TLS))
             .count();
-        let is_secure = secure > 0 && secure == list(&application["instance"]).len();
+        let is_secure = secure > 0 && secure == entries.len();
         names.push(Instance {
             scheme: is_secure.then(|| Instance::TLS.to_owned()),
             ..Instance::new(&name, None)
@@ -221,4 +255,21 @@ fn instances(entry: &Value, prefers_ip: bool) -> Option<Vec<Instance>> {
     // Spring registers an HTTPS port as both kinds.
     ports.dedup_by_key(|instance| instance.port);
     (!ports.is_empty()).then_some(ports)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_service_is_an_application_or_a_virtual_address() {
+        let instance = serde_json::json!({"hostName": "h", "vipAddress": "Shop, b", "status": "UP", "port": {"$": 1, "@enabled": true}});
+        let body = serde_json::json!({"applications": {"application": {"name": "ORDERS", "instance": instance}}}).to_string();
+        for (uses_vip, names) in [(false, ["orders", "shop"]), (true, ["shop", "orders"])] {
+            let all = super::read(body.as_bytes(), false, uses_vip).unwrap();
+            let found = names.map(|name| all[name].clone().unwrap());
+            assert_eq!(
+                found.map(|found| (found.instances.len(), found.problem.is_some())),
+                [(1, false), (0, true)]
+            );
+        }
+    }
 }

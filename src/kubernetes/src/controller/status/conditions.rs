@@ -8,6 +8,8 @@ use crate::translation::{Checked, Fault};
 
 /// The maximum length of a message, which may quote users' text.
 const MESSAGE_CHARS_MAX: usize = 1024;
+/// The length to which Gateway API limits a list.
+const CONDITIONS_MAX: usize = 8;
 
 /// The conditions of one generation. Those of other types stay, because other controllers own them.
 pub(super) struct Conditions {
@@ -90,6 +92,19 @@ impl Conditions {
         match result {
             Ok(()) => self.flag(name, None),
             Err(_) => self.check(name, result),
+        }
+    }
+
+    /// Sets a condition that exists only while it is unknown, and there is room for it.
+    pub(super) fn wait_for(&mut self, name: &str, pending: Option<&Fault>) {
+        let others = self
+            .all
+            .iter()
+            .filter(|condition| condition["type"] != name)
+            .count();
+        match pending.filter(|_| others < CONDITIONS_MAX) {
+            Some(pending) => self.set(name, "Unknown", pending.reason, &pending.message),
+            None => self.flag(name, None),
         }
     }
 

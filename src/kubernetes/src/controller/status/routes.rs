@@ -114,6 +114,12 @@ pub(super) fn route(
                         "PartiallyInvalid",
                         partial.as_ref().filter(|_| accepted.is_ok()),
                     );
+                    // Argo CD waits only for this condition.
+                    let is_served = lag.is_none() && conditions.was_met("Accepted");
+                    conditions.wait_for(
+                        "Programmed",
+                        pending.filter(|_| accepted.is_ok() && !is_served),
+                    );
                 },
             );
         }

@@ -22,6 +22,21 @@ pub fn parse(text: &str) -> Result<Timestamp, &'static str> {
     time.map(|time| Timestamp::of_seconds(time.unix_timestamp().max(0))).map_err(|_| "must be a date such as 2030-01-31, or a time with its seconds and zone, such as 2030-01-31T12:00:00Z")
 }
 
+/// Returns a valid time for one whose offset lacks its colon, which older members need.
+pub fn with_colon(text: &str) -> Option<String> {
+    let text = text.trim();
+    let (start, minutes) = text.split_at_checked(text.len().checked_sub(2)?)?;
+    Some(format!("{start}:{minutes}")).filter(|time| parse(time).is_ok())
+}
+
+pub(super) fn respell(fields: &mut serde_json::Map<String, Value>) {
+    if let Some(Value::String(text)) = fields.get_mut("expiresAt")
+        && let Some(time) = with_colon(text)
+    {
+        *text = time;
+    }
+}
+
 /// Returns the expiries in the valid spec of a consumer.
 pub fn expiries(spec: &Value) -> Expiries {
     let lists = [

@@ -64,6 +64,7 @@ fn api_key() -> Type {
         ),
         expires_at(),
     ])
+    .respelled_by(super::expiry::respell)
 }
 
 fn password() -> Type {
@@ -81,6 +82,7 @@ fn password() -> Type {
         ),
         expires_at(),
     ])
+    .respelled_by(super::expiry::respell)
 }
 
 fn certificate() -> Type {

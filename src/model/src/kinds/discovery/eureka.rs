@@ -25,6 +25,8 @@ pub struct EurekaSpec {
     pub login: Option<(String, Secret)>,
     /// Whether an instance is reached at its IP address instead of its hostname.
     pub prefers_ip: bool,
+    /// Whether a service is a virtual address instead of an application.
+    pub uses_vip: bool,
     /// The drop protection.
     pub guard: DropGuard,
     /// The template for generated routes.
@@ -78,6 +80,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<EurekaSp
         servers,
         path: path?,
         login: login(&object, report)?,
+        uses_vip: object.optional("useVipAddress", |field| field.boolean(report))? == Some(true),
         prefers_ip: object.boolean("preferIpAddress", report)?,
         guard,
         routes,

@@ -141,7 +141,7 @@ pub(super) fn spec() -> Type {
             "Whether instances are reached at their `ipAddr` instead of their `hostName`.",
         )
         .or(false)
-        .only_for(&["Eureka"]),
+        .only_for(&["Eureka"]), Field::new("useVipAddress", Type::Bool, "Whether services are named by `vipAddress`, as in Spring's `lb://NAME`.").since(crate::limits::MODELS_LEVEL).only_for(&["Eureka"]),
     ];
     let of_kubernetes = super::kubernetes::fields().map(|it| it.only_for(KUBERNETES));
     Type::object(fields.into_iter().chain(of_kubernetes))

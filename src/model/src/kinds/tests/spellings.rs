@@ -22,6 +22,11 @@ fn admit(kind: Kind, text: &str) -> Result<(Value, Vec<String>), String> {
 fn values_with_one_meaning_are_converted() {
     let table = [
         (
+            Kind::Consumer,
+            "apiKeys: [{name: a, key: abcdefghijklmnopqrstuvwx, expiresAt: '2030-01-31T12:00:00+0100'}]",
+            "apiKeys: [{name: a, key: abcdefghijklmnopqrstuvwx, expiresAt: '2030-01-31T12:00:00+01:00'}]",
+        ),
+        (
             Kind::Route,
             "{hostnames: Shop.Example., rules: {matches: {path: /api, method: get}, backendRefs: web}}",
             "{hostnames: [shop.example], rules: [{matches: [{path: {value: /api}, method: GET}], backendRefs: [{name: web}]}]}",

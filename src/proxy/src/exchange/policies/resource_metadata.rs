@@ -11,7 +11,7 @@ use crate::exchange::Routed;
 use crate::exchange::admit::Admitted;
 use crate::exchange::respond::{Content, Reply};
 use crate::model::client_info::X_FORWARDED_PROTO;
-use crate::model::spec::{AccessRule, Authentication, ClaimRule};
+use crate::model::spec::{AccessRule, Authentication, ClaimRule, is_below};
 use crate::policy::{Claims, Reason, Refusal};
 use crate::table::decision::Facts;
 use crate::table::{AttachedPolicy, RequestView, Snapshot};
@@ -83,7 +83,15 @@ pub(crate) fn respond(
             .unique()
             .collect_vec();
         let mut document = json!({"bearer_methods_supported": ["header"]});
-        document["resource"] = json!(origin(head)? + rest);
+        // The client requests a token for this URL, so it must be an audience.
+        let url = origin(head)? + rest;
+        let audiences = methods.jwt.iter().flat_map(|method| &method.audiences);
+        let closest = audiences
+            .filter(|audience| {
+                url.starts_with(&***audience) && is_below(&url, audience.trim_end_matches('/'))
+            })
+            .max_by_key(|audience| audience.len());
+        document["resource"] = json!(closest.map_or(&*url, AsRef::as_ref));
         document["authorization_servers"] = json!(issuers);
         if !scopes.is_empty() {
             document["scopes_supported"] = json!(scopes);

@@ -292,3 +292,21 @@ fn each_kind_of_logout_closes_the_websockets_of_its_sessions() {
     ending.into_iter().for_each(assert_revoked);
     assert_open(&mut staying);
 }
+
+#[test]
+fn a_long_logout_is_a_form() {
+    let site = Site::start("providerLogout: true");
+    site.set_response("/revoke", 200, "");
+    let claims = format!("picture: {}", "a".repeat(1300));
+    let cookie = site.session(&claims);
+    site.renew_with(&claims, "{}");
+    let page = site.gateway.expect(
+        &format!("GET /.raftgate/logout | Host: localhost | Cookie: {cookie}"),
+        "200 | cache-control: no-store",
+    );
+    assert!(
+        page.contains(r#"name="id_token_hint" value="ey"#)
+            && page.contains(r#"value="http://localhost/.raftgate/callback""#),
+        "{page}"
+    );
+}

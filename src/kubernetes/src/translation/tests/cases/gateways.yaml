@@ -93,7 +93,7 @@
 - wait 1
 - status Gateway edge == Accepted ?Programmed(Pending) ResolvedRefs
 - status Gateway edge http == Accepted ResolvedRefs ?Programmed(Pending) routes=1
-- status HTTPRoute app == edge[?Accepted(Pending) ResolvedRefs]
+- status HTTPRoute app == edge[?Accepted(Pending) ResolvedRefs ?Programmed(Pending)]
 - object Gateway edge /status/conditions/1/message == the pod a is late
 - proxies: {obstacle: the pod b is late}
 - object Gateway edge /status/conditions/1/message == the pod b is late
@@ -104,10 +104,10 @@
 - proxies: {obstacle: late}
 - delete Service web
 - wait 5
-- status HTTPRoute app == edge[Accepted !ResolvedRefs(BackendNotFound) raftgate.internal/Lagging(Pending)]
+- status HTTPRoute app == edge[Accepted !ResolvedRefs(BackendNotFound) raftgate.internal/Lagging(Pending) ?Programmed(Pending)]
 - HTTPRoute app: {parentRefs: [{name: edge}, {name: edge, port: 81}], rules: [{backendRefs: [{name: admin, port: 80}]}]}
 - wait 5
-- status HTTPRoute app == edge[Accepted ResolvedRefs raftgate.internal/Lagging(Pending)] edge[!Accepted(NoMatchingParent) ResolvedRefs]
+- status HTTPRoute app == edge[Accepted ResolvedRefs raftgate.internal/Lagging(Pending) ?Programmed(Pending)] edge[!Accepted(NoMatchingParent) ResolvedRefs]
 # A port that a node cannot bind.
 - proxies: {failures: {k8s_shop_edge_http: in use}}
 - status Gateway edge == Accepted !Programmed(NoResources) ResolvedRefs

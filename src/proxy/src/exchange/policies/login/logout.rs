@@ -10,11 +10,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode, request};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::members;
 use super::{
-    ATTEMPTS_MAX, LOGOUT_PATH, all_sessions, begin, client, deletion, parameter, with_cookies,
+    ATTEMPTS_MAX, LOGOUT_PATH, all_sessions, begin, client, deletion, members, parameter,
+    with_cookies,
 };
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
@@ -33,6 +33,8 @@ const STATE_PREFIX: &str = "logout.";
 /// The cookie that keeps that `state`, because Cognito does not return it.
 const STATE_COOKIE: &str = "__Host-raftgate-login-return";
 const STATE_SECONDS: u64 = 600;
+/// The length from which a URL is sent as a form, because Entra ID is reported to refuse long ones.
+const URL_BYTES_MAX: usize = 2_000;
 /// The maximum wait for a new ID token.
 const HINT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,6 +58,39 @@ pub(super) fn other_user_url(sessions: Sessions<'_>, target: &str) -> Option<Str
     let target = utf8_percent_encode(target, NON_ALPHANUMERIC);
     let url = || format!("{LOGOUT_PATH}?rd={target}&switch={}", sessions.id());
     sessions.login.has_provider_logout.then(url)
+}
+
+/// Returns the response that leads a browser to the provider's logout.
+fn to_provider(url: String) -> Result<Reply, ProxyError> {
+    let Some((action, query)) = url.split_once('?').filter(|_| url.len() >= URL_BYTES_MAX) else {
+        return Reply::redirect(StatusCode::SEE_OTHER, url);
+    };
+    let quoted = |text: &str| text.replace('&', "&amp;").replace('"', "&quot;");
+    let inputs = String::from_iter(
+        query
+            .split('&')
+            .filter_map(|pair| pair.split_once('='))
+            .map(|(name, value)| {
+                format!(
+                    r#"<input type="hidden" name="{}" value="{}">"#,
+                    quoted(name),
+                    quoted(&percent_decode_str(value).decode_utf8_lossy())
+                )
+            }),
+    );
+    let form = format!(
+        r#"<form method="post" action="{}">{inputs}<button>Log out</button></form>"#,
+        quoted(action)
+    );
+    let mut reply = Reply::without_body(StatusCode::OK);
+    reply.head.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("text/html; charset=utf-8"),
+    );
+    reply.content = Content::Whole(
+        format!("<!doctype html>{form}<script>document.forms[0].submit()</script>").into(),
+    );
+    Ok(reply)
 }
 
 /// Deletes the browser's cookies, and ends its session at the provider if the policy says so.
@@ -124,7 +159,7 @@ pub(super) async fn respond(
             // A browser can follow only one redirect, so the policy that it switches comes first.
             Ok(_) if switch.is_some() && !is_switch => {}
             Ok(Some(url)) => {
-                reply = Reply::redirect(StatusCode::SEE_OTHER, url)?;
+                reply = to_provider(url)?;
                 state_cookie =
                     target
                         .as_ref()
