@@ -18,6 +18,26 @@ fn addresses(spec: &Value) -> BTreeSet<Option<&str>> {
         .collect()
 }
 
+/// Returns the settings of the health check's request, if that has the credentials.
+fn check_request(spec: &Value) -> Option<Vec<(&String, &Value)>> {
+    let fields = spec["healthCheck"]["active"]
+        .as_object()
+        .filter(|_| spec["credentials"]["forHealthCheck"] == true)?;
+    let of_result = [
+        "interval",
+        "timeout",
+        "healthyAfter",
+        "unhealthyAfter",
+        "expectedStatuses",
+    ];
+    Some(
+        fields
+            .iter()
+            .filter(|(name, _)| !of_result.contains(&name.as_str()))
+            .collect(),
+    )
+}
+
 /// Refuses to keep a secret of the `stored` spec if `written` would send it elsewhere.
 pub(crate) fn check_kept_credentials(
     written: &Value,
@@ -34,7 +54,10 @@ pub(crate) fn check_kept_credentials(
         .into_iter()
         .find(|field| stored[field] != written[field])
         .or((!addresses(written).is_subset(&addresses(&stored))).then_some("endpoints"))
-        .or((registers(written) && !registers(&stored)).then_some("allowRegistrations"));
+        .or((registers(written) && !registers(&stored)).then_some("allowRegistrations"))
+        .or(check_request(written)
+            .filter(|new| check_request(&stored).as_ref() != Some(new))
+            .map(|_| "healthCheck"));
     for (name, secret) in headers.iter().filter(|(_, secret)| !secret.is_string()) {
         // A backend may echo another header.
         let is_moved =
@@ -47,4 +70,28 @@ pub(crate) fn check_kept_credentials(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+
+    #[test]
+    fn a_check_needs_the_secret_again_if_it_gets_it_or_has_another_path() {
+        let spec = |sends: bool, path: &str, interval: &str| {
+            json!({
+                "credentials": {"headers": {"a": {"secretDigest": "d"}}, "forHealthCheck": sends},
+                "healthCheck": {"active": {"path": path, "interval": interval}},
+            })
+        };
+        for (stored, is_kept) in [
+            (spec(false, "/a", "1s"), false),
+            (spec(true, "/b", "1s"), false),
+            (spec(true, "/a", "2s"), true),
+        ] {
+            assert_eq!(
+                super::check_kept_credentials(&spec(true, "/a", "1s"), || Some(stored)).is_ok(),
+                is_kept
+            );
+        }
+    }
 }

@@ -28,11 +28,10 @@ use crate::model::kinds::SettingsReader;
 use crate::model::managed::ManagedBy;
 use crate::model::refusal::is_refusal;
 use crate::model::spec::{
-    Document, FieldError, Filter, HeaderModifier, Parsed, PolicyOptions, PolicyRef, RouteSettings,
-    Rule, ServiceOptions, parse_consumer, parse_issuer_settings, parse_listener,
-    parse_policy_settings, parse_service_settings, parse_stream_route,
+    Document, Expiries, FieldError, Filter, HeaderModifier, Parsed, PolicyOptions, PolicyRef,
+    RouteSettings, Rule, ServiceOptions, expiries, parse_consumer, parse_issuer_settings,
+    parse_listener, parse_policy_settings, parse_service_settings, parse_stream_route,
 };
-use crate::model::spec::{Expiries, expiries};
 use crate::model::trial::TrialId;
 use crate::model::{Kind, Name, Resource, Revision, managed};
 use crate::observe::KnownBug;
@@ -136,8 +135,11 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
     match resource.key.kind {
         Kind::Service => match parse_service_settings(&document) {
             Ok(parsed) => {
-                let (spec, mut options) = parsed.spec;
+                let (mut spec, mut options) = parsed.spec;
                 let reason = open_credentials(&resource.key.name, &mut options, keyring).err();
+                if let Some(credentials) = &options.credentials {
+                    credentials.add_to_check(&mut spec);
+                }
                 // A trial's version has its own pools, health and breaker.
                 let trial = TrialId::of_revision(resource.revision);
                 let id = ServiceId {

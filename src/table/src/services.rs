@@ -7,7 +7,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::{CompiledRule, Service, Snapshot};
 use crate::model::Name;
-use crate::model::spec::ServiceOptions;
+use crate::model::spec::{Failover, ServiceOptions};
 
 /// The maximum number of services that one request passes. It also ends a cycle.
 pub const FALLBACK_CHAIN_MAX: usize = 4;
@@ -101,6 +101,14 @@ impl Snapshot {
             self.service(name).map(|it| &**it)
         };
         std::iter::successors(Some(first), next).take(FALLBACK_CHAIN_MAX)
+    }
+
+    /// Returns a service's fallback if it replaces a prefix.
+    pub(super) fn prefix_of_fallback(&self, service: &Service) -> Option<&Failover> {
+        self.service_options(&service.id.name)?
+            .failover
+            .as_ref()
+            .filter(|failover| failover.prefixes.is_some())
     }
 
     /// Returns true if `test` accepts the service or one that can pass requests to it.

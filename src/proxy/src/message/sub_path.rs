@@ -234,12 +234,12 @@ impl SubPath {
 }
 
 /// Returns the rest of `path` if it starts with the whole elements of `prefix`.
-fn after_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+pub(crate) fn after_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(prefix)?;
     (rest.is_empty() || rest.starts_with(['/', '?', '#'])).then_some(rest)
 }
 
-fn is_same_host(one: &str, other: &str) -> bool {
+pub(crate) fn is_same_host(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|it| it.trim_end_matches(":80").trim_end_matches(":443"));
     one.eq_ignore_ascii_case(other)
 }

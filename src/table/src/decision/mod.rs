@@ -249,9 +249,26 @@ impl Matched {
     #[doc(hidden)]
     pub fn path_for<'a>(&'a self, target: &Target<'a>, path: &'a str) -> Cow<'a, str> {
         let mut lists = self.filter_lists(Some(target));
-        lists
+        let first = lists
             .find_map(|filters| self.rewritten_path(filters, path))
-            .unwrap_or(path.into())
+            .unwrap_or(path.into());
+        self.prefixes_to(target)
+            .into_iter()
+            .fold(first, |path, failover| {
+                failover.path_for(&path).map_or(path, Cow::Owned)
+            })
+    }
+
+    /// Returns the fallbacks on the way to `target` that replace a prefix.
+    #[doc(hidden)]
+    pub fn prefixes_to(&self, target: &Target<'_>) -> Vec<&Failover> {
+        if target.passed == 0 {
+            return Vec::new();
+        }
+        let passed = self.services_to(target).into_iter().take(target.passed);
+        passed
+            .filter_map(|service| self.snapshot.prefix_of_fallback(service))
+            .collect()
     }
 
     /// Returns the filters of the backend, and those of the rule, which they override.

@@ -111,7 +111,12 @@ impl Matched {
         };
         let mut rewritten = self
             .filter_lists(target)
-            .filter_map(|filters| self.rewritten_path(filters, path));
+            .filter_map(|filters| self.rewritten_path(filters, path))
+            .chain(
+                target
+                    .filter(|target| target.passed > 0)
+                    .map(|target| self.path_for(target, path)),
+            );
         place.has_path(path)
             || has_file(path)
             || rewritten.any(|path| has_raw_path(place, &path) || has_file(&path))

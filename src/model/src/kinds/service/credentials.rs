@@ -2,15 +2,16 @@
 
 use http::header::HOST;
 use http::{HeaderName, HeaderValue};
+use std::sync::Arc;
 
 use crate::kinds::route::parse::filters::RESERVED_HEADERS;
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::FAILOVER_LEVEL;
+use crate::limits::{FAILOVER_LEVEL, MODELS_LEVEL};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
 use crate::schema::{Field, Protection, Type};
-use crate::spec::Secret;
+use crate::spec::{CheckRequest, Secret, ServiceSpec};
 
 /// The secrets that only a service's endpoints get.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +20,52 @@ pub struct BackendCredentials {
     pub headers: Vec<(HeaderName, Secret)>,
     /// Whether endpoints may register themselves.
     pub allows_registrations: bool,
+    /// Whether the active health check sends the headers too.
+    pub is_for_check: bool,
+}
+
+impl BackendCredentials {
+    /// Returns each header with its value, unless that is still encrypted.
+    pub fn values(&self) -> impl Iterator<Item = (&HeaderName, Option<HeaderValue>)> {
+        self.headers.iter().map(|(name, secret)| {
+            let mut value = match secret {
+                Secret::Plain(text) => HeaderValue::from_str(text.trim()).ok(),
+                Secret::Kept { .. } | Secret::Sealed(_) => None,
+            };
+            value.iter_mut().for_each(|value| value.set_sensitive(true));
+            (name, value)
+        })
+    }
+
+    /// Adds the headers to the service's health check, if they are meant for it.
+    pub fn add_to_check(&self, spec: &mut ServiceSpec) {
+        let checks = spec.health_check.as_mut().filter(|_| self.is_for_check);
+        if let Some(check) = checks.and_then(|checks| Arc::make_mut(checks).active.as_mut()) {
+            let own = self.values().filter_map(|(name, value)| {
+                Some(crate::spec::HeaderValue {
+                    name: name.clone(),
+                    value: value?,
+                })
+            });
+            let others = check
+                .headers
+                .iter()
+                .filter(|header| self.headers.iter().all(|(name, _)| *name != header.name));
+            Arc::make_mut(check).headers = others.cloned().chain(own).collect();
+        }
+    }
+}
+
+/// Returns true if the service has a check that sends a request to each endpoint's own port and host.
+pub(super) fn has_own_check(spec: &ServiceSpec) -> bool {
+    spec.health_check().active.as_ref().is_some_and(|check| {
+        check.port.is_none()
+            && check.headers.iter().all(|header| header.name != HOST)
+            && matches!(
+                check.request,
+                CheckRequest::Http { host: None, .. } | CheckRequest::Grpc { .. }
+            )
+    })
 }
 
 pub(super) fn field() -> Field {
@@ -36,6 +83,13 @@ pub(super) fn field() -> Field {
         )
         .harmless()
         .or(false),
+        Field::new(
+            "forHealthCheck",
+            Type::Bool,
+            "Whether the active health check sends the headers too.",
+        )
+        .harmless()
+        .since(MODELS_LEVEL),
     ]);
     Field::new(
         "credentials",
@@ -68,6 +122,8 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<BackendC
     }
     Some(BackendCredentials {
         headers,
+        is_for_check: object.optional("forHealthCheck", |field| field.boolean(report))?
+            == Some(true),
         allows_registrations: object.boolean("allowRegistrations", report)?,
     })
 }

@@ -1,6 +1,7 @@
 //! A service's `fallback` and `retryBuffer`.
 
-use crate::limits::FAILOVER_LEVEL;
+use crate::kinds::policy::place::{is_below, prefix};
+use crate::limits::{FAILOVER_LEVEL, MODELS_LEVEL};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
@@ -16,6 +17,22 @@ pub struct Failover {
     pub service: Name,
     /// The statuses of an endpoint that also lead there.
     pub codes: Vec<u16>,
+    /// The prefix of this service's paths, and that of the other's. Both lack their last slash.
+    pub prefixes: Option<[String; 2]>,
+}
+
+impl Failover {
+    /// Returns the fallback's path for one of this service, if it differs.
+    pub fn path_for(&self, path: &str) -> Option<String> {
+        let [old, new] = self
+            .prefixes
+            .as_ref()
+            .filter(|[old, _]| path != "*" && is_below(path, old))?;
+        Some(match [new.as_str(), &path[old.len()..]] {
+            ["", ""] => "/".to_owned(),
+            parts => parts.concat(),
+        })
+    }
 }
 
 pub(super) fn field() -> Field {
@@ -23,6 +40,18 @@ pub(super) fn field() -> Field {
         Kind::Service,
         "requests that need the fallback get 500 until it does",
     );
+    let prefixes = [
+        Field::required(
+            "from",
+            Type::text(1024),
+            "The prefix that this service gets, such as `/v1`.",
+        ),
+        Field::required(
+            "to",
+            Type::text(1024),
+            "The prefix that the fallback gets instead.",
+        ),
+    ];
     let fields = Type::object([
         Field::required("service", service, "The service that gets the request."),
         Field::new(
@@ -31,6 +60,13 @@ pub(super) fn field() -> Field {
             "The statuses that lead to the fallback if they remain after the retries.",
         )
         .harmless(),
+        Field::new(
+            "replacePrefix",
+            Type::object(prefixes.map(Field::harmless)),
+            "Another base path. Paths without the prefix stay as they are.",
+        )
+        .harmless()
+        .since(MODELS_LEVEL),
     ]);
     Field::new(
         "fallback",
@@ -48,6 +84,13 @@ pub(super) fn buffer_field() -> Field {
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Failover> {
     let object = cursor.object(report)?;
     Some(Failover {
+        prefixes: object.optional("replacePrefix", |field| {
+            let object = field.object(report)?;
+            Some([
+                object.read("from", prefix, report)?,
+                object.read("to", prefix, report)?,
+            ])
+        })?,
         codes: object.each("codes", Cursor::short, report),
         service: object.require("service", report)?.name(report)?,
     })

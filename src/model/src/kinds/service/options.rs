@@ -351,6 +351,14 @@ pub(crate) fn parse(
         );
     }
     let spec = spec?;
+    if credentials.as_ref().is_some_and(|own| own.is_for_check)
+        && !credentials::has_own_check(&spec)
+    {
+        report.error(
+            "/credentials/forHealthCheck",
+            "needs an active HTTP or gRPC check without another port or host",
+        );
+    }
     let translates_grpc_web =
         object.optional("grpcWeb", |field| field.boolean(report))? == Some(true);
     if translates_grpc_web && !is_tcp && !spec.protocol.carries_grpc() {

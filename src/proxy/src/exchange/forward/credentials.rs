@@ -1,11 +1,11 @@
 //! Adds a service's credentials. This is the last step before sending, so no other part sees them.
 
-use http::{HeaderValue, Request};
+use http::Request;
 
 use crate::message::error::ProxyError;
 use crate::model::client_info::is_spelled_like;
 use crate::model::overrides::{overrides_method, remove_where};
-use crate::model::spec::{BackendCredentials, Secret};
+use crate::model::spec::BackendCredentials;
 
 pub(super) fn add<B>(
     credentials: &BackendCredentials,
@@ -29,15 +29,11 @@ pub(super) fn add<B>(
             .iter()
             .any(|(own, _)| is_spelled_like(name, own))
     });
-    for (name, secret) in credentials.headers.iter().filter(|_| !is_echoed) {
-        let value = match secret {
-            Secret::Plain(text) => HeaderValue::from_str(text.trim()).ok(),
-            Secret::Kept { .. } | Secret::Sealed(_) => None,
-        };
-        let mut value = value.ok_or_else(|| {
+    for (name, value) in credentials.values().filter(|_| !is_echoed) {
+        let value = value.ok_or_else(|| {
             ProxyError::configuration("this node cannot decrypt the service's credentials")
         })?;
-        value.set_sensitive(true);
+
         request.headers_mut().insert(name, value);
     }
     Ok(())

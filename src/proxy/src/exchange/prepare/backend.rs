@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::header::HOST;
+use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::first_report::await_first_report;
@@ -12,9 +13,11 @@ use super::variables::Variables;
 use crate::connection::ClientConnection;
 use crate::exchange::Routed;
 use crate::message::filter;
-use crate::message::sub_path::SubPath;
+use crate::message::sub_path::{SubPath, after_prefix, is_same_host};
 use crate::model::Name;
-use crate::model::spec::{Files, Filter, HeaderEdits, PolicyOptions, ServiceOptions};
+use crate::model::spec::{
+    Failover, Files, Filter, HeaderEdits, PathModifier, PolicyOptions, ServiceOptions,
+};
 use crate::table::decision::Decision;
 use crate::table::{AttachedPolicy, Attachment, Certificate, Matched, Service, Snapshot};
 use crate::upstream::Endpoint;
@@ -53,6 +56,8 @@ struct Rare<'a> {
     modifiers: Vec<&'a PolicyOptions>,
     /// The query after the rule's `QueryModifier`.
     query: Option<String>,
+    /// The fallbacks that replace a prefix, in order.
+    prefixes: Vec<&'a Failover>,
 }
 
 /// The parts of a [`Backend`] that a request needs after its exchange has ended.
@@ -106,7 +111,12 @@ impl<'a> Backend<'a> {
             policies: &decision.policies,
             options: target.options,
             has_failed_over: target.has_failed_over,
-            rare: None,
+            rare: target.has_failed_over.then(|| {
+                Box::new(Rare {
+                    prefixes: matched.prefixes_to(target),
+                    ..Rare::default()
+                })
+            }),
         })
     }
 
@@ -138,6 +148,75 @@ impl<'a> Backend<'a> {
     /// Returns the query that replaces the client's.
     pub(crate) fn query(&self) -> Option<&str> {
         self.rare.as_ref()?.query.as_deref()
+    }
+
+    /// Returns the fallback's path for the one that the first service would get, if they may differ.
+    pub(crate) fn fallback_path(&self, path: &str) -> Option<String> {
+        let prefixes = &self
+            .rare
+            .as_ref()
+            .filter(|rare| !rare.prefixes.is_empty())?
+            .prefixes;
+        Some(prefixes.iter().fold(path.to_owned(), |path, failover| {
+            failover.path_for(&path).unwrap_or(path)
+        }))
+    }
+
+    /// Returns the target that the fallback's own guards see, if a prefix is replaced.
+    pub(crate) fn fallback_target(&self, target: &PathAndQuery) -> Option<PathAndQuery> {
+        let mut lists = self
+            .all_filters()
+            .into_iter()
+            .rev()
+            .filter(|_| self.has_failed_over);
+        let rewritten =
+            lists.find_map(|filters| self.matched.rewritten_path(filters, target.path()));
+        let mut text = self.fallback_path(rewritten.as_deref().unwrap_or(target.path()))?;
+        text.extend(target.query().into_iter().flat_map(|query| ["?", query]));
+        text.try_into().ok()
+    }
+
+    /// Maps a URL of an endpoint with credentials to the gateway, because a client would take its own key there.
+    pub(crate) fn public_location(&self, location: &HeaderValue) -> Option<HeaderValue> {
+        self.options?.credentials.as_ref()?;
+        let (scheme, rest) = str::from_utf8(location.as_bytes()).ok()?.split_once("//")?;
+        ["", "http:", "https:"]
+            .iter()
+            .find(|own| own.eq_ignore_ascii_case(scheme))?;
+        let (host, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        self.service
+            .endpoints()
+            .iter()
+            .find(|endpoint| is_same_host(&endpoint.address, host))?;
+        let of_fallbacks = self
+            .rare
+            .iter()
+            .flat_map(|rare| rare.prefixes.iter().rev())
+            .flat_map(|failover| &failover.prefixes);
+        let of_rule = match self
+            .all_filters()
+            .into_iter()
+            .rev()
+            .find_map(|filters| filter::url_rewrite(filters)?.path.as_ref())
+        {
+            Some(PathModifier::ReplacePrefixMatch(new)) => Some(
+                [&*self.matched.route_match().path.value, &**new]
+                    .map(|prefix| prefix.trim_end_matches('/')),
+            ),
+            _ => None,
+        };
+        let pairs = of_fallbacks
+            .map(|pair| pair.each_ref().map(String::as_str))
+            .chain(of_rule);
+        let target = pairs.fold(target.to_owned(), |target, [old, new]| {
+            after_prefix(&target, new)
+                .map(|rest| [old, rest].concat())
+                .unwrap_or(target)
+        });
+        // Browsers would read a second slash as the start of another host.
+        format!("/{}", target.trim_start_matches(['/', '\\']))
+            .try_into()
+            .ok()
     }
 
     /// Returns the edits of response headers, in the order in which they apply.

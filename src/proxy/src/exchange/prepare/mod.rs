@@ -147,7 +147,12 @@ pub(super) fn prepare(
         (target, body)
     };
     apply_backend_filters(backend, &mut head, path, matched, &target)?;
-    if may_move && !backend.filters.is_empty() {
+    if backend.has_failed_over
+        && let Some(path) = backend.fallback_path(head.uri.path())
+    {
+        head.uri = self::target(&head.uri, Some(path.into()))?;
+    }
+    if may_move && (!backend.filters.is_empty() || backend.has_failed_over) {
         check_places(routed, backend, &head)?;
     }
     // `grpc-timeout` may come from the client or from a filter.

@@ -207,7 +207,7 @@ pub(super) fn respond(
         takes_trailers,
         upgrade,
     );
-    if !backend.is_plain()
+    if (!backend.is_plain() || backend.options.is_some())
         && let Ok(reply) = &mut reply
     {
         edit_response(backend, reply.head.headers_mut());
@@ -241,6 +241,11 @@ pub(super) fn respond_with(
 /// Applies the `cookies` and `location` of the policies and the rule.
 pub(super) fn edit_response(backend: &Backend<'_>, headers: &mut HeaderMap) {
     backend.edits().for_each(|edit| edits::apply(edit, headers));
+    if let Some(location) = headers.get_mut(LOCATION)
+        && let Some(public) = backend.public_location(location)
+    {
+        *location = public;
+    }
 }
 
 /// Converts the backend's response for the client. The headers are moved, not copied.

@@ -113,6 +113,14 @@ impl Exchange<'_> {
                         .callers_for(caller.callers(), routed.matched, &policy);
                 Arc::make_mut(&mut facts).caller = callers.first().map(|it| it.for_scripts());
             }
+            let mut moved = None;
+            if let Start::Request(_, own) = &mut message.start
+                && let Some(new) = backend
+                    .filter(|_| is_of_service)
+                    .and_then(|backend| backend.fallback_target(own))
+            {
+                moved = Some((std::mem::replace(own, new.clone()), new));
+            }
             let mut job = Job::new(policy, script, facts, message);
             if routed.matched.snapshot.is_policy_on_trial(&job.policy) {
                 job.set_on_trial();
@@ -130,6 +138,12 @@ impl Exchange<'_> {
                 return Err(own_reply(*response).into());
             }
             message = take(&mut job.message);
+            // The prefix is replaced after the filters.
+            if let Start::Request(_, own) = &mut message.start
+                && let Some((old, _)) = moved.filter(|(_, new)| new == own)
+            {
+                *own = old;
+            }
             let changed = take(&mut message.changed);
             let is_other_spelling = |name: &_| {
                 !changed.contains(name) && changed.iter().any(|own| is_spelled_like(name, own))

@@ -31,8 +31,8 @@ struct Backend<'t> {
     /// The old services that lead to it.
     services: BTreeSet<&'t Name>,
     ways: ByStart<Area<'t>>,
-    /// The pages at which a guard may begin, each with the method of its rule.
-    guarded: ByStart<(PathMatch, Option<Method>)>,
+    /// The pages at which a guard may begin, each with the method and the policies of its rule.
+    guarded: ByStart<(PathMatch, Option<Method>, Vec<Name>)>,
     gates: HashMap<(String, Method), Gates<'t>>,
 }
 
@@ -105,6 +105,24 @@ fn services_of<'t>(
         .chain(mirrors(rule).filter_map(|name| Some(&**table.service(name)?)))
 }
 
+fn replaced_prefixes<'t>(
+    table: &'t Snapshot,
+    rule: &'t CompiledRule,
+) -> impl Iterator<Item = &'t [String; 2]> {
+    services_of(table, rule)
+        .filter_map(|service| table.prefix_of_fallback(service)?.prefixes.as_ref())
+}
+
+/// Returns the policies that a rule and its service apply on every listener.
+fn named_policies(table: &Snapshot, rule: &CompiledRule, service: &Service) -> Vec<Name> {
+    let backend = Some(service).filter(|_| !mirrors(rule).contains(&service.id.name));
+    let chain = table.policy_chain(rule, "", backend).into_iter();
+    chain
+        .filter(|attached| table.can_refuse(attached))
+        .map(|attached| attached.name)
+        .collect()
+}
+
 /// Returns patterns that include all pages of `service` to which an area leads.
 fn pages_of(table: &Snapshot, area: &Area<'_>, service: &Name) -> Vec<PathMatch> {
     let literal = |text: &str| {
@@ -123,7 +141,8 @@ fn pages_of(table: &Snapshot, area: &Area<'_>, service: &Name) -> Vec<PathMatch>
             Some(literal(text))
         }
     });
-    rewritten.chain([own]).collect()
+    let of_fallbacks = replaced_prefixes(table, area.rule).map(|[_, new]| literal(new));
+    rewritten.chain(of_fallbacks).chain([own]).collect()
 }
 
 impl Arrival<'_> {
@@ -179,24 +198,36 @@ impl<'a> Search<'a> {
         if !self.old.table.may_have_guards() {
             return Some(());
         }
+        let is_uniform = !self.old.table.policies.guard_listeners()
+            && !new.has_places()
+            && self.changes.policies.is_empty();
         let doors = self.changes.new_urls();
         let mut backends = self.former_ways(&doors)?;
         for door in &doors {
-            for name in services_of(new, door.rule).map(|service| &service.id.name) {
+            for service in services_of(new, door.rule) {
+                let name = &service.id.name;
                 let Some(backend) = backends.get_mut(name) else {
                     continue;
                 };
+                // The policies that the door keeps everywhere, and those whose loss has its example.
+                let mut settled = named_policies(new, door.rule, service);
+                settled.retain(|_| is_uniform);
                 for own in pages_of(new, door, name) {
-                    for (guarded, method) in backend
+                    for (guarded, method, policies) in backend
                         .guarded
                         .near(literal_start(&own))
                         .cloned()
                         .collect_vec()
                     {
                         self.solver.spend(5)?;
+                        if !policies.is_empty()
+                            && policies.iter().all(|policy| settled.contains(policy))
+                        {
+                            continue;
+                        }
                         for page in self.solver.paths(&[&own, &guarded], &[]).iter().take(2) {
                             for witness in self.urls(new, door, page, method.as_ref()) {
-                                self.judge_url(&witness, name, backend)?;
+                                self.judge_url(&witness, name, backend, &mut settled)?;
                             }
                         }
                     }
@@ -261,7 +292,11 @@ impl<'a> Search<'a> {
                     patterns.extend(self.placed_pages(&area, name)?);
                     for pattern in patterns {
                         let known = backend.guarded.at(literal_start(&pattern));
-                        let entry = (pattern, area.conditions.method.cloned());
+                        let entry = (
+                            pattern,
+                            area.conditions.method.cloned(),
+                            named_policies(old, area.rule, service),
+                        );
                         known.extend((!known.contains(&entry)).then_some(entry));
                     }
                 }
@@ -301,6 +336,10 @@ impl<'a> Search<'a> {
             request.method.clone_from(method);
         }
         let mut paths = vec![page.to_owned()];
+        paths.extend(
+            replaced_prefixes(table, area.rule)
+                .filter_map(|[old, new]| Some([old, page.strip_prefix(new)?].concat())),
+        );
         let has_directory = services_of(table, area.rule)
             .any(|service| !page_of(table, &service.id.name, "").is_empty());
         if has_directory || super::rewrites_path(area) {
@@ -379,6 +418,7 @@ impl<'a> Search<'a> {
         witness: &Witness,
         service: &Name,
         backend: &mut Backend<'a>,
+        settled: &mut Vec<Name>,
     ) -> Option<()> {
         self.solver.spend(WITNESS_COST)?;
         let Some(arrival) = self.new.receive(witness) else {
@@ -432,6 +472,7 @@ impl<'a> Search<'a> {
                         .collect(),
                     page,
                 ));
+                settled.push(finding.policy.clone());
                 self.record(finding, witness)?;
             } else if witness.method == Method::GET {
                 for method in other_methods(
@@ -447,6 +488,7 @@ impl<'a> Search<'a> {
                         },
                         service,
                         backend,
+                        settled,
                     )?;
                 }
             }
