@@ -5,6 +5,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
 
 use super::Exchange;
+use super::grpc_web::Inflater;
 use super::respond::body::ResponseBody;
 use super::respond::{Content, Reply, error_response, show_error_page, trailers_after};
 use crate::connection::revocation::REVOKED;
@@ -194,6 +195,9 @@ impl Exchange<'_> {
         if let Some(call) = web_call
             && call.adapt(head.headers_mut())
         {
+            if let Some(inflater) = Inflater::of(head.headers_mut()) {
+                body.transform(inflater);
+            }
             body.encode_for(call);
         }
         head.map(|()| body)

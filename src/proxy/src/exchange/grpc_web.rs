@@ -2,20 +2,25 @@
 //!
 //! `tonic-web` wraps a whole service and needs bodies that are `Send`, so it does not fit here.
 
+use std::cell::RefCell;
+use std::io::{self, Read as _};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use flate2::read::{GzDecoder, ZlibDecoder};
 use http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS,
-    CONTENT_LENGTH, CONTENT_TYPE, TRAILER,
+    ACCEPT, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_EXPOSE_HEADERS, CONTENT_LENGTH, CONTENT_TYPE, TRAILER,
 };
 use http::{HeaderMap, HeaderValue, Method};
 use http_body::{Body, Frame};
 
 use super::Incoming;
+use super::respond::body::Transform;
 use crate::model::web_call;
 use crate::table::decision::{Decision, Ending};
 use crate::table::{Matched, is_grpc};
@@ -24,6 +29,8 @@ use crate::upstream::{ClientBody, StreamBody};
 const GRPC: &str = "application/grpc";
 /// The first byte of the message that has the trailers.
 const TRAILERS_FLAG: u8 = 0x80;
+/// The size of a compressed message, and of those that one piece inflates to.
+const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The form of a browser's request to a service with `grpcWeb`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +61,13 @@ impl WebCall {
         let (is_text, rest) = web_call(&request.head.method, headers)?;
         let media_type = HeaderValue::try_from(format!("{GRPC}{rest}")).ok()?;
         headers.insert(CONTENT_TYPE, media_type);
+        headers.insert(
+            "grpc-accept-encoding",
+            HeaderValue::from_static("identity,gzip,deflate"),
+        );
+        let wants_text = headers
+            .get(ACCEPT)
+            .is_some_and(|types| types.as_bytes().starts_with(b"application/grpc-web-text"));
         if is_text && !request.body.is_end_stream() {
             headers.remove(CONTENT_LENGTH);
             let text = std::mem::replace(&mut request.body, ClientBody::Empty);
@@ -66,7 +80,7 @@ impl WebCall {
             )
             .into();
         }
-        Some(if is_text {
+        Some(if is_text || wants_text {
             WebCall::Text
         } else {
             WebCall::Binary
@@ -136,6 +150,63 @@ impl WebCall {
     }
 }
 
+/// Decompresses the messages of a response, which browsers' clients cannot do.
+#[derive(Debug)]
+pub(super) struct Inflater {
+    is_gzip: bool,
+    rest: BytesMut,
+}
+
+impl Inflater {
+    /// Removes `grpc-encoding`, and returns the step that undoes it.
+    pub(super) fn of(headers: &mut HeaderMap) -> Option<Rc<RefCell<Inflater>>> {
+        headers
+            .get("grpc-encoding")
+            .filter(|coding| *coding == "gzip" || *coding == "deflate")?;
+        let is_gzip = headers.remove("grpc-encoding")? == "gzip";
+        Some(Rc::new(RefCell::new(Inflater {
+            is_gzip,
+            rest: BytesMut::new(),
+        })))
+    }
+}
+
+impl Transform for Inflater {
+    fn pass(&mut self, data: Bytes, _: bool) -> io::Result<Bytes> {
+        self.rest.extend_from_slice(&data);
+        let mut plain = Vec::new();
+        while let Some(&[flag, ref length @ ..]) = self.rest.first_chunk::<5>() {
+            let length = u32::from_be_bytes(*length) as usize;
+            if length > MESSAGE_BYTES_MAX {
+                return Err(io::ErrorKind::FileTooLarge.into());
+            }
+            if self.rest.len() < 5 + length {
+                break;
+            }
+            let packed = &self.rest.split_to(5 + length)[5..];
+            let reader: &mut dyn io::Read = match flag {
+                0 => &mut &*packed,
+                _ if self.is_gzip => &mut GzDecoder::new(packed),
+                _ => &mut ZlibDecoder::new(packed),
+            };
+            let start = plain.len();
+            plain.extend([0; 5]);
+            let length = reader
+                .take(MESSAGE_BYTES_MAX as u64)
+                .read_to_end(&mut plain)?;
+            if plain.len() > MESSAGE_BYTES_MAX {
+                return Err(io::ErrorKind::FileTooLarge.into());
+            }
+            plain[start + 1..start + 5].copy_from_slice(&(length as u32).to_be_bytes());
+        }
+        Ok(plain.into())
+    }
+
+    fn held_bytes(&self) -> Option<usize> {
+        None
+    }
+}
+
 /// A request body without its Base64.
 struct Decoded {
     text: ClientBody,
@@ -194,6 +265,30 @@ impl Body for Decoded {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compressed_messages_are_inflated_in_any_pieces() {
+        let mut packed = Vec::new();
+        flate2::read::GzEncoder::new(&b"ab"[..], Default::default())
+            .read_to_end(&mut packed)
+            .unwrap();
+        let body = [
+            &[1, 0, 0, 0, packed.len() as u8][..],
+            &packed,
+            b"\0\0\0\0\x01c",
+        ]
+        .concat();
+        for size in 1..=body.len() {
+            let mut inflater = Inflater {
+                is_gzip: true,
+                rest: BytesMut::new(),
+            };
+            let plain = body
+                .chunks(size)
+                .flat_map(|piece| inflater.pass(piece.to_vec().into(), false).unwrap());
+            assert_eq!(Vec::from_iter(plain), b"\0\0\0\0\x02ab\0\0\0\0\x01c");
+        }
+    }
 
     #[test]
     fn padded_messages_are_decoded_in_parts_of_any_size() {

@@ -558,6 +558,7 @@ fn calls_in_grpc_web_are_translated() {
         (post("Unary", "AAAAAAYKBGZhaWw="), "grpc-status: 9"),
         (post("Unary", "AAAAAA"), "400 Bad Request"),
         (post("Unary", ""), "grpc-status: 8"),
+(post("Unary", "").replace("-text+proto", " | Accept: application/grpc-web-text"), "content-type: application/grpc-web-text"),
         (post("Unary", ""), "expose-headers: grpc-status"),
     ] {
         let response = gateway.exchange(&request);

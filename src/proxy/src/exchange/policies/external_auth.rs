@@ -16,14 +16,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, r
 use super::service_call::{CallError, ServiceCall};
 use crate::connection::ClientConnection;
 use crate::exchange::admit::Admitted;
+use crate::exchange::prepare::backend::Backend;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
 use crate::model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
 use crate::model::overrides::{describes_target, remove_where};
 use crate::model::spec::{ExternalAuth, Filter};
-use crate::policy::hide;
-use crate::policy::{AuthAnswer, AuthService, Hidden};
-use crate::table::{AttachedPolicy, Matched};
+use crate::policy::{AuthAnswer, AuthService, Hidden, hide};
+use crate::table::{AttachedPolicy, Attachment, Matched};
 use crate::upstream::RequestBody;
 
 const X_FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
@@ -39,6 +39,7 @@ pub(crate) struct AuthServices<'a> {
     pub(crate) admitted: &'a Admitted<'a>,
     pub(crate) matched: &'a Matched,
     pub(crate) chain: &'a [AttachedPolicy],
+    pub(crate) backend: Option<&'a Backend<'a>>,
     /// The identity headers that the client sent, which are no longer in `head`.
     pub(crate) removed: &'a HeaderMap,
 }
@@ -119,7 +120,24 @@ impl AuthServices<'_> {
             }
         }
         hide(hidden, &mut sent, &mut uri);
-        let target = uri.path_and_query().map_or("/", PathAndQuery::as_str);
+        let is_of_service = |backend: &&Backend<'_>| {
+            self.chain.iter().any(|attached| {
+                let own = attached
+                    .spec()
+                    .and_then(|spec| spec.external_auth.as_deref());
+                attached.from == Attachment::Service
+                    && own.is_some_and(|own| std::ptr::eq(own, settings))
+                    && backend.service.spec.policies.contains(&attached.name)
+            })
+        };
+        let moved = self
+            .backend
+            .filter(is_of_service)
+            .and_then(|backend| backend.fallback_target(uri.path_and_query()?));
+        let target = moved
+            .as_ref()
+            .or(uri.path_and_query())
+            .map_or("/", PathAndQuery::as_str);
         let auth_target = match &settings.path_override {
             Some(path) => path.to_string(),
             None => format!("{}{target}", settings.path),

@@ -58,7 +58,10 @@ impl Exchange<'_> {
             self.response_headers.cookies = std::mem::take(&mut renewed.cookies);
         }
 
-        let mut passed = match self.check(routed, chain, head, &mut caller).await {
+        let mut passed = match self
+            .check(routed, chain, head, &mut caller, backend.as_deref())
+            .await
+        {
             Ok(passed) => passed,
             Err(refusal) => {
                 return Err(Box::pin(self.refuse(routed, chain, head, refusal, &renewed)).await);
@@ -84,7 +87,7 @@ impl Exchange<'_> {
         caller.accept(passed.callers, passed.claim_headers, &mut head.headers);
 
         if !table.quotas().is_empty() {
-            self.open_bill(routed.matched, chain, head, &caller)?;
+            self.open_bill(routed.matched, &shaping, head, &caller)?;
         }
         if let Some((backend, keyed)) = backend.zip(keyed) {
             backend.add_modifiers(&shaping);
@@ -93,6 +96,19 @@ impl Exchange<'_> {
             }
         }
         self.caller = Some(caller);
+        if let Some((bill, target)) = self
+            .record
+            .bill
+            .as_mut()
+            .filter(|bill| bill.counts_tokens())
+            .zip(decision.target)
+        {
+            let path = routed
+                .matched
+                .path_for(&target, routed.admitted.path.of(&head.uri))
+                .into_owned();
+            bill.read_prompt(request, &path);
+        }
         Ok(())
     }
 
@@ -118,6 +134,7 @@ impl Exchange<'_> {
         chain: &[AttachedPolicy],
         head: &request::Parts,
         caller: &mut CallerHeaders,
+        backend: Option<&Backend<'_>>,
     ) -> Result<Passed, Refusal> {
         let Routed {
             connection,
@@ -148,6 +165,7 @@ impl Exchange<'_> {
             admitted,
             matched,
             chain,
+            backend,
             removed: caller.removed(),
         };
         let checks = &connection.worker().checks;

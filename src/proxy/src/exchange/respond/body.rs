@@ -1,7 +1,9 @@
 //! The response body sent to a client. It is streamed, counted, and limited by the exchange's
 //! deadline.
 
+use std::cell::RefCell;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
@@ -19,7 +21,6 @@ use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
 use crate::model::spec::ContentCoding;
 
-use crate::exchange::bill::SharedReader;
 use crate::exchange::grpc_web::WebCall;
 use crate::upstream::{ExchangeError, UpstreamBody};
 use crate::wire::Trailers;
@@ -75,6 +76,17 @@ enum Source {
     Failed(BodyError),
 }
 
+/// A step that reads or changes the pieces of a body.
+pub(crate) trait Transform: std::fmt::Debug {
+    /// Returns the bytes to send for a piece. Only the last one must leave none behind.
+    fn pass(&mut self, data: Bytes, is_last: bool) -> std::io::Result<Bytes>;
+
+    /// Returns the number of bytes that are left behind, or `None` if the body's length changes.
+    fn held_bytes(&self) -> Option<usize>;
+}
+
+type SharedTransform = Rc<RefCell<dyn Transform>>;
+
 /// A body that arrives in parts.
 #[derive(Debug)]
 pub(super) enum Streamed {
@@ -83,8 +95,7 @@ pub(super) enum Streamed {
     /// The rest of a body in memory.
     Buffered(Bytes),
     Filling(Box<FillingBody>),
-    /// A body whose tokens are counted.
-    Metered(Box<Streamed>, SharedReader),
+    Transformed(Box<Streamed>, SharedTransform),
 }
 
 impl Streamed {
@@ -99,7 +110,7 @@ impl Streamed {
             Streamed::Filling(body) => Pin::new(&mut **body)
                 .poll_frame(cx)
                 .map_err(BodyError::Broken),
-            Streamed::Metered(body, reader) => body.poll_metered(reader, cx),
+            Streamed::Transformed(body, step) => body.poll_through(step, cx),
             Streamed::Buffered(rest) => {
                 let part = rest.split_to(rest.len().min(PART_BYTES));
                 Poll::Ready((!part.is_empty()).then(|| Ok(Frame::data(part))))
@@ -108,18 +119,29 @@ impl Streamed {
     }
 
     #[inline(never)]
-    fn poll_metered(
+    fn poll_through(
         &mut self,
-        reader: &SharedReader,
+        step: &SharedTransform,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let polled = self.poll_frame(cx);
-        if let Poll::Ready(Some(Ok(frame))) = &polled
-            && let Some(data) = frame.data_ref()
-        {
-            reader.borrow_mut().read(data);
+        loop {
+            let frame = std::task::ready!(self.poll_frame(cx)?);
+            if frame.is_none() {
+                *self = Streamed::Buffered(Bytes::new());
+            }
+            let data = match frame.map_or(Ok(Bytes::new()), Frame::into_data) {
+                Ok(data) => data,
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+            };
+            let is_last = self.is_end_stream();
+            let data = step
+                .borrow_mut()
+                .pass(data, is_last)
+                .map_err(BodyError::Compression)?;
+            if is_last || !data.is_empty() {
+                return Poll::Ready((!data.is_empty()).then(|| Ok(Frame::data(data))));
+            }
         }
-        polled
     }
 
     fn is_end_stream(&self) -> bool {
@@ -128,7 +150,9 @@ impl Streamed {
             Streamed::File(body) => body.is_end_stream(),
             Streamed::Filling(body) => body.is_end_stream(),
             Streamed::Buffered(rest) => rest.is_empty(),
-            Streamed::Metered(body, _) => body.is_end_stream(),
+            Streamed::Transformed(body, step) => {
+                body.is_end_stream() && step.borrow().held_bytes().is_none_or(|held| held == 0)
+            }
         }
     }
 
@@ -137,7 +161,12 @@ impl Streamed {
             Streamed::Backend(body) => body.size_hint(),
             Streamed::File(body) => body.size_hint(),
             Streamed::Filling(body) => body.size_hint(),
-            Streamed::Metered(body, _) => body.size_hint(),
+            Streamed::Transformed(body, step) => {
+                let both = body.size_hint().exact().zip(step.borrow().held_bytes());
+                both.map_or_else(SizeHint::new, |(length, held)| {
+                    SizeHint::with_exact(length + held as u64)
+                })
+            }
             Streamed::Buffered(rest) => SizeHint::with_exact(rest.len() as u64),
         }
     }
@@ -242,12 +271,13 @@ impl ResponseBody {
     }
 
     #[cold]
-    fn meter(&mut self, reader: SharedReader) {
-        if let Source::Whole(bytes) = &self.source {
-            reader.borrow_mut().read(bytes);
-        }
+    pub(crate) fn transform(&mut self, step: SharedTransform) {
         self.source = match std::mem::replace(&mut self.source, Source::Nothing) {
-            Source::Streamed(body) => Source::Streamed(Streamed::Metered(Box::new(body), reader)),
+            Source::Whole(bytes) => step.borrow_mut().pass(bytes, true).map_or_else(
+                |error| Source::Failed(BodyError::Compression(error)),
+                Source::Whole,
+            ),
+            Source::Streamed(body) => Source::Streamed(Streamed::Transformed(Box::new(body), step)),
             other => other,
         };
     }
@@ -259,7 +289,7 @@ impl ResponseBody {
             .as_ref()
             .and_then(|record| record.bill.as_ref()?.reader.clone())
         {
-            self.meter(reader);
+            self.transform(reader);
         }
         let Some(coding) = coding else { return self };
         if let Source::Whole(bytes) = self.source {

@@ -150,6 +150,10 @@ impl ProxyError {
             "status": self.status.as_u16(),
             "detail": self.detail,
         });
+        if self.status == StatusCode::TOO_MANY_REQUESTS {
+            // OpenAI's SDK shows only this member.
+            problem["error"] = serde_json::json!({"message": self.detail});
+        }
         if let Some(policy) = &self.violated_policy {
             problem["type"] = QUOTA_EXCEEDED.into();
             problem["violated-policies"] = [policy.as_str()].as_slice().into();

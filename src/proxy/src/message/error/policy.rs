@@ -4,13 +4,20 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
-use http::{HeaderValue, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 
 use super::{ProxyError, retry_after};
 use crate::model::Name;
 use crate::policy::{CROSS_ORIGIN, Reason};
 use crate::table::quota::Denial;
 
+/// The longest `Retry-After` for which a client should sleep instead of failing.
+const SLEEP_SECONDS_MAX: u64 = 60;
+/// The header with which the SDKs of OpenAI and Anthropic fail immediately.
+const NO_RETRY: (HeaderName, HeaderValue) = (
+    HeaderName::from_static("x-should-retry"),
+    HeaderValue::from_static("false"),
+);
 const DENIED: &str = "the authorization service denied the request";
 
 impl ProxyError {
@@ -68,7 +75,10 @@ impl ProxyError {
             Reason::TooMany { wait, .. } => {
                 let seconds = wait.as_nanos().div_ceil(1_000_000_000).max(1) as u64;
                 ProxyError {
-                    help: vec![(RETRY_AFTER, HeaderValue::from(seconds))],
+                    help: [(RETRY_AFTER, seconds.into())]
+                        .into_iter()
+                        .chain((seconds > SLEEP_SECONDS_MAX).then_some(NO_RETRY))
+                        .collect(),
                     violated_policy: Some(policy.clone()),
                     ..denied(StatusCode::TOO_MANY_REQUESTS, "too many requests")
                 }

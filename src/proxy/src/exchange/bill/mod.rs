@@ -1,25 +1,27 @@
 //! Admits a request to its quotas, and finds its cost.
 
+mod bodies;
+
 use std::cell::RefCell;
-use std::io::Write as _;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use flate2::write::GzDecoder;
-use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, RANGE};
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, RANGE, UPGRADE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, request};
 use raftgate_base::clock;
 
-use super::Exchange;
+use self::bodies::TokenReader;
 use super::policies::identity::CallerHeaders;
+use super::{Exchange, Incoming};
 use crate::message::error::ProxyError;
-use crate::message::tokens::TokenScanner;
+use crate::message::tokens::{Prompt, TokenScanner, is_free};
 use crate::model::Name;
+use crate::model::overrides::overrides_method;
 use crate::model::spec::{Cost, QuotaSettings};
 use crate::model::usage::Amount;
 use crate::table::quota::{Denial, Ticket};
 use crate::table::{AttachedPolicy, Matched};
-use crate::upstream::{BodyProgress, RequestBody};
+use crate::upstream::RequestBody;
 use crate::worker::Worker;
 
 /// The highest cost of one request. Thousands of them still fit into a number of JavaScript.
@@ -29,9 +31,11 @@ const COST_MAX: u64 = 1_000_000_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Bill {
     items: Vec<Item>,
-    upload: Option<Rc<BodyProgress>>,
+    prompt: Option<Rc<RefCell<Prompt>>>,
+    /// Whether the backend gets a call that generates no tokens.
+    is_free: bool,
     /// The reader of a successful response, if its tokens count.
-    pub(super) reader: Option<SharedReader>,
+    pub(super) reader: Option<Rc<RefCell<TokenReader>>>,
     /// Whether a backend, a file or the cache has responded.
     pub(super) is_served: bool,
 }
@@ -45,26 +49,6 @@ struct Item {
     stated: Option<u64>,
 }
 
-pub(super) type SharedReader = Rc<RefCell<TokenReader>>;
-
-#[derive(Debug)]
-pub(super) enum TokenReader {
-    Plain(TokenScanner),
-    Gzip(Box<GzDecoder<TokenScanner>>),
-}
-
-impl TokenReader {
-    pub(super) fn read(&mut self, data: &[u8]) {
-        match self {
-            TokenReader::Plain(scanner) => scanner.scan(data),
-            // An error leads to an estimate.
-            TokenReader::Gzip(decoder) => {
-                _ = decoder.write_all(data).and_then(|()| decoder.flush())
-            }
-        }
-    }
-}
-
 impl Exchange<'_> {
     /// Applies the quotas of `chain`, after all other guards.
     pub(super) fn open_bill(
@@ -76,6 +60,11 @@ impl Exchange<'_> {
     ) -> Result<(), ProxyError> {
         let table = &*matched.snapshot;
         let meters = self.connection.worker().live.meters();
+        // A failed service does not pay.
+        if let Some(bill) = &mut self.record.bill {
+            bill.items
+                .retain(|item| chain.iter().any(|attached| attached.name == item.policy));
+        }
         let exempts = |attached: &AttachedPolicy| {
             attached
                 .spec()
@@ -122,7 +111,7 @@ impl Exchange<'_> {
 }
 
 impl Bill {
-    fn counts_tokens(&self) -> bool {
+    pub(super) fn counts_tokens(&self) -> bool {
         self.items
             .iter()
             .any(|item| item.settings.cost == Cost::Tokens)
@@ -135,10 +124,27 @@ impl Bill {
         })
     }
 
+    /// Reads the request's body as it passes. The backend gets this `path`.
+    pub(super) fn read_prompt(&mut self, request: &mut Incoming, path: &str) {
+        let headers = &request.head.headers;
+        let is_json = headers
+            .get(CONTENT_TYPE)
+            .is_none_or(|media| !media.as_bytes().starts_with(b"multipart/"))
+            && !headers.contains_key(CONTENT_ENCODING);
+        let asks = is_json
+            && path.trim_end_matches('/').ends_with("/completions")
+            && self.items.iter().any(|item| item.settings.includes_usage);
+        self.prompt = Some(bodies::read_prompt(request, asks));
+    }
+
     /// Keeps the client from requesting a response whose usage cannot be read.
     pub(super) fn note_request(&mut self, request: &mut Request<RequestBody>) {
         if self.counts_tokens() {
-            self.upload = request.body().progress();
+            self.is_free = is_free(request.method(), request.uri().path())
+                && !request
+                    .headers()
+                    .keys()
+                    .any(|name| name == UPGRADE || overrides_method(name));
             request
                 .headers_mut()
                 .insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
@@ -150,18 +156,12 @@ impl Bill {
     pub(super) fn note_response<B>(&mut self, response: &Response<B>) {
         self.items.iter_mut().for_each(|item| item.stated = None);
         self.note_headers(response.headers());
-        self.reader = (self.counts_tokens() && response.status().as_u16() < 300).then(|| {
-            let is_gzip = response
-                .headers()
-                .get(CONTENT_ENCODING)
-                .is_some_and(|coding| coding == "gzip");
-            let scanner = TokenScanner::default();
-            Rc::new(RefCell::new(if is_gzip {
-                TokenReader::Gzip(Box::new(GzDecoder::new(scanner)))
-            } else {
-                TokenReader::Plain(scanner)
-            }))
-        });
+        let has_asked = self
+            .prompt
+            .as_ref()
+            .is_some_and(|prompt| prompt.borrow().has_asked);
+        self.reader = (self.counts_tokens() && !self.is_free && response.status().as_u16() < 300)
+            .then(|| Rc::new(RefCell::new(TokenReader::of(response.headers(), has_asked))));
     }
 
     pub(super) fn note_headers(&mut self, headers: &HeaderMap) {
@@ -181,17 +181,13 @@ impl Bill {
 
     /// Charges all quotas for a request that was served or has reached a backend, and returns the highest cost.
     pub(super) fn settle(self, worker: &Worker) -> Option<u64> {
-        let request_bytes = self.upload.map_or(0, |upload| upload.total_bytes());
-        let tokens = || match self
-            .reader
-            .as_ref()
-            .map(|reader| reader.borrow())
-            .as_deref()
-        {
-            Some(TokenReader::Plain(scanner)) => scanner.amount(request_bytes),
-            Some(TokenReader::Gzip(decoder)) => decoder.get_ref().amount(request_bytes),
-            None if self.is_served => Amount(0, 0),
-            None => TokenScanner::default().amount(request_bytes),
+        let tokens = || {
+            let prompt = self.prompt.clone().unwrap_or_default();
+            match &self.reader {
+                Some(reader) => reader.borrow().scanner().amount(&prompt.borrow()),
+                None if self.is_served || self.is_free => Amount(0, 0),
+                None => TokenScanner::default().amount(&prompt.borrow()),
+            }
         };
         let costs = self.items.into_iter().map(|item| {
             let Amount(used, estimated) = match item.settings.cost {

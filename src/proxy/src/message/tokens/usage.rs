@@ -1,0 +1,135 @@
+//! Reads the usage in a model's response, which is JSON or a stream of events with JSON.
+
+use std::io;
+
+use super::formats::{Count, count_at, is_end, is_generated_text};
+use super::paths::{Event, Reader, count};
+use super::{BYTES_PER_TOKEN, Prompt};
+use crate::model::usage::Amount;
+
+/// The decompressed size after which the rest is estimated.
+const DECODED_BYTES_MAX: u64 = 64 << 20;
+/// The sizes of the parts before the headers of an event from AWS, and after its payload.
+const PRELUDE_BYTES: usize = 12;
+const CHECKSUM_BYTES: usize = 4;
+
+/// The state of one response.
+#[derive(Debug, Default)]
+pub(crate) struct TokenScanner {
+    reader: Reader,
+    usage: Usage,
+    bytes: u64,
+    /// The prelude of the current event from AWS, and the position in that event.
+    frame: Option<([u8; PRELUDE_BYTES], usize)>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The highest value of each [`Count`], because events repeat running totals.
+    counts: [u64; 6],
+    /// The sum of the current event's iterations.
+    iterations: u64,
+    text_bytes: u64,
+    has_json: bool,
+    is_ending: bool,
+    is_complete: bool,
+}
+
+impl Usage {
+    fn note(&mut self, path: &[u8], event: Event<'_>) {
+        self.has_json |= !path.is_empty();
+        match event {
+            Event::Literal(value) if let Some((meaning, is_final)) = count_at(path) => {
+                let mut number = count(value);
+                self.is_ending |= is_final && number > 0;
+                if matches!(meaning, Count::Iteration) {
+                    number = number.saturating_add(self.iterations);
+                    self.iterations = number;
+                }
+                self.counts[meaning as usize] = number.max(self.counts[meaning as usize]);
+            }
+            Event::Text(bytes) if is_generated_text(path) => self.text_bytes += bytes as u64,
+            Event::String(_) => self.is_ending |= is_end(path),
+            Event::Close { .. } if path.is_empty() => {
+                self.iterations = 0;
+                self.is_complete = self.is_ending && self.counts != [0; 6];
+            }
+            _ => {}
+        }
+    }
+}
+
+impl TokenScanner {
+    /// Creates the scanner for a response with this `Content-Type`.
+    pub(crate) fn of(media_type: &[u8]) -> TokenScanner {
+        TokenScanner {
+            frame: media_type
+                .starts_with(b"application/vnd.amazon.eventstream")
+                .then(Default::default),
+            ..TokenScanner::default()
+        }
+    }
+
+    pub(crate) fn scan(&mut self, data: &[u8]) {
+        self.bytes += data.len() as u64;
+        let mut payload = Vec::new();
+        if let Some((prelude, position)) = &mut self.frame {
+            for &byte in data {
+                if let Some(own) = prelude.get_mut(*position) {
+                    *own = byte;
+                }
+                let [total, headers] =
+                    [0, 1].map(|index| u32::from_be_bytes(prelude.as_chunks().0[index]) as usize);
+                payload.extend(
+                    (*position >= PRELUDE_BYTES + headers && *position + CHECKSUM_BYTES < total)
+                        .then_some(byte),
+                );
+                *position = (*position + 1) % total.max(PRELUDE_BYTES);
+            }
+        }
+        let json = if self.frame.is_some() { &payload } else { data };
+        self.reader
+            .read(json, &mut |path, event| self.usage.note(path, event));
+    }
+
+    /// Returns the stated tokens. Without a complete usage, it adds an estimate of the rest.
+    pub(crate) fn amount(&self, prompt: &Prompt) -> Amount {
+        let usage = &self.usage;
+        let [total, iterations, output, inputs @ ..] = usage.counts;
+        let input = inputs.into_iter().fold(0, u64::saturating_add);
+        let stated = if total > 0 {
+            total
+        } else {
+            iterations.max(input.saturating_add(output))
+        };
+        if usage.is_complete {
+            return Amount(stated, 0);
+        }
+        let of_input = if input == 0 { prompt.input_tokens() } else { 0 };
+        let bytes = if usage.has_json {
+            usage.text_bytes
+        } else {
+            self.bytes
+        };
+        let of_output = bytes
+            .div_ceil(BYTES_PER_TOKEN)
+            .max(prompt.later_tokens())
+            .saturating_sub(output);
+        let estimate = (of_input + of_output).max(1);
+        Amount(stated.saturating_add(estimate), estimate)
+    }
+}
+
+impl io::Write for TokenScanner {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        if self.bytes > DECODED_BYTES_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.scan(data);
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
