@@ -48,10 +48,14 @@ export const startModel = (state) =>
     response.end();
   });
 
+export const clients = (base, apiKey) => ({
+  openai: new (require('openai').OpenAI)({ baseURL: `${base}/v1`, apiKey }),
+  anthropic: new (require('@anthropic-ai/sdk').Anthropic)({ baseURL: base, apiKey, authToken: null }),
+});
+
 // Returns a plain and a streamed call for each format. A call returns the text and the tokens that the SDK reports.
 export function modelCalls(base, apiKey, content) {
-  const openai = new (require('openai').OpenAI)({ baseURL: `${base}/v1`, apiKey, maxRetries: 0 });
-  const anthropic = new (require('@anthropic-ai/sdk').Anthropic)({ baseURL: base, apiKey, authToken: null, maxRetries: 0 });
+  const { openai, anthropic } = clients(base, apiKey);
   const body = { model: 'mock', max_tokens: 100, messages: [{ role: 'user', content }] };
   const ofChat = ({ choices, usage }) => [choices[0].message.content, usage.total_tokens];
   const ofResponse = ({ output, usage }) => [output[0].content[0].text, usage.total_tokens];

@@ -54,6 +54,7 @@ mod output;
 mod overview;
 mod policies;
 mod probes;
+mod providers;
 mod quotas;
 mod rate_limits;
 mod recovery;

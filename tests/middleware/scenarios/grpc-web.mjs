@@ -7,7 +7,7 @@ import { proxy, serve, startCluster } from '../../console/cluster.mjs';
 import { apply, require, resourcesIn } from '../helpers.mjs';
 
 const grpc = require('@grpc/grpc-js');
-const server = new grpc.Server();
+const server = new grpc.Server({ 'grpc.default_compression_algorithm': grpc.compressionAlgorithms.gzip });
 let watcher;
 server.register('/shop.Cart/Add', ({ request }, done) => done(request === 'bad' ? { code: 9, details: 'é 100%' } : null, request), Buffer.from, String, 'unary');
 server.register('/shop.Cart/Watch', (call) => (watcher = call).write('first'), Buffer.from, String, 'serverStream');

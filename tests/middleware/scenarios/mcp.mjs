@@ -64,7 +64,7 @@ const authProvider = {
     await page.type('[name=password]', 'any\n');
   },
 };
-const open = () => [new (sdk('client/index').Client)({ name: 'test', version: '1' }), new (sdk('client/streamableHttp').StreamableHTTPClientTransport)(url, { authProvider })];
+const open = () => [new (sdk('client/index').Client)({ name: 'test', version: '1' }), new (sdk('client/streamableHttp').StreamableHTTPClientTransport)(new URL(`${url}/`), { authProvider })];
 const [stranger, login] = open();
 await assert.rejects(stranger.connect(login), /Unauthorized/);
 await until('the user has logged in', () => saved.code, 20);

@@ -1,9 +1,11 @@
 // The SDKs of OpenAI and Anthropic fail over with a large prompt, and pay their tokens, by docs/guides/failover.md and docs/guides/quotas.md.
 import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { promisify } from 'node:util';
 
-import { proxy, startCluster, until } from '../../console/cluster.mjs';
+import { inProject, proxy, startCluster, until } from '../../console/cluster.mjs';
 import { addEphemeral, apply, resourcesIn, succeeds } from '../helpers.mjs';
-import { modelCalls, startModel, TEXT } from '../models.mjs';
+import { clients, modelCalls, startModel, TEXT } from '../models.mjs';
 
 const KEY = 'Zr8sLq2vXw9pKd4nTy7bQm3c';
 const [primary, spare] = [{}, {}];
@@ -33,14 +35,32 @@ for (const node of [1, 2, 3, 4]) {
   for (const call of modelCalls(proxy(node), KEY, 'hello')) reported += (await call())[1];
   await until(`${reported} tokens are counted`, () => usage()?.used === reported, 20);
 }
+
+// A default stream gets no event without choices, and pays exactly, even with a photo.
+const photo = { type: 'image_url', image_url: { url: `data:image/png;base64,${'A'.repeat(4_000_000)}` } };
+primary.isFull = false;
+const stream = await clients(proxy(1), KEY).openai.chat.completions.create({ model: 'mock', stream: true, messages: [{ role: 'user', content: [photo] }] });
+for await (const chunk of stream) assert.equal(chunk.choices[0].delta.content, TEXT);
+primary.isFull = true;
+const options = { env: { ...process.env, PYTHONPATH: `${process.env.TOOLS}/models` }, timeout: 60_000 };
+const inPython = async () => (await promisify(execFile)('python3', [inProject('tests/middleware/models.py'), proxy(1), KEY], options)).stdout.trim().split('\n');
+assert.deepEqual(await inPython(), Array(4).fill(TEXT));
+await Promise.all(Array.from({ length: 30 }, modelCalls(proxy(1), KEY, 'word '.repeat(160_000))[0]));
+await until('those are counted', () => usage().used === reported + 33 * 18 + 2 * 34, 20);
 assert.equal(usage().estimated, 0);
 
-// Streams that do not end fill `maxInFlight`, and pay when their client leaves.
+// Streams that do not end reserve the whole quota, and pay when their client leaves.
 spare.stalls = true;
 const leaving = new AbortController();
 const open = () => fetch(`${proxy(1)}/v1/chat/completions`, { method: 'POST', headers: { 'x-api-key': KEY }, body: '{"stream":true}', signal: leaving.signal });
-const responses = await Promise.all(Array.from({ length: 17 }, open));
+const responses = await Promise.all(Array.from({ length: 63 }, open));
 assert.equal(responses.filter(({ status }) => status === 429).length, 1);
 leaving.abort();
-await until('the streams have paid', () => usage().estimated === 16 * Math.ceil((15 + TEXT.length) / 4), 20);
+await until('the streams have paid', () => usage().estimated === 62 * (4 + Math.ceil(TEXT.length / 4)), 20);
+
+// All four SDKs fail with the reason, instead of sleeping until the next period.
+Object.assign(tokens.spec.quota, { limit: 1, per: 'Month' });
+apply([tokens]);
+const errors = await Promise.all(modelCalls(proxy(1), KEY, 'hello').map((call) => call().catch(String)));
+for (const error of [...errors, ...(await inPython())]) assert.match(error, /the quota is used up/);
 process.exit(0);
