@@ -28,6 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 
 use super::frame_rewriter::FrameRewriter;
+use super::permit::{Buffer, Permit};
 use crate::time;
 
 /// The maximum number of buffered bytes.
@@ -35,6 +36,8 @@ const BYTES_MAX: usize = 64 * 1024;
 /// The minimum size of a write that bypasses the buffer. Frames of the usual 16 KiB are collected, because
 /// each would need a system call, and with its header two TLS records.
 const DIRECT_BYTES_MIN: usize = 32 * 1024;
+/// The minimum size of a write that is collected only with a [`Permit`].
+const LARGE_BYTES_MIN: usize = 8 * 1024;
 /// The time limit for reading in one turn. A single 8 KiB read can exceed this limit if it contains
 /// 900 small frames, whereas 8 KiB of body data takes only a hundredth of the limit.
 const TURN: Duration = Duration::from_micros(250);
@@ -64,6 +67,7 @@ struct Inner<I> {
     is_unflushed: bool,
     /// Whether the socket has refused a part of `waiting`.
     is_blocked: bool,
+    permit: Permit,
 }
 
 impl<I> Clone for Http2Io<I> {
@@ -94,6 +98,7 @@ impl<I: AsyncWrite + Unpin> Http2Io<I> {
             waiting,
             is_unflushed,
             is_blocked: false,
+            permit: Permit::default(),
         })))
     }
 
@@ -153,6 +158,7 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
             self.waiting.advance(sent);
         }
         self.is_blocked = false;
+        self.permit = Permit::default();
         // The capacity alone omits the part that was sent.
         if self.waiting.try_reclaim(KEPT_BYTES_MAX + 1) {
             self.waiting = BytesMut::new();
@@ -182,13 +188,17 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
 
     /// Makes room for a write of `bytes` bytes. Returns true if it should bypass the buffer.
     fn poll_room(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<io::Result<bool>> {
-        let is_direct = bytes >= DIRECT_BYTES_MIN;
         // Refilling a buffer that is partly sent would double its capacity.
         let would_grow = self.is_blocked && bytes > KEPT_BYTES_MAX;
-        if is_direct || would_grow || self.waiting.len() >= BYTES_MAX {
+        if self.is_direct(bytes) || would_grow || self.waiting.len() >= BYTES_MAX {
             ready!(self.poll_send(cx))?;
         }
-        Poll::Ready(Ok(is_direct))
+        Poll::Ready(Ok(self.is_direct(bytes)))
+    }
+
+    fn is_direct(&mut self, bytes: usize) -> bool {
+        bytes >= DIRECT_BYTES_MIN
+            || (bytes >= LARGE_BYTES_MIN && !self.permit.acquire(Buffer::Write))
     }
 
     /// Buffers as much as fits, and returns that number of bytes.

@@ -18,6 +18,7 @@ mod frame_rewriter;
 pub mod frames;
 mod http2_io;
 mod interim;
+mod permit;
 mod rate_threshold;
 mod received;
 mod sending;

@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
@@ -10,16 +9,10 @@ use h2::{Reason, SendStream};
 use http_body::Body;
 
 use super::fields::keep_out_of_tables;
+use super::permit::{Buffer, Permit};
 
 /// The size from which a piece of a body is sent before the next one is read.
 const LARGE_BYTES: usize = 8 * 1024;
-/// The number of a worker's streams that may have a large buffer, which a stalled peer ties up.
-const LARGE_STREAMS_MAX: usize = 16;
-
-thread_local! {
-    /// A count of those streams.
-    static LARGE_STREAMS: Arc<()> = Arc::new(());
-}
 
 /// A future that sends a body as fast as the peer accepts it. It holds at most one unsent chunk,
 /// which applies backpressure to the body's source.
@@ -29,8 +22,7 @@ pub struct Sending<B: Body> {
     body: B,
     /// The unsent chunk, and whether it is the last one.
     waiting: Option<(Bytes, bool)>,
-    /// The permission to have a large buffer.
-    permit: Option<Arc<()>>,
+    permit: Permit,
     /// The function that maps a body error to the stream's reset code.
     reason_of: fn(&B::Error) -> Reason,
 }
@@ -46,7 +38,7 @@ impl<B: Body> Sending<B> {
             stream,
             body,
             waiting: None,
-            permit: None,
+            permit: Permit::default(),
             reason_of,
         }
     }
@@ -93,12 +85,7 @@ impl<B: Body<Data = Bytes> + Unpin> Sending<B> {
                 if is_last {
                     return Poll::Ready(Ok(()));
                 }
-                if is_large && self.permit.is_none() {
-                    self.permit = LARGE_STREAMS.with(|count| {
-                        (Arc::strong_count(count) <= LARGE_STREAMS_MAX).then(|| Arc::clone(count))
-                    });
-                }
-                if is_large && self.permit.is_some() {
+                if is_large && self.permit.acquire(Buffer::Read) {
                     // Once the connection has written this piece, the body can reuse its buffer for a larger read.
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
