@@ -251,7 +251,7 @@ impl Shop {
                 number % 100 + 1
             ),
             1 => "route set search --host shop.test --path /api/search --to next".to_owned(),
-            2 => format!("route set new{number} --host new{number}.example --to site"),
+            2 => format!("route set new{number} --host new{number}.example --path /new --to site"),
             _ => {
                 let rules = format!(
                     "{{apiKey: {{}}}}, addresses: {{deny: [192.0.2.{}]}}",

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::language::literal_start;
+use super::request::Site;
 use crate::index::key::ANY_HOST;
 use crate::index::rule::CompiledRoute;
 use crate::model::hostname::intersect;
@@ -261,7 +262,7 @@ impl<'t> Changes<'t> {
     }
 
     /// Returns the areas of the new table that may give a backend's pages a new URL.
-    pub(super) fn new_urls(&self) -> Vec<Area<'t>> {
+    pub(super) fn new_urls(&self, site: &Site<'_>) -> Vec<Area<'t>> {
         let [old, new] = self.tables;
         let mut areas = Vec::new();
         for key in &self.routes {
@@ -285,20 +286,30 @@ impl<'t> Changes<'t> {
                 .filter(has_moved)
                 .flat_map(|name| new.fronts_of(name).into_iter().chain([*name])),
         );
-        if !moved.is_empty() || !self.listeners.is_empty() {
-            areas.extend(areas_of(
-                new.routes.values().chain(new.streams.all.values()),
-                |rule| {
-                    self.listeners
+        let open = site
+            .entrances
+            .values()
+            .flatten()
+            .map(|listener| &listener.open);
+        let changed =
+            Vec::from_iter(open.filter(|listener| self.listeners.contains(listener.name())));
+        if !moved.is_empty() || !changed.is_empty() {
+            areas.extend(
+                areas_of(new.routes.values().chain(new.streams.all.values()), |_| {
+                    true
+                })
+                .filter(|area| {
+                    changed.iter().any(|listener| {
+                        listener.role.stream.is_some() == area.is_stream
+                            && listener.serves(area.rule.listeners())
+                    }) || area
+                        .rule
+                        .rule
+                        .backend_refs
                         .iter()
-                        .any(|listener| rule.is_bound_to(listener))
-                        || rule
-                            .rule
-                            .backend_refs
-                            .iter()
-                            .any(|backend| moved.contains(&backend.name))
-                },
-            ));
+                        .any(|backend| moved.contains(&backend.name))
+                }),
+            );
         }
         areas
     }

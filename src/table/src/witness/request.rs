@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use http::{HeaderMap, Method};
+use itertools::Itertools as _;
 
 use crate::decision::{Decision, Facts};
 use crate::model::hostname::taking;
@@ -107,6 +108,36 @@ impl<'t> Site<'t> {
             entrances.entry(entrance).or_default().push(listener);
         }
         Site { table, entrances }
+    }
+
+    /// Returns the site with one of each set of entrances that treat all requests alike. Those of `other` are preferred.
+    pub(super) fn distinct(&self, other: &Site<'_>) -> Site<'t> {
+        let table = self.table;
+        let traits = |FileListener {
+                          open, redirects, ..
+                      }: &FileListener| {
+            let name = open.name();
+            let is_unique = open.role.stream.is_some() || table.has_own_rules(name);
+            (
+                is_unique.then(|| name.to_owned()),
+                open.hostname.clone(),
+                open.role.is_named,
+                *redirects,
+            )
+        };
+        let all = self
+            .entrances
+            .iter()
+            .sorted_by_key(|(entrance, listeners)| {
+                other.entrances.get(entrance) != Some(listeners)
+            });
+        let distinct = all.unique_by(|(_, listeners)| listeners.iter().map(traits).collect_vec());
+        Site {
+            table,
+            entrances: distinct
+                .map(|(entrance, listeners)| (entrance.clone(), listeners.clone()))
+                .collect(),
+        }
     }
 
     /// Returns the listener and the rule that get a witness.

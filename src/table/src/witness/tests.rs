@@ -293,3 +293,17 @@ fn the_loss_of_a_page_ends_with_its_new_url() {
         );
     }
 }
+
+#[test]
+fn a_new_listener_is_a_loss_only_if_it_lacks_a_guard() {
+    for (covered, expected) in [("*", ""), ("one", "Loss :82/any")] {
+        let guard = json!({"listeners": [covered], "authentication": {"apiKey": {}}});
+        let old = changed(
+            &with_routes(&basics(), "/"),
+            &json!({"Listener/one": {"port": 81}, "Policy/outer": guard, "Policy/staff": {}}),
+        )
+        .0;
+        let new = changed(&old, &json!({"Listener/two": {"port": 82}})).0;
+        assert_eq!(summary(&examine(&table(&old), &table(&new), &[])), expected);
+    }
+}

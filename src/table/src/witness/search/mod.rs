@@ -92,7 +92,10 @@ pub(super) fn examine_with(
         found: BTreeMap::new(),
         openings: None,
     };
-    let is_complete = search.run().and_then(|()| search.follow_pages()).is_some();
+    let are_urls_complete = search.run().is_some();
+    let distinct = [old.distinct(&new), new.distinct(&old)];
+    [search.old, search.new] = distinct.each_ref();
+    let is_complete = are_urls_complete && search.follow_pages().is_some();
     Findings {
         unserved: changes
             .policies

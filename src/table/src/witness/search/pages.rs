@@ -3,7 +3,7 @@
 //! A page is what a backend gets: its endpoints or its directory, and the path. A rewrite is reversed by
 //! trying each end of that path, and a real decision then shows where the URL leads.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
 use http::Method;
@@ -201,7 +201,7 @@ impl<'a> Search<'a> {
         let is_uniform = !self.old.table.policies.guard_listeners()
             && !new.has_places()
             && self.changes.policies.is_empty();
-        let doors = self.changes.new_urls();
+        let doors = self.changes.new_urls(self.new);
         let mut backends = self.former_ways(&doors)?;
         for door in &doors {
             for service in services_of(new, door.rule) {
@@ -212,6 +212,7 @@ impl<'a> Search<'a> {
                 // The policies that the door keeps everywhere, and those whose loss has its example.
                 let mut settled = named_policies(new, door.rule, service);
                 settled.retain(|_| is_uniform);
+                let mut tried = HashSet::new();
                 for own in pages_of(new, door, name) {
                     for (guarded, method, policies) in backend
                         .guarded
@@ -225,8 +226,14 @@ impl<'a> Search<'a> {
                         {
                             continue;
                         }
-                        for page in self.solver.paths(&[&own, &guarded], &[]).iter().take(2) {
-                            for witness in self.urls(new, door, page, method.as_ref()) {
+                        for page in self
+                            .solver
+                            .paths(&[&own, &guarded], &[])
+                            .into_iter()
+                            .take(2)
+                            .filter(|page| tried.insert((page.clone(), method.clone())))
+                        {
+                            for witness in self.urls(new, door, &page, method.as_ref()) {
                                 self.judge_url(&witness, name, backend, &mut settled)?;
                             }
                         }
@@ -357,6 +364,7 @@ impl<'a> Search<'a> {
             .into_iter()
             .filter(|path| !path.is_empty() && accepts(area.path(), path))
             .unique();
+        self.solver.spend(self.new.entrances.len());
         let destinations = self.destinations(&[*area]);
         iproduct!(paths, &destinations)
             .map(|(path, (entrance, host))| Witness {
