@@ -20,6 +20,7 @@ async fn estimates_and_a_renaming_are_reported() {
         )
         .await;
     for name in ["old", "new"] {
+        cluster.write(&format!("{name}.yaml"), &format!("{{kind: Route, name: m, spec: {{hostnames: [m.test], policies: [{name}], rules: [{{backendRefs: [api]}}]}}}}"));
         cluster
             .put(
                 0,
@@ -28,8 +29,7 @@ async fn estimates_and_a_renaming_are_reported() {
             )
             .await;
     }
-    shop.succeed("route set m --host m.test --to api --policy old")
-        .await;
+    shop.succeed("apply -f old.yaml").await;
     let request = cluster
         .client
         .post(cluster.nodes[0].proxy("/"))
@@ -45,7 +45,7 @@ async fn estimates_and_a_renaming_are_reported() {
     expect(
         &shop,
         &[
-            ("route set m --policy new", 0, "[usage-left"),
+            ("apply -f new.yaml", 0, "[usage-left"),
             ("delete consumer acme", 0, "[usage-left"),
         ],
     )

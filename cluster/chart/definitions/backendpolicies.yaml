@@ -76,6 +76,9 @@ spec:
                   allowRegistrations:
                     description: 'Whether endpoints may register themselves, and so get the secrets. Default: `false`.'
                     type: boolean
+                  forHealthCheck:
+                    description: Whether the active health check sends the headers too.
+                    type: boolean
                   headers:
                     additionalProperties:
                       properties:
@@ -114,6 +117,21 @@ spec:
                     maxItems: 200
                     nullable: true
                     type: array
+                  replacePrefix:
+                    description: Another base path. Paths without the prefix stay as they are.
+                    nullable: true
+                    properties:
+                      from:
+                        description: The prefix that this service gets, such as `/v1`.
+                        type: string
+                      to:
+                        description: The prefix that the fallback gets instead.
+                        type: string
+                    required:
+                    - from
+                    - to
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   service:
                     description: The service that gets the request. Write a Service and its port, as in `auth:80` or `NAMESPACE/auth:80`.
                     type: string
@@ -409,12 +427,13 @@ spec:
       {
         "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader fallback retryBuffer credentials grpcWeb loadBalancing connectTimeout healthCheck limits breaker",
         "spec.breaker": "errorPercent window minRequests openFor probes",
-        "spec.credentials": "headers allowRegistrations",
+        "spec.credentials": "headers allowRegistrations forHealthCheck",
         "spec.credentials.headers": "*",
         "spec.credentials.headers.*": "secretKeyRef",
         "spec.credentials.headers.*.secretKeyRef": "name key",
-        "spec.fallback": "service codes",
+        "spec.fallback": "service codes replacePrefix",
         "spec.fallback.codes": "",
+        "spec.fallback.replacePrefix": "from to",
         "spec.healthCheck": "active passive panicPercent",
         "spec.healthCheck.active": "type path host expectedStatuses service headers port interval timeout healthyAfter unhealthyAfter",
         "spec.healthCheck.active.expectedStatuses": "",

@@ -772,9 +772,12 @@ spec:
                         description: The response header or trailer with the cost.
                         type: string
                       tokens:
-                        description: The tokens in the formats of OpenAI and Anthropic. Write `{}`.
+                        description: The tokens that a model's response states. Write at least `{}`.
                         nullable: true
-                        properties: {}
+                        properties:
+                          includeUsage:
+                            description: Whether OpenAI's streams are asked to state their usage.
+                            type: boolean
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                     type: object
@@ -795,7 +798,7 @@ spec:
                     minimum: 0
                     type: integer
                   maxInFlight:
-                    description: The requests that a caller may have in flight at one node. With `cost` and a limit, it defaults to 16.
+                    description: The requests that a caller may have in flight at one node. With `cost`, the default depends on the rest of its limit.
                     maximum: 1000000
                     minimum: 1
                     type: integer
@@ -1406,7 +1409,7 @@ spec:
         "spec.offeredTo": "",
         "spec.quota": "limit per timeZone by groups cost maxInFlight",
         "spec.quota.cost": "header tokens",
-        "spec.quota.cost.tokens": "",
+        "spec.quota.cost.tokens": "includeUsage",
         "spec.quota.groups": "*",
         "spec.quota.groups.*": "limit",
         "spec.rateLimit": "requests per burst by groups",

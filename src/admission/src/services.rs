@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn a_check_needs_the_secret_again_if_it_gets_it_or_has_another_path() {
         let spec = |sends: bool, path: &str, interval: &str| {
-            json!({
+            serde_json::json!({
                 "credentials": {"headers": {"a": {"secretDigest": "d"}}, "forHealthCheck": sends},
                 "healthCheck": {"active": {"path": path, "interval": interval}},
             })

@@ -16,6 +16,11 @@ use crate::written::Document;
 pub(crate) const CHECKS: &[Check] = &[credentials, ports, references, abandoned_usage];
 
 fn credentials(change: &Change, found: &mut Findings) -> Option<()> {
+    let removed =
+        change.effect.operations.iter().filter(|operation| {
+            operation.spec().is_none() && operation.key().kind == Kind::Consumer
+        });
+    let removed = BTreeSet::from_iter(removed.map(|operation| &operation.key().name));
     for Document { key, content, .. } in &change.written.documents {
         let Content::Consumer(credentials) = content else {
             continue;
@@ -25,7 +30,7 @@ fn credentials(change: &Change, found: &mut Findings) -> Option<()> {
                 .live
                 .consumers()
                 .find(credential)
-                .filter(|owner| owner.name != key.name)?;
+                .filter(|owner| owner.name != key.name && !removed.contains(&owner.name))?;
             let noun = match credential {
                 Credential::ApiKey(_) => "API key",
                 Credential::Username(_) => "username",

@@ -46,7 +46,7 @@ codes! {
         fix "set `port`, or set `service` to an SRV name such as \"_http._tcp.{host}\"";
     missing_root(service, nodes, root): Warning, "{service}: {nodes} has `files.roots.{root}`, so its requests get 503";
     shared_credential(consumer, other, credential): Warning, "{consumer}: {other:lower} has the same {credential}; the older consumer is used";
-    usage_left(resource, policy): Remark, "{resource}: the usage of this period stays with the old name, so a successor of it starts at zero"
+    usage_left(resource, policy): Remark, "{resource}: the usage of this period stays with the old name, so a new name starts at zero"
         fix "keep the name, or see `raftgate usage --policy {policy:name}`";
     awaits_registry(service, registry): Remark,
         "Service/{service:name} has no endpoints yet, because its registry has not responded: see `raftgate get discovery {registry:name}`";

@@ -351,8 +351,7 @@ pub(crate) fn parse(
         );
     }
     let spec = spec?;
-    if credentials.as_ref().is_some_and(|own| own.is_for_check)
-        && !credentials::has_own_check(&spec)
+    if credentials.as_ref().is_some_and(|own| own.is_for_check) && !credentials::has_own_check(spec)
     {
         report.error(
             "/credentials/forHealthCheck",

@@ -14,11 +14,11 @@ use hyper::body::{Body, Frame, SizeHint};
 
 use crate::exchange::Incoming;
 use crate::exchange::respond::body::Transform;
-use crate::message::tokens::{ADDED_BYTES, Prompt, TokenScanner, is_added_event};
+use crate::message::tokens::{ADDED_BYTES, Prompt, TokenScanner, hide_added_event};
 use crate::upstream::{ClientBody, StreamBody};
 
-/// The length from which an unfinished line cannot be the event with the usage.
-const LINE_BYTES_MAX: usize = 8 * 1024;
+/// The length from which an unfinished event cannot be the one with the usage.
+const EVENT_BYTES_MAX: usize = 8 * 1024;
 
 /// Makes a request's body pass the returned scanner.
 pub(super) fn read_prompt(request: &mut Incoming, asks: bool) -> Rc<RefCell<Prompt>> {
@@ -94,7 +94,7 @@ impl Body for PromptBody {
 pub(in crate::exchange) enum TokenReader {
     Plain(TokenScanner),
     Gzip(Box<GzDecoder<TokenScanner>>),
-    /// A stream whose client has not asked for the usage, with its unfinished line.
+    /// A stream whose client has not asked for the usage, with its unfinished event.
     Hiding(TokenScanner, Vec<u8>),
 }
 
@@ -133,17 +133,12 @@ impl Transform for TokenReader {
             TokenReader::Hiding(scanner, rest) => {
                 scanner.scan(&data);
                 let mut lines = [&rest[..], &data].concat();
-                let end = memchr::memrchr2(b'\n', b'\r', &lines).map_or(0, |index| index + 1);
-                *rest = if is_last || lines.len() - end > LINE_BYTES_MAX {
+                let end = hide_added_event(&mut lines);
+                *rest = if is_last || lines.len() - end > EVENT_BYTES_MAX {
                     Vec::new()
                 } else {
                     lines.split_off(end)
                 };
-                // Empty lines are no event, and keep the declared length.
-                lines
-                    .split_mut(|byte| *byte == b'\n')
-                    .filter(|line| is_added_event(line))
-                    .for_each(|line| line.fill(b'\n'));
                 return Ok(lines.into());
             }
         }

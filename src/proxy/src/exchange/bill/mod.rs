@@ -62,8 +62,13 @@ impl Exchange<'_> {
         let meters = self.connection.worker().live.meters();
         // A failed service does not pay.
         if let Some(bill) = &mut self.record.bill {
-            bill.items
-                .retain(|item| chain.iter().any(|attached| attached.name == item.policy));
+            for item in bill.items.extract_if(.., |item| {
+                chain.iter().all(|attached| attached.name != item.policy)
+            }) {
+                self.response_headers
+                    .limits
+                    .retain(|state| state.policy != item.policy);
+            }
         }
         let exempts = |attached: &AttachedPolicy| {
             attached
@@ -127,14 +132,17 @@ impl Bill {
     /// Reads the request's body as it passes. The backend gets this `path`.
     pub(super) fn read_prompt(&mut self, request: &mut Incoming, path: &str) {
         let headers = &request.head.headers;
-        let is_json = headers
+        let is_form = headers
             .get(CONTENT_TYPE)
-            .is_none_or(|media| !media.as_bytes().starts_with(b"multipart/"))
-            && !headers.contains_key(CONTENT_ENCODING);
-        let asks = is_json
+            .is_some_and(|media| media.as_bytes().starts_with(b"multipart/"));
+        let asks = !is_form
+            && !headers.contains_key(CONTENT_ENCODING)
             && path.trim_end_matches('/').ends_with("/completions")
             && self.items.iter().any(|item| item.settings.includes_usage);
-        self.prompt = Some(bodies::read_prompt(request, asks));
+        let prompt = self.prompt.insert(bodies::read_prompt(request, asks));
+        prompt.borrow_mut().is_upload = is_form
+            && matches!(path.rsplit('/').nth(1), Some("audio" | "images"))
+            && !path.contains([';', '%']);
     }
 
     /// Keeps the client from requesting a response whose usage cannot be read.

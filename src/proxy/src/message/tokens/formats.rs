@@ -10,6 +10,8 @@ pub(super) enum Count {
     /// A part of one step, which the other counts may omit.
     Iteration,
     Output,
+    /// The input including its cached parts.
+    Prompt,
     Input,
     CacheWrite,
     CacheRead,
@@ -28,10 +30,8 @@ pub(super) fn count_at(path: &[u8]) -> Option<(Count, bool)> {
         | b".usage.output_tokens"
         | b".usage.outputTokens"
         | b".eval_count" => Count::Output,
-        b".usage.prompt_tokens"
-        | b".usage.input_tokens"
-        | b".usage.inputTokens"
-        | b".prompt_eval_count" => Count::Input,
+        b".usage.prompt_tokens" => Count::Prompt,
+        b".usage.input_tokens" | b".usage.inputTokens" | b".prompt_eval_count" => Count::Input,
         b".usage.cache_creation_input_tokens" | b".usage.cacheWriteInputTokens" => {
             Count::CacheWrite
         }
@@ -128,6 +128,7 @@ pub(crate) fn is_free(method: &Method, path: &str) -> bool {
                 | [.., "responses" | "batches", _, "cancel"]
                 | [.., "v1", "files"],
             ) => true,
+            (&Method::POST, [.., "chat", "completions", id]) => id.starts_with("chatcmpl"),
             (&Method::POST, [.., "models", call]) => call
                 .split_once(':')
                 .is_some_and(|(_, name)| name == "countTokens"),

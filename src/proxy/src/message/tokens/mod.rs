@@ -17,7 +17,7 @@ mod tests;
 mod usage;
 
 pub(crate) use self::formats::is_free;
-pub(crate) use self::prompt::{ADDED_BYTES, Prompt, is_added_event};
+pub(crate) use self::prompt::{ADDED_BYTES, Prompt, hide_added_event};
 pub(crate) use self::usage::TokenScanner;
 
 /// The usual length of a token in English text.

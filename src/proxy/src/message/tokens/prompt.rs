@@ -28,6 +28,8 @@ pub(crate) struct Prompt {
     is_background: bool,
     output_max: Option<u64>,
     has_client_asked: bool,
+    /// Whether the body is a form with a sound or an image.
+    pub(crate) is_upload: bool,
     /// Whether the gateway has asked for the usage.
     pub(crate) has_asked: bool,
 }
@@ -89,7 +91,11 @@ impl Prompt {
     }
 
     pub(super) fn input_tokens(&self) -> u64 {
-        let [bytes, count] = self.media;
+        let [bytes, count] = if self.is_upload {
+            [self.bytes, 1]
+        } else {
+            self.media
+        };
         (self.bytes - bytes).div_ceil(BYTES_PER_TOKEN) + count * MEDIA_TOKENS
     }
 
@@ -99,13 +105,46 @@ impl Prompt {
     }
 }
 
-/// Returns true if a line of a stream is the event that `include_usage` adds.
-pub(crate) fn is_added_event(line: &[u8]) -> bool {
+/// Returns true if a line of a stream has a usage and nothing else for the client.
+fn has_only_usage(line: &[u8]) -> bool {
     let data = line
         .strip_prefix(b"data:")
         .filter(|data| memchr::memmem::find(data, b"_tokens\"").is_some());
     data.and_then(|data| serde_json::from_slice::<Value>(data).ok())
         .is_some_and(|event| {
-            event["usage"].is_object() && event["choices"][0].is_null() && event["error"].is_null()
+            let is_empty = |choice: &Value| {
+                choice["finish_reason"].is_null()
+                    && choice["delta"]
+                        .as_object()
+                        .is_some_and(|delta| delta.values().all(Value::is_null))
+            };
+            event["usage"].is_object()
+                && event["error"].is_null()
+                && event["choices"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .all(is_empty)
         })
+}
+
+/// Turns the event that `include_usage` adds into a comment, which keeps the declared length. Returns the
+/// length of the complete events.
+pub(crate) fn hide_added_event(stream: &mut [u8]) -> usize {
+    let mut start = 0;
+    let mut end = 0;
+    let mut is_added = false;
+    while let Some(length) = memchr::memchr(b'\n', &stream[end..]) {
+        let line = &stream[end..end + length];
+        end += length + 1;
+        is_added |= has_only_usage(line);
+        if matches!(line, b"" | b"\r") {
+            // An empty line after the comment would repeat the last event's ID.
+            if std::mem::take(&mut is_added) {
+                stream[start..end - 1].fill(b':');
+            }
+            start = end;
+        }
+    }
+    start
 }

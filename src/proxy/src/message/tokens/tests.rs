@@ -81,7 +81,7 @@ fn prompt(body: &str) -> Prompt {
 
 #[test]
 fn each_format_is_exact() {
-    for body in [
+    for body in [ r#"{"usage":{"prompt_tokens":4000,"completion_tokens":100,"cache_read_input_tokens":3000}}"#,
 r#"{"usage":{"prompt_tokens":4000,"completion_tokens":100,"total_tokens":4100,"cache_read_input_tokens":3000}}"#,
 r#"[{"usageMetadata":{"totalTokenCount":9}},{"candidates":[{"finishReason":"STOP"}],"usageMetadata":{"promptTokenCount":9,"totalTokenCount":4100}}]"#,
 r#"{"response":"a","done":false} {"done":true,"prompt_eval_count":4000,"eval_count":100}"#,
@@ -196,6 +196,31 @@ fn only_calls_that_generate_nothing_are_free() {
             is_free(&method.parse().unwrap(), path),
             free.contains(call),
             "{call}"
+        );
+    }
+}
+
+#[test]
+fn the_added_event_is_hidden_with_all_its_lines() {
+    for (choices, is_hidden) in [
+        (json!([]), true),
+        (json!([{"delta": {}}]), true),
+        (json!([{"delta": {"content": "a"}}]), false),
+    ] {
+        let event = format!(
+            "id: 1\r\ndata: {}\r\n\r\n",
+            json!({"choices": choices, "usage": {"total_tokens": 1}})
+        );
+        let mut stream = format!("data: a\n\n{event}data: [").into_bytes();
+        assert_eq!(hide_added_event(&mut stream), 9 + event.len());
+        let shown = if is_hidden {
+            ":".repeat(event.len() - 1) + "\n"
+        } else {
+            event
+        };
+        assert_eq!(
+            String::from_utf8(stream).unwrap(),
+            format!("data: a\n\n{shown}data: [")
         );
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct TokenScanner {
 #[derive(Debug, Default)]
 struct Usage {
     /// The highest value of each [`Count`], because events repeat running totals.
-    counts: [u64; 6],
+    counts: [u64; 7],
     /// The sum of the current event's iterations.
     iterations: u64,
     text_bytes: u64,
@@ -52,7 +52,7 @@ impl Usage {
             Event::String(_) => self.is_ending |= is_end(path),
             Event::Close { .. } if path.is_empty() => {
                 self.iterations = 0;
-                self.is_complete = self.is_ending && self.counts != [0; 6];
+                self.is_complete = self.is_ending && self.counts != [0; 7];
             }
             _ => {}
         }
@@ -95,8 +95,11 @@ impl TokenScanner {
     /// Returns the stated tokens. Without a complete usage, it adds an estimate of the rest.
     pub(crate) fn amount(&self, prompt: &Prompt) -> Amount {
         let usage = &self.usage;
-        let [total, iterations, output, inputs @ ..] = usage.counts;
-        let input = inputs.into_iter().fold(0, u64::saturating_add);
+        let [total, iterations, output, whole_input, inputs @ ..] = usage.counts;
+        let input = inputs
+            .into_iter()
+            .fold(0, u64::saturating_add)
+            .max(whole_input);
         let stated = if total > 0 {
             total
         } else {
