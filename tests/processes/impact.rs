@@ -90,7 +90,14 @@ impl Shop {
                 "everywhere",
                 &everywhere("everywhere", "authentication: {apiKey: {}}"),
             ),
-            ("typo", &SHOP.replace("shop.test", "shop.tset")),
+            (
+                "typo",
+                &SHOP
+                    .split_inclusive("---\n")
+                    .filter(|document| !document.contains("kind: Policy"))
+                    .collect::<String>()
+                    .replace("shop.test", "shop.tset"),
+            ),
             (
                 "wrong",
                 "{kind: Service, name: other, spec: {endpoints: ['127.0.0.1:1']}}",
