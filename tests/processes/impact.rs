@@ -438,11 +438,11 @@ async fn ordinary_work_raises_nothing_and_shapes_can_be_switched_off() {
 #[ignore = "long: .ci/run runs it"]
 async fn a_repeated_mistake_is_reported_and_each_revision_has_its_own_hosts() {
     let mut shop = Shop::start(Cluster::start_single("").await, BRISK).await;
-    shop.succeed("route set blog --host blog.test --to site")
+    shop.succeed("route set blog --host blog.test --path /blog --to site")
         .await;
     let (http, url) = (
         shop.cluster.client.clone(),
-        shop.cluster.nodes[0].proxy("/"),
+        shop.cluster.nodes[0].proxy("/blog"),
     );
     shop.traffic.spawn(async move {
         loop {
