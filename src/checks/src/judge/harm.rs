@@ -154,9 +154,11 @@ fn after_revision(revision: Revision, evidence: &Evidence, state: &State) -> Vec
         .into_group_map_by(|(cohort, _)| cohort.audience());
     let mut harms = Vec::new();
     for (audience, mut cohorts) in audiences {
-        let is_new = !cohorts
-            .iter()
-            .any(|(cohort, counts)| is_comparable(cohort, counts));
+        // A few first visits are no control group for the paths that repeat later.
+        let is_new = !cohorts.iter().any(|(cohort, counts)| {
+            is_comparable(cohort, counts)
+                && (!cohort.is_others() || counts.before.requests() >= 2.0 * SAMPLES_MIN)
+        });
         cohorts.retain(|(cohort, counts)| is_new || is_comparable(cohort, counts));
         let members = Vec::from_iter(cohorts.into_iter().map(|(cohort, counts)| Member {
             cohort,
@@ -333,7 +335,7 @@ impl<'e> Group<'e> {
             Symptom::Broken | Symptom::Status(Class::ServerError)
         );
         let lacks_control = self.is_new || (is_failure && before.all < SAMPLES_MIN);
-        let is_clear = (!self.is_new && by_chance(after, tolerated) < chance)
+        let is_clear = by_chance(after, tolerated) < chance
             || (lacks_control
                 && before.part == 0.0
                 && after.part >= SAMPLES_MIN

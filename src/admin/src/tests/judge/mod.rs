@@ -444,3 +444,12 @@ async fn a_registration_does_not_hide_the_failures_of_the_former_endpoints() {
     world.tick();
     assert_eq!(world.blamed(), [revision]);
 }
+
+#[tokio::test]
+async fn a_single_earlier_visit_does_not_hide_an_outage() {
+    let mut world = World::new(&catalogue()["base"], 1).await;
+    world.run(0.1, "", "", 0.0);
+    let revision = world.change(&edit(1)).await;
+    world.run(2.0, "", FAILS, 1.0);
+    assert_eq!(world.blamed(), [revision]);
+}

@@ -16,11 +16,17 @@ const ROWS_MAX = 500;
 /** @param {string} text */
 const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? h('code', part) : part));
 
+/** @param {Api['Finding']} finding */
+function subject({ resource }) {
+  const [kind, name] = resource?.split('/') ?? [];
+  return kind && name ? resourceLink(kind, name) : '';
+}
+
 /** @param {Api['AllAdvice']} advice */
 function adviceTable({ findings = [] }) {
   if (!findings.length) return empty('list', 'No advice');
   return table('Advice', findings, (item) => `${item.code}/${item.resource}`, [
-    { heading: 'Resource', cell: ({ resource }) => (resource ? resourceLink(resource.split('/')[0], resource.split('/')[1]) : '') },
+    { heading: 'Resource', cell: subject },
     { heading: 'Advice', class: 'prose', cell: (item) => withCode(item.text) },
     { heading: 'Rule', class: 'code muted', cell: (item) => item.code },
   ]);
