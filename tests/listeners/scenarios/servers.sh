@@ -56,7 +56,7 @@ prints 'reached page.test' chromium --headless --no-sandbox --user-data-dir=chro
 
 sed -i '/listener_resources/,$s/^address = .*/address = "[::]"/' node1.toml
 kill -HUP "${node_pids[1]}"
-port=40000
+port=20000
 for backend in 4010 4011; do for version in v1 v2; do
     forward seen 5003 $backend "proxyProtocol: $version, healthCheck: {active: {type: HTTP, path: /, interval: 100ms}, panicPercent: 0}"
     sleep 0.6
