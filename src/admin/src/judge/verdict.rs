@@ -58,7 +58,10 @@ fn is_of_earlier_step(harm: &Harm, revision: Revision, state: &State) -> bool {
     let both = state
         .history_at(revision)
         .zip(state.history_at(harm.revision));
+    // The creation of a host has no control group, and is no step.
+    let (_, [before, _]) = harm.cohort;
     harm.revision < revision
+        && before.all > 0.0
         && both.is_some_and(|(own, other)| {
             u128::from(own.at.0.abs_diff(other.at.0)) < SERIES.as_millis()
                 && own
