@@ -25,36 +25,28 @@ pub(super) fn entries() -> Vec<Entry> {
     vec![
         group
             .needing(Right::Identity)
-            .call(
-                Method::GET,
-                "/v1/whoami",
+            .get("/v1/whoami",
                 accounts::whoami,
                 "whoAmI",
                 "Read the client's own role and scope",
             )
             .returns::<api::Identity>(200, "The client as the node sees it."),
         group
-            .call(
-                Method::GET,
-                "/v1/access",
+            .get("/v1/access",
                 accounts::history,
                 "getAccessHistory",
                 "List the latest changes of accounts",
             )
             .accepts(&[CONSISTENCY])
             .returns::<api::AccessHistory>(200, "The changes."),
-        changes(group.call(
-            Method::POST,
-            "/v1/access",
+        changes(group.post("/v1/access",
             accounts::initialize,
             "initializeAccess",
             "Create the first account, and close open admin APIs permanently",
         ))
         .body::<api::FirstAccount>(),
         group
-            .call(
-                Method::GET,
-                "/v1/accounts",
+            .get("/v1/accounts",
                 accounts::list,
                 "listAccounts",
                 "List accounts by name",
@@ -62,9 +54,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&[LIMIT, CONTINUE, CONSISTENCY])
             .returns::<api::Page<api::Account>>(200, "One page of accounts."),
         group
-            .call(
-                Method::GET,
-                account,
+            .get(account,
                 accounts::get,
                 "getAccount",
                 "Read one account",
@@ -92,9 +82,7 @@ pub(super) fn entries() -> Vec<Entry> {
         ))
         .accepts(&[ACCOUNT]),
         group
-            .call(
-                Method::GET,
-                token,
+            .get(token,
                 accounts::get_token,
                 "getToken",
                 "Read a token's expiry and description",

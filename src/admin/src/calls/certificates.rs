@@ -16,9 +16,7 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     vec![
         group
-            .call(
-                Method::GET,
-                "/v1/certificate-states",
+            .get("/v1/certificate-states",
                 certificates::list,
                 "listCertificateStates",
                 "List the state, expiry and next renewal of all certificates",
@@ -27,9 +25,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::CertificateStates>(200, "The certificates."),
         group
             .needing(Right::Write)
-            .call(
-                Method::POST,
-                "/v1/renewals",
+            .post("/v1/renewals",
                 certificates::renew,
                 "renewCertificate",
                 "Order a certificate now, and end its back-off",
@@ -39,9 +35,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .fails(&[404, 504]),
         group
             .needing(Right::Write)
-            .call(
-                Method::POST,
-                "/v1/acme-accounts",
+            .post("/v1/acme-accounts",
                 certificates::replace_account,
                 "replaceAcmeAccount",
                 "Replace an issuer's account at its CA, and order its failed certificates again",

@@ -42,7 +42,11 @@ impl Group {
         Group { right, ..self }
     }
 
-    /// Starts an entry, with the parameters and problems that follow from its right and path.
+    pub(super) fn get<T: 'static>(self, path: &str, handler: impl Handler<T, Arc<Shared>>, id: &str, summary: &str) -> Entry { self.call(Method::GET, path, handler, id, summary) }
+
+pub(super) fn post<T: 'static>(self, path: &str, handler: impl Handler<T, Arc<Shared>>, id: &str, summary: &str) -> Entry { self.call(Method::POST, path, handler, id, summary) }
+
+/// Starts an entry, with the parameters and problems that follow from its right and path.
     pub(super) fn call<T: 'static>(
         self,
         method: Method,

@@ -20,9 +20,7 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     vec![
         group
-            .call(
-                Method::POST,
-                "/v1/logouts",
+            .post("/v1/logouts",
                 invalidations::log_out,
                 "logOut",
                 "End a user's sessions on all nodes",
@@ -32,9 +30,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Invalidation>(200, "The logout is committed.")
             .fails(&[404, 504]),
         routes
-            .call(
-                Method::POST,
-                "/v1/purges",
+            .post("/v1/purges",
                 invalidations::purge,
                 "purgeCache",
                 "Remove a route's cached responses on all nodes",
@@ -44,9 +40,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Invalidation>(200, "The purge is committed.")
             .fails(&[404, 409, 504]),
         routes
-            .call(
-                Method::POST,
-                "/v1/dismissals",
+            .post("/v1/dismissals",
                 crate::impact::dismissals::post,
                 "dismissRevision",
                 "Stop reporting the intended effect of a revision on requests",
@@ -56,9 +50,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .fails(&[404, 409, 504]),
         routes
             .needing(Right::Read)
-            .call(
-                Method::GET,
-                "/v1/routes/{name}/cache",
+            .get("/v1/routes/{name}/cache",
                 invalidations::cache_use,
                 "getCacheUse",
                 "Count a route's hits and misses on all nodes",

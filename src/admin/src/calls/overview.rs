@@ -93,18 +93,14 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     let mut calls = vec![
         group
-            .call(
-                Method::GET,
-                "/v1/status",
+            .get("/v1/status",
                 status::get,
                 "getStatus",
                 "Read the members and problems of the whole cluster",
             )
             .returns::<api::Status>(200, "The status."),
         group
-            .call(
-                Method::GET,
-                "/v1/traffic",
+            .get("/v1/traffic",
                 traffic::get,
                 "getTraffic",
                 "Read the history of requests on all members",
@@ -114,9 +110,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Traffic>(200, "The traffic.")
             .fails(&[404]),
         group
-            .call(
-                Method::GET,
-                "/v1/errors",
+            .get("/v1/errors",
                 recent::errors,
                 "getRecentErrors",
                 "Read the recent 4xx and 5xx responses of all members",
@@ -127,9 +121,7 @@ pub(super) fn entries() -> Vec<Entry> {
             tag: Kind::Consumer.plural(),
             ..group
         }
-        .call(
-            Method::GET,
-            "/v1/consumers/{name}/use",
+        .get("/v1/consumers/{name}/use",
             recent::consumer_use,
             "getConsumerUse",
             "Count a consumer's requests on all members",
@@ -138,9 +130,7 @@ pub(super) fn entries() -> Vec<Entry> {
         .returns::<api::ConsumerUse>(200, "The counts.")
         .fails(&[404]),
         group
-            .call(
-                Method::GET,
-                "/v1/ports",
+            .get("/v1/ports",
                 crate::handlers::overview::ports::get,
                 "getPorts",
                 "Read the state of the listeners on all members",
@@ -148,9 +138,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Ports>(200, "The failures of each member."),
         group
             .needing(Right::Write)
-            .call(
-                Method::GET,
-                "/v1/tail",
+            .get("/v1/tail",
                 tail::get,
                 "tailRequests",
                 "Stream the requests of all members",
@@ -168,9 +156,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .header(UNBUFFERED),
         group
             .needing(Right::Administer)
-            .call(
-                Method::GET,
-                "/v1/audit",
+            .get("/v1/audit",
                 audit::list,
                 "listAuditLines",
                 "List the latest audit lines of all members",
@@ -178,18 +164,14 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&[LIMIT])
             .returns::<api::AuditLines<AuditRecord>>(200, "The lines."),
         group
-            .call(
-                Method::GET,
-                "/v1/kinds",
+            .get("/v1/kinds",
                 search::kinds,
                 "listKinds",
                 "List the kinds of resources",
             )
             .returns::<api::Kinds>(200, "The kinds."),
         group
-            .call(
-                Method::GET,
-                "/v1/search",
+            .get("/v1/search",
                 search::get,
                 "searchResources",
                 "Find resources by a text or by a reference",
@@ -209,9 +191,7 @@ fn path_of(kind: Kind) -> Entry {
         right: Right::Read,
     };
     group
-        .call(
-            Method::GET,
-            &format!("/v1/{}/{{name}}/path", kind.plural()),
+        .get(&format!("/v1/{}/{{name}}/path", kind.plural()),
             route_path::get,
             &format!("get{kind}Path"),
             &format!("Read the listeners, rules, policies and services of one {kind}"),

@@ -22,9 +22,7 @@ pub(super) fn entries() -> Vec<Entry> {
     let writes = group.needing(Right::Write);
     vec![
         group
-            .call(
-                Method::GET,
-                "/v1/trials",
+            .get("/v1/trials",
                 calls::list,
                 "listTrials",
                 "List the running and recent trials",
@@ -32,9 +30,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&[STATE, CONSISTENCY])
             .returns::<api::Trials>(200, "The trials."),
         group
-            .call(
-                Method::GET,
-                "/v1/trials/{id}",
+            .get("/v1/trials/{id}",
                 calls::get,
                 "getTrial",
                 "Read the figures or the verdict of a trial",
@@ -43,9 +39,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Trial>(200, "The trial.")
             .fails(&[404]),
         writes
-            .call(
-                Method::POST,
-                "/v1/trials/{id}/promote",
+            .post("/v1/trials/{id}/promote",
                 calls::promote,
                 "promoteTrial",
                 "Make a trial a revision now",
@@ -54,9 +48,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Trial>(200, "The trial is promoted.")
             .fails(&[404, 504]),
         writes
-            .call(
-                Method::POST,
-                "/v1/trials/{id}/abort",
+            .post("/v1/trials/{id}/abort",
                 calls::abort,
                 "abortTrial",
                 "End a trial without a change",

@@ -30,9 +30,7 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     vec![
         group
-            .call(
-                Method::GET,
-                "/v1/usage",
+            .get("/v1/usage",
                 usage::list,
                 "listUsage",
                 "List the usage of quotas",
@@ -41,9 +39,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::UsagePage>(200, "The last 13 periods of up to 1,000 callers."),
         group
             .needing(Right::Write)
-            .call(
-                Method::POST,
-                "/v1/usage/resets",
+            .post("/v1/usage/resets",
                 usage::reset,
                 "resetUsage",
                 "Reset the usage of quotas",

@@ -19,19 +19,19 @@ use crate::model::access::{
 use crate::model::spec::FieldError;
 use crate::model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::headers::{check_note, tag_of, version_condition};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::protocol::render::{json_at, now, sorted, time};
+use crate::protocol::render::{Reply, ok_at, json_at, now, sorted, time};
 use crate::protocol::target::Segments;
 use crate::write::WriteOptions;
 use crate::write::failure::{Shape, refused};
 use crate::write::proposal::propose;
 use crate::{Shared, api, checks};
 
-type Handled = Result<Response, Problem>;
+type Handled = Reply;
 
 /// The lifetime up to which a token is expected to expire, so that no warning is needed.
 const SHORT_LIFETIME_MILLIS: u64 = 14 * 86_400_000;
@@ -49,8 +49,7 @@ pub(super) fn lasting_tokens(state: &State) -> impl Iterator<Item = (&Name, &str
 
 /// `GET /v1/whoami`
 pub(crate) async fn whoami(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
 ) -> Response {
     let principal = &call.principal;
     let services = principal.services.as_ref();
@@ -70,30 +69,26 @@ pub(crate) async fn whoami(
         credential: principal.proof.name(&principal.name),
         expires_at: principal.expires_at.map(time),
     };
-    json_at(
-        StatusCode::OK,
-        shared.admin.cluster.state().revision(),
+    ok_at(shared.admin.cluster.state().revision(),
         &body,
     )
 }
 
 /// `GET /v1/access`
 pub(crate) async fn history(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
 ) -> Handled {
     let state = state_for(&shared, &call).await?;
     let body = api::AccessHistory {
         initialized: state.access().is_initialized(),
         changes: state.access().events().rev().map(event).collect(),
     };
-    Ok(json_at(StatusCode::OK, state.revision(), &body))
+    Ok(ok_at(state.revision(), &body))
 }
 
 /// `POST /v1/access`: creates the first account, after which no admin API is open.
 pub(crate) async fn initialize(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
 ) -> Handled {
     let (write, body) = Write::with_body(&shared, &call, request).await?;
@@ -110,8 +105,7 @@ pub(crate) async fn initialize(
 
 /// `GET /v1/accounts?limit=&continue=`
 pub(crate) async fn list(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
 ) -> Handled {
     let limit = call
         .parameters
@@ -124,18 +118,17 @@ pub(crate) async fn list(
     let last = items.last().filter(|_| accounts.next().is_some());
     let r#continue = last.map(|last| last.name.clone());
     let page = api::Page { items, r#continue };
-    Ok(json_at(StatusCode::OK, state.revision(), &page))
+    Ok(ok_at(state.revision(), &page))
 }
 
 /// `GET /v1/accounts/{name}`
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments(name): Segments<String>,
 ) -> Handled {
     let state = state_for(&shared, &call).await?;
     let found = find(&state, &name)?;
-    let mut response = json_at(StatusCode::OK, state.revision(), &account(found));
+    let mut response = ok_at(state.revision(), &account(found));
     let tag = tag_of(Revision(found.version));
     response.headers_mut().insert(header::ETAG, tag);
     Ok(response)
@@ -143,8 +136,7 @@ pub(crate) async fn get(
 
 /// `PUT /v1/accounts/{name}`: the body is the spec.
 pub(crate) async fn put(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments(name): Segments<String>,
     request: Request,
 ) -> Handled {
@@ -173,8 +165,7 @@ pub(crate) async fn put(
 
 /// `DELETE /v1/accounts/{name}`
 pub(crate) async fn delete(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments(name): Segments<String>,
     parts: Parts,
 ) -> Handled {
@@ -189,20 +180,18 @@ pub(crate) async fn delete(
 
 /// `GET /v1/accounts/{name}/tokens/{id}`
 pub(crate) async fn get_token(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments((name, id)): Segments<(String, String)>,
 ) -> Handled {
     let state = state_for(&shared, &call).await?;
     let found = find(&state, &name)?.token(&id);
     let body = token(found.ok_or(AccessRefusal::NoSuchToken)?);
-    Ok(json_at(StatusCode::OK, state.revision(), &body))
+    Ok(ok_at(state.revision(), &body))
 }
 
 /// `PUT /v1/accounts/{name}/tokens/{id}`
 pub(crate) async fn put_token(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments((name, id)): Segments<(String, String)>,
     request: Request,
 ) -> Handled {
@@ -214,8 +203,7 @@ pub(crate) async fn put_token(
 
 /// `DELETE /v1/accounts/{name}/tokens/{id}`
 pub(crate) async fn revoke_token(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments((name, id)): Segments<(String, String)>,
     parts: Parts,
 ) -> Handled {
@@ -307,7 +295,7 @@ impl<'a> Write<'a> {
                 .ok()
                 .and_then(|it| it.access().get(&name).map(account)),
         };
-        Ok(json_at(StatusCode::OK, revision, &body))
+        Ok(ok_at(revision, &body))
     }
 }
 

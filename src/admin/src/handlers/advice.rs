@@ -16,16 +16,16 @@ use crate::impact::guards::listeners;
 use crate::model::State;
 use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges, Stored as _};
 use crate::protocol::body::offload;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 use crate::protocol::target::Segments;
 use crate::table::Snapshot;
 use crate::table::witness::{self, openings};
 use crate::write::failure::Shape;
-use crate::write::proposal::{propose, result_of};
+use crate::write::proposal::{write_status, propose, result_of};
 use crate::{Shared, api};
 
 /// Returns the table of `state`, or an older one if this node does not compile it in time.
@@ -41,9 +41,8 @@ async fn newest_table(shared: &Shared, call: &Call, state: &State) -> Arc<Snapsh
 
 /// `GET /v1/advice`
 pub(crate) async fn list(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let state = call.read(&shared).await?;
     let table = newest_table(&shared, &call, &state).await;
     offload(usize::MAX, move || {
@@ -56,16 +55,15 @@ pub(crate) async fn list(
             .iter()
             .filter(|finding| client.sees_resource(finding.resource.as_deref()));
         let advice = api::AllAdvice::of(own.map(|finding| client.render(finding)).collect());
-        Ok(json_at(StatusCode::OK, state.revision(), &advice))
+        Ok(ok_at(state.revision(), &advice))
     })
     .await
 }
 
 /// `GET /v1/exposure`
 pub(crate) async fn exposure(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let table = shared.admin.live.load();
     offload(usize::MAX, move || {
         let (found, incomplete) = openings(&table, &listeners(&shared));
@@ -79,9 +77,7 @@ pub(crate) async fn exposure(
             service: service.to_string(),
             example,
         });
-        Ok(json_at(
-            StatusCode::OK,
-            table.revision,
+        Ok(ok_at(table.revision,
             &api::Exposure {
                 items: items.collect(),
                 incomplete,
@@ -93,9 +89,8 @@ pub(crate) async fn exposure(
 
 /// `GET /v1/probes`
 pub(crate) async fn probes(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let table = shared.admin.live.load();
     offload(usize::MAX, move || {
         let (found, incomplete) =
@@ -124,9 +119,7 @@ pub(crate) async fn probes(
                 headers: headers.collect(),
             }
         });
-        Ok(json_at(
-            StatusCode::OK,
-            table.revision,
+        Ok(ok_at(table.revision,
             &api::Probes {
                 items: items.collect(),
                 incomplete,
@@ -138,10 +131,9 @@ pub(crate) async fn probes(
 
 /// `GET /v1/services/{name}/users`
 pub(crate) async fn users(
-    Shares(shared): Shares<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(name): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.principal.check_name(Kind::Service, &name)?;
     let table = shared.admin.live.load();
     offload(usize::MAX, move || {
@@ -153,9 +145,7 @@ pub(crate) async fn users(
         let items = users
             .map(|user| call.principal.tell(&Fact::from(&user)))
             .collect();
-        Ok(json_at(
-            StatusCode::OK,
-            table.revision,
+        Ok(ok_at(table.revision,
             &api::Users { items },
         ))
     })
@@ -168,10 +158,9 @@ fn key_of(kind: &str, name: &str) -> Option<ResourceKey> {
 
 /// `POST /v1/advice/dismissals`
 pub(crate) async fn dismiss(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body: api::AdviceDismissal = read(&shared, &call, request).await?;
     let not_found = || {
         Problem::not_found(format!(
@@ -216,18 +205,7 @@ pub(crate) async fn dismiss(
     let documents = outdated
         .chain([Dismissed { created_revision }.put(&Dismissed::id(code, &key))])
         .collect();
-    let outcome = propose(
-        &shared,
-        &call,
-        CommandBody::ChangeStatus(StatusChanges {
-            term: None,
-            documents,
-        }),
-    )
-    .await?;
-    Ok(json_at(
-        StatusCode::OK,
-        result_of(outcome, Shape::Single)?.revision,
+    Ok(ok_at(write_status(&shared, &call, documents).await?,
         &body,
     ))
 }

@@ -25,11 +25,11 @@ use crate::access::Principal;
 use crate::access::accounts::is_current;
 use crate::model::limits::ACME_LEVEL;
 use crate::model::{Stored, Timestamp};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::now;
+use crate::protocol::render::{Reply, now};
 use crate::store::write_backup;
 
 /// The maximum number of concurrent backups on a node.
@@ -88,9 +88,8 @@ pub(crate) async fn record(shared: &Shared) {
 
 /// `GET /v1/backup`
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let Ok(permit) = Arc::clone(&shared.backups).try_acquire_owned() else {
         return Err(Problem::unavailable(
             "too many backups are in progress on this node; retry later",

@@ -17,25 +17,24 @@ use crate::model::{
     CommandBody, Kind, ResourceKey, State, Status, StatusChanges, Stored as _, Timestamp, hostname,
 };
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{state_for, table_of};
 use crate::protocol::fields::Fields;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, now, time};
+use crate::protocol::render::{Reply, ok_at, json_at, now, time};
 use crate::secrets::Keyring;
 use crate::table::acme::{Issuer, Wanted, open_copies};
 use crate::table::{Certificate, Snapshot};
 use crate::write::failure::Shape;
-use crate::write::proposal::{propose, result_of};
+use crate::write::proposal::{write_status, propose, result_of};
 
 /// The maximum number of back-offs that the replacement of an account ends.
 const RENEWALS_MAX: usize = 1_000;
 
 /// `GET /v1/certificate-states`
 pub(crate) async fn list(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let state = state_for(&shared, &call).await?;
     let table = table_of(&shared, &call, &state).await?;
     offload(usize::MAX, move || {
@@ -48,17 +47,16 @@ pub(crate) async fn list(
         let issuers = table.acme_issuers().filter(|_| call.principal.sees_all());
         let accounts = issuers.map(|it| account(&table, it, &keyring)).collect();
         let body = api::CertificateStates { items, accounts };
-        Ok(json_at(StatusCode::OK, state.revision(), &body))
+        Ok(ok_at(state.revision(), &body))
     })
     .await
 }
 
 /// `POST /v1/renewals`
 pub(crate) async fn renew(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.principal
         .check_unscoped("renew certificates, because all teams share the CA's limits")?;
     let name = only_field(&shared, &call, request, field_names::<api::Renewal>()).await?;
@@ -75,7 +73,7 @@ pub(crate) async fn renew(
         ))
     })?;
     let (issuer, id) = wanted.source.clone().map_err(Problem::conflict)?;
-    write(&shared, &call, vec![RenewalRequest {}.put(&id)]).await?;
+    write_status(&shared, &call, vec![RenewalRequest {}.put(&id)]).await?;
     let schedule = Schedule::read(state.status(), &id).unwrap_or_default();
     let pauses = pauses(state.status());
     let pause = issuer.pause(&pauses, &wanted.hosts, schedule.validity.is_some());
@@ -89,10 +87,9 @@ pub(crate) async fn renew(
 
 /// `POST /v1/acme-accounts`
 pub(crate) async fn replace_account(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.principal
         .check_unscoped("replace an account at a CA, because all teams share it")?;
     let fields = field_names::<api::AccountReplacement>();
@@ -112,7 +109,7 @@ pub(crate) async fn replace_account(
     let mut documents = vec![Account::remove(&account_id)];
     let ids = offload(usize::MAX, move || Ok(to_order_again(&table, &account_id))).await?;
     documents.extend(ids.iter().map(|id| RenewalRequest {}.put(id)));
-    write(&shared, &call, documents).await?;
+    write_status(&shared, &call, documents).await?;
     let body = api::AccountReplacementResult {
         orders: ids.len(),
         issuers,
@@ -150,18 +147,6 @@ async fn only_field(
     text.map_err(|error| Problem::invalid(vec![error]))
 }
 
-async fn write(
-    shared: &Arc<Shared>,
-    call: &Call,
-    documents: Vec<(String, Option<Bytes>)>,
-) -> Result<(), Problem> {
-    let changes = StatusChanges {
-        term: None,
-        documents,
-    };
-    let outcome = propose(shared, call, CommandBody::ChangeStatus(changes)).await?;
-    result_of(outcome, Shape::Single).map(drop)
-}
 
 fn pauses(status: &Status) -> Vec<Pause> {
     let all = Pause::all(status).map(|(_, pause)| pause);

@@ -21,19 +21,18 @@ use http::{HeaderValue, StatusCode, header};
 use crate::Shared;
 use crate::api::ConfigItem;
 use crate::model::{Kind, Resource, ResourceKey, Selection, State};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::document::Format;
 use crate::protocol::headers::{REVISION, already_has, response_format, tag_of};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Detail, append, shown, shown_value};
+use crate::protocol::render::{Reply, Detail, append, shown, shown_value};
 
 /// `GET /v1/config`
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let selection = call.principal.visible(call.parameters.selection()?);
     let state = state_for(&shared, &call).await?;
     let revision = state.revision();

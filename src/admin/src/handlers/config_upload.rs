@@ -33,6 +33,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
+use crate::protocol::render::Reply;
 use super::config_reader::{Batch, BodyReader, DesiredConfig, Reading};
 use super::step_deadlines::StepDeadlines;
 use crate::checks::{Findings, codes};
@@ -41,7 +42,7 @@ use crate::model::{
     Refusal, Revision, Selection, State, Transaction, UploadId,
 };
 use crate::protocol::body::discard;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::document::Format;
 use crate::protocol::headers::{body_format, state_condition};
 use crate::protocol::problem::Problem;
@@ -66,10 +67,9 @@ const PIECES_MAX: usize = 4;
 
 /// `PUT /v1/config?prune=true`
 pub(crate) async fn put(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let (parts, body) = request.into_parts();
     let prune = call.parameters.flag("prune")?;
     let expected = state_condition(&parts.headers)?;

@@ -12,10 +12,10 @@ use serde_json::Value;
 use crate::members::Query;
 use crate::model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
 use crate::model::{Kind, Name, Revision, State as Resources};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, now, system_time, time};
+use crate::protocol::render::{Reply, ok_at, json_at, now, system_time, time};
 use crate::protocol::target::Segments;
 use crate::table::{
     Service, Snapshot, has_instances, instances_of, missing_instances, registrations_of,
@@ -25,10 +25,9 @@ use crate::{Shared, api};
 
 /// `GET /v1/services/{service}/endpoints?nodes=`
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(service): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+) -> Reply {
     only_local(&call)?;
     call.principal.check_name(Kind::Service, &service)?;
     let of_all = call.parameters.choice("nodes", "all", "this")?;
@@ -42,7 +41,7 @@ pub(crate) async fn list(
         body.nodes = Some(reports.received.into_iter().map(|(_, it)| it).collect());
         body.missing = Some(reports.missing);
     }
-    Ok(json_at(StatusCode::OK, revision, &body))
+    Ok(ok_at(revision, &body))
 }
 
 /// Returns this node's view of a service, and the revision of its table.

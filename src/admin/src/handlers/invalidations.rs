@@ -26,16 +26,16 @@ use crate::model::{
     CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges, Stored as _, hostname,
 };
 use crate::observe::NOT_STORED;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, now};
+use crate::protocol::render::{Reply, ok_at, json_at, now};
 use crate::protocol::target::Segments;
 use crate::table::trial::TrialTable;
 use crate::table::{CompiledRule, Snapshot};
 use crate::write::failure::Shape;
-use crate::write::proposal::{propose, result_of};
+use crate::write::proposal::{write_status, propose, result_of};
 use crate::write::write_result::Served;
 
 const URL_BYTES_MAX: usize = 2048;
@@ -43,10 +43,9 @@ const TAGS_MAX: usize = 100;
 
 /// `POST /v1/logouts`
 pub(crate) async fn log_out(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.principal
         .check_unscoped("end sessions, because teams share the policies with a login")?;
     let body: api::Logout = read(&shared, &call, request).await?;
@@ -87,10 +86,9 @@ pub(crate) async fn log_out(
 
 /// `POST /v1/purges`
 pub(crate) async fn purge(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body: api::Purge = read(&shared, &call, request).await?;
     call.principal.check_name(Kind::Route, &body.route)?;
     let selectors = selectors(&body).map_err(|error| Problem::invalid(vec![error]))?;
@@ -194,10 +192,9 @@ fn purge_warning(
 
 /// `GET /v1/routes/{name}/cache`
 pub(crate) async fn cache_use(
-    Shares(shared): Shares<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(name): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.principal.check_name(Kind::Route, &name)?;
     let table = shared.admin.live.load();
     if !has_route(&table, &name) {
@@ -217,7 +214,7 @@ pub(crate) async fn cache_use(
             None => *body.requests.entry(result).or_default() += count,
         }
     }
-    Ok(json_at(StatusCode::OK, table.revision, &body))
+    Ok(ok_at(table.revision, &body))
 }
 
 fn has_route(table: &Snapshot, name: &str) -> bool {
@@ -314,14 +311,9 @@ async fn commit(
     call: &Call,
     documents: Vec<(String, Option<Bytes>)>,
     warnings: Vec<String>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let waits = call.parameters.choice("wait", "live", "commit")?;
-    let changes = StatusChanges {
-        term: None,
-        documents,
-    };
-    let outcome = propose(shared, call, CommandBody::ChangeStatus(changes)).await?;
-    let revision = result_of(outcome, Shape::Single)?.revision;
+    let revision = write_status(shared, call, documents).await?;
     let mut body = api::Invalidation {
         warnings,
         ..api::Invalidation::default()
@@ -336,5 +328,5 @@ async fn commit(
         body.live = Some(!members.is_empty() && members.iter().all(|it| it.live));
         body.members = Served::By(members).members();
     }
-    Ok(json_at(StatusCode::OK, revision, &body))
+    Ok(ok_at(revision, &body))
 }

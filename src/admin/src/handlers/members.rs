@@ -17,22 +17,21 @@ use crate::api::{self, field_names};
 use crate::model::NodeId;
 use crate::model::spec::FieldError;
 use crate::protocol::body::Received;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::fields::Fields;
 use crate::protocol::fields::type_of;
 use crate::protocol::headers::IDEMPOTENCY_KEY;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 use crate::protocol::target::Segments;
 use crate::raft::{MemberChange, MemberError};
 
 /// `POST /v1/cluster/members`: adds a node that is waiting to join. The node becomes a learner. The
 /// body is `{"peerAddress", "id"?}`.
 pub(crate) async fn add(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body = body(&shared, &call, request).await?;
     let fields =
         Fields::read(&body, "", field_names::<api::AddMember>()).map_err(Problem::invalid)?;
@@ -54,11 +53,10 @@ pub(crate) async fn add(
 
 /// `PUT /v1/cluster/members/{id}/address`: `{"peerAddress"}`
 pub(crate) async fn put_address(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments(id): Segments<String>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let id = id_of_path(&id)?;
     let body = body(&shared, &call, request).await?;
     let fields =
@@ -84,11 +82,10 @@ fn peer_address(fields: &Fields<'_>) -> Result<String, Problem> {
 
 /// `PATCH /v1/cluster/members/{id}`: `{"role": "voter" | "learner"}`
 pub(crate) async fn patch(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments(id): Segments<String>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let id = id_of_path(&id)?;
     let body = body(&shared, &call, request).await?;
     let fields =
@@ -109,11 +106,10 @@ pub(crate) async fn patch(
 
 /// `DELETE /v1/cluster/members/{id}`
 pub(crate) async fn remove(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments(id): Segments<String>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let id = id_of_path(&id)?;
     check(request.headers())?;
     apply_change(&shared, &call, MemberChange::Remove(id), None).await
@@ -121,10 +117,9 @@ pub(crate) async fn remove(
 
 /// `POST /v1/cluster/leader`: transfers leadership to the voter in `{"id"}`.
 pub(crate) async fn lead(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body = body(&shared, &call, request).await?;
     let fields = Fields::read(&body, "", field_names::<api::TransferLeadership>())
         .map_err(Problem::invalid)?;
@@ -137,10 +132,9 @@ pub(crate) async fn lead(
 
 /// `POST /v1/cluster/feature-level`: raises the feature level to `{"level"}`.
 pub(crate) async fn raise_feature_level(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body = body(&shared, &call, request).await?;
     let fields = Fields::read(&body, "", field_names::<api::RaiseFeatureLevel>())
         .map_err(Problem::invalid)?;
@@ -156,9 +150,7 @@ pub(crate) async fn raise_feature_level(
         .await
         .map_err(not_changed)?;
     let state = shared.admin.cluster.state();
-    Ok(json_at(
-        StatusCode::OK,
-        state.revision(),
+    Ok(ok_at(state.revision(),
         &api::FeatureLevel {
             feature_level: state.feature_level(),
         },
@@ -168,10 +160,9 @@ pub(crate) async fn raise_feature_level(
 /// `PUT /v1/note`: sets the `{"text"}` that `/v1/cluster` shows.
 #[cfg(feature = "next-format")]
 pub(crate) async fn put_note(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body = body(&shared, &call, request).await?;
     let text = body["text"].as_str().unwrap_or_default().to_owned();
     crate::write::proposal::propose(&shared, &call, crate::model::CommandBody::SetNote(text))
@@ -186,7 +177,7 @@ async fn apply_change(
     call: &Call,
     change: MemberChange,
     about: Option<NodeId>,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.confirm(shared).await?;
     shared
         .admin

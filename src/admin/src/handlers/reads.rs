@@ -16,7 +16,7 @@ use crate::api;
 use crate::checks::reason_of;
 use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, Selection, State};
 use crate::protocol::body::offload;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::only_local;
 use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
@@ -24,7 +24,7 @@ use crate::protocol::query::PAGE_BYTES_MAX;
 use crate::protocol::query::PAGE_ITEMS_DEFAULT;
 use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::protocol::query::Parameters;
-use crate::protocol::render::{
+use crate::protocol::render::{Reply, ok_at, 
     Detail, Verbatim, json_at, resource_text, system_time, text, text_at,
 };
 use crate::raft::MemberStatus;
@@ -38,10 +38,9 @@ const TOKEN_CHECK_CHARS: usize = 8;
 
 /// `GET /v1/{kind-plural}?limit=&continue=&prefix=&hostname=`
 pub(crate) async fn list(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Extension(kind): Extension<Kind>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let mut list_query = ListQuery::read(kind, &call.parameters)?;
     list_query.selection = call.principal.visible(list_query.selection);
     list_query.detail = call.principal.detail();
@@ -162,9 +161,8 @@ struct Hosts {
 
 /// `GET /v1/table`: describes the routing table that this node serves.
 pub(crate) async fn table(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     only_local(&call)?;
     let snapshot = shared.admin.live.load();
     let counts = snapshot.counts();
@@ -219,16 +217,15 @@ pub(crate) async fn table(
         not_compiled_count,
         not_compiled: listed,
     };
-    Ok(json_at(StatusCode::OK, snapshot.revision, &body))
+    Ok(ok_at(snapshot.revision, &body))
 }
 
 /// `GET /v1/table/publications?fromRevision=&limit=`: lists when this node published recent
 /// revisions, according to the machine's monotonic clock. These timestamps allow propagation delay
 /// to be measured more precisely than polling does.
 pub(crate) async fn publications(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let from = call.parameters.number("fromRevision", 1, usize::MAX)?;
     let limit = call
         .parameters
@@ -245,18 +242,15 @@ pub(crate) async fn publications(
     let body = api::Publications {
         publications: publications.collect(),
     };
-    Ok(json_at(
-        StatusCode::OK,
-        shared.admin.live.load().revision,
+    Ok(ok_at(shared.admin.live.load().revision,
         &body,
     ))
 }
 
 /// `GET /v1/cluster`: the cluster as this node sees it.
 pub(crate) async fn cluster(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     only_local(&call)?;
     shared.admin.cluster.refresh_status().await;
     let status = shared.admin.cluster.status();
@@ -291,7 +285,7 @@ pub(crate) async fn cluster(
         #[cfg(feature = "next-format")]
         note: state.note().into(),
     };
-    Ok(json_at(StatusCode::OK, state.revision(), &body))
+    Ok(ok_at(state.revision(), &body))
 }
 
 pub(crate) fn member(member: MemberStatus) -> api::Member {

@@ -22,9 +22,9 @@ use crate::model::{
     EndpointChanges, EndpointSource, Kind, Name, Outcome, ResourceKey, State as Resources,
 };
 use crate::protocol::body::Received;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, json_at};
 use crate::protocol::target::Segments;
 use crate::raft::ReadError;
 use crate::write::proposal::propose;
@@ -36,11 +36,10 @@ const TEAM_ENDPOINTS_MAX: usize = ENDPOINTS_MAX / 10 * 9;
 
 /// `PUT /v1/services/{service}/endpoints/{id}`: registers an endpoint, or renews its registration.
 pub(crate) async fn put(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments((service, id)): Segments<(String, String)>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let (parts, body) = request.into_parts();
     let waits = waits_for_all(&call)?;
     call.principal.check_name(Kind::Service, &service)?;
@@ -141,10 +140,9 @@ pub(crate) async fn put(
 /// `DELETE /v1/services/{service}/endpoints/{id}`: returns 200 even if the endpoint does not exist,
 /// so that a service that is shutting down does not need to handle that case.
 pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments((service, id)): Segments<(String, String)>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let waits = waits_for_all(&call)?;
     call.principal.check_name(Kind::Service, &service)?;
     check_id(&id)?;

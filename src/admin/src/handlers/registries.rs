@@ -9,10 +9,10 @@ use axum::response::Response;
 use http::StatusCode;
 
 use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, system_time};
+use crate::protocol::render::{Reply, ok_at, json_at, system_time};
 use crate::raft::RegistryStatus;
 use crate::table::{Snapshot, has_instances, instances_of, missing_instances};
 use crate::{Shared, api};
@@ -25,9 +25,8 @@ const ROUTES_MAX: usize = 1_000;
 
 /// `GET /v1/registries`
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     only_local(&call)?;
     let (node_id, registries) = shared.admin.cluster.registries().unzip();
     let table = shared.admin.live.load();
@@ -43,7 +42,7 @@ pub(crate) async fn list(
             .map(|status| registry(status, &table, &state))
             .collect(),
     };
-    Ok(json_at(StatusCode::OK, state.revision(), &body))
+    Ok(ok_at(state.revision(), &body))
 }
 
 /// Describes a registry, with the routes that `table` generates from it.

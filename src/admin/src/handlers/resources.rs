@@ -13,13 +13,13 @@ use crate::protocol::consistency::state_for;
 use crate::protocol::target::Target;
 
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::document::{Format, read_json};
 use crate::protocol::headers::{
     REVISION, already_has, body_format, conditions, response_format, tag_of,
 };
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{resource_text, text_at};
+use crate::protocol::render::{Reply, resource_text, text_at};
 use crate::protocol::yaml::{resource_yaml, spec_as_json};
 use crate::write::content::Draft;
 use crate::write::secret_use::{SecretUse, sealer_for};
@@ -29,11 +29,10 @@ use crate::write::{WriteOptions, transact};
 
 /// `GET /v1/{kind-plural}/{name}`
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Target(key): Target,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.principal.check_name(key.kind, key.name.as_str())?;
     let state = state_for(&shared, &call).await?;
     let Some(resource) = state.get(&key) else {
@@ -66,11 +65,10 @@ pub(crate) async fn get(
 
 /// `PUT /v1/{kind-plural}/{name}`: the body is the spec, or in YAML also a whole resource.
 pub(crate) async fn put(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Target(key): Target,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let (parts, body) = request.into_parts();
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
     let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
@@ -116,11 +114,10 @@ pub(crate) async fn put(
 
 /// `DELETE /v1/{kind-plural}/{name}`
 pub(crate) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Target(key): Target,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let (parts, _) = request.into_parts();
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
     let options = WriteOptions::read(&parts, &call, &[])?;

@@ -18,12 +18,12 @@ use http::{HeaderValue, StatusCode, header};
 use crate::access::Principal;
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Change, HistoryEntry, Kind, Name, Revision, State, Version};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::headers::{REVISION, number};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::protocol::render::{
+use crate::protocol::render::{Reply, 
     Detail, Verbatim, change_word, created_change, shown, text, text_at, time,
 };
 use crate::protocol::target::Segments;
@@ -35,9 +35,8 @@ const CHUNK_CHANGES: usize = 64;
 /// `GET /v1/revisions?limit=&continue=&kind=&name=&actor=`: lists revisions, newest first, with the names of the
 /// changed resources.
 pub(crate) async fn list(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let limit = call
         .parameters
         .number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
@@ -78,10 +77,9 @@ fn page(state: &State, filter: &Filter, end: Option<Revision>, limit: usize) -> 
 /// `GET /v1/revisions/{n}` returns the changes of revision n. `GET /v1/revisions/{a}..{b}` returns
 /// the net differences between a and b.
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments(range): Segments<String>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let number = |text: &str| number(text).map(Revision);
     let range = match range.split_once("..") {
         None => number(&range).map(|revision| (revision, None)),

@@ -13,6 +13,7 @@ use axum::response::Response;
 use http::StatusCode;
 use tokio::time::Instant;
 
+use crate::protocol::render::Reply;
 use super::config_reader::Batch;
 use super::config_upload::{Basis, Upload};
 use super::rollback_plan::{Plan, Target};
@@ -35,7 +36,7 @@ pub(crate) async fn post(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(mut call): Extension<Call>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let (parts, body) = request.into_parts();
     let expected = state_condition(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;

@@ -16,20 +16,19 @@ use crate::model::secret_text::HIDDEN;
 use crate::model::spec::{BackendRef, Filter, RouteMatch, format_duration};
 use crate::model::{Kind, Name, ResourceKey, hostname};
 use crate::policy::{Section, section_against_strangers, steps};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 use crate::protocol::target::Segments;
 use crate::table::{AttachedPolicy, Attachment, CompiledRule, Snapshot};
 use crate::{Shared, api};
 
 /// `GET /v1/{routes,grpcroutes}/{name}/path`
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(name): Segments<String>,
-    Extension(call): Extension<Call>,
     Extension(kind): Extension<Kind>,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.principal.check_name(kind, &name)?;
     let table = shared.admin.live.load();
     let not_found = || {
@@ -51,7 +50,7 @@ pub(crate) async fn get(
         rules: rules.iter().map(|rule| view.rule(rule)).collect(),
         not_served,
     };
-    Ok(json_at(StatusCode::OK, table.revision, &body))
+    Ok(ok_at(table.revision, &body))
 }
 
 pub(super) fn listener(listener: &Listener) -> api::PathListener {

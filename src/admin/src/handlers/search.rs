@@ -22,11 +22,11 @@ use crate::members::Query;
 use crate::model::schema::walk::references_in;
 use crate::model::{Kind, Name, Resource, ResourceKey, Selection, State};
 use crate::protocol::body::offload;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::protocol::render::{Detail, json_at, shown_value, time};
+use crate::protocol::render::{Reply, ok_at, Detail, json_at, shown_value, time};
 
 /// The time after which a search returns the hits so far.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(200);
@@ -51,14 +51,13 @@ pub(crate) async fn kinds(Shares(shared): Shares<Arc<Shared>>) -> Response {
     };
     let items = Kind::ALL.map(describe).into();
     let revision = shared.admin.cluster.state().revision();
-    json_at(StatusCode::OK, revision, &api::Kinds { items })
+    ok_at(revision, &api::Kinds { items })
 }
 
 /// `GET /v1/search?q=&kind=&uses=&limit=&continue=`
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let search = Search::read(&call)?;
     let state = state_for(&shared, &call).await?;
     let revision = state.revision();
@@ -74,7 +73,7 @@ pub(crate) async fn get(
     };
     let mut page = offload(usize::MAX, find).await?;
     add_health(&shared, &mut page.items).await;
-    Ok(json_at(StatusCode::OK, revision, &page))
+    Ok(ok_at(revision, &page))
 }
 
 async fn add_health(shared: &Shared, hits: &mut [SearchHit]) {

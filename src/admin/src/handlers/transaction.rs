@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
 
+use crate::protocol::render::Reply;
 use crate::Shared;
 use crate::admission::{at, may_have_script};
 use crate::api::{self, field_names};
@@ -17,7 +18,7 @@ use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::model::spec::FieldError;
 use crate::model::{Precondition, Revision};
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::document::read_json;
 use crate::protocol::fields::{Fields, type_of};
 use crate::protocol::headers::no_conditions;
@@ -30,10 +31,9 @@ use crate::write::{WriteOptions, transact};
 
 /// `POST /v1/transactions`
 pub(crate) async fn post(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let (parts, body) = request.into_parts();
     no_conditions(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;

@@ -14,11 +14,11 @@ use crate::model::spec::Cost;
 use crate::model::usage::{Amount, Callers, ENTRY_ACCOUNTS_MAX, Entry, Totals, split_label};
 use crate::model::{Kind, Name, Status, Stored as _};
 use crate::policy::{Caller, Step};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, now};
+use crate::protocol::render::{Reply, ok_at, json_at, now};
 use crate::table::{AttachedPolicy, Snapshot};
 use crate::write::failure::Shape;
 use crate::write::proposal::{propose, result_of};
@@ -77,9 +77,8 @@ fn limit(table: &Snapshot, policy: &Name, caller: &str, period: &str) -> Option<
 
 /// `GET /v1/usage`
 pub(crate) async fn list(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let filter = ["policy", "caller", "after"].map(|name| call.parameters.get(name));
     if let Some(policy) = filter[0] {
         call.principal.check_name(Kind::Policy, policy)?;
@@ -112,15 +111,14 @@ pub(crate) async fn list(
             },
         ));
     }
-    Ok(json_at(StatusCode::OK, state.revision(), &page))
+    Ok(ok_at(state.revision(), &page))
 }
 
 /// `POST /v1/usage/resets`
 pub(crate) async fn reset(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body: api::UsageReset = read(&shared, &call, request).await?;
     match (&body.policy, &body.caller) {
         (Some(policy), _) => call.principal.check_name(Kind::Policy, policy)?,
@@ -171,9 +169,7 @@ pub(crate) async fn reset(
             Shape::Single,
         )?;
     }
-    Ok(json_at(
-        StatusCode::OK,
-        state.revision(),
+    Ok(ok_at(state.revision(),
         &api::UsageResetResult {
             count: erased.len(),
         },

@@ -28,11 +28,11 @@ use crate::api::{WatchEvent, WatchGone};
 use crate::cluster::Phase;
 use crate::model::{Published, Revision, State};
 use crate::observe::KnownBug;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::headers::number;
 use crate::protocol::problem::Problem;
 use crate::protocol::query::Parameters;
-use crate::protocol::render::text;
+use crate::protocol::render::{Reply, text};
 
 /// The maximum number of concurrent watches on a node.
 pub(crate) const WATCHES_MAX: usize = 1024;
@@ -54,10 +54,9 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// `GET /v1/watch?fromRevision=&kind=`
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let filter = Filter::of(&call)?;
     let published = shared.admin.live.published();
     let seen =

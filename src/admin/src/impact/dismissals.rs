@@ -10,13 +10,13 @@ use http::StatusCode;
 use crate::admission::at;
 use crate::checks::judge::dismissals::{Dismissed, id};
 use crate::model::{CommandBody, Revision, StatusChanges, Stored};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::current_state;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 use crate::write::failure::Shape;
-use crate::write::proposal::{propose, result_of};
+use crate::write::proposal::{write_status, propose, result_of};
 use crate::{Shared, api};
 
 /// The number of dismissals that are kept. A node follows far fewer revisions at one time.
@@ -24,10 +24,9 @@ const KEPT_MAX: usize = 256;
 
 /// `POST /v1/dismissals`
 pub(crate) async fn post(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body: api::Dismissal = read(&shared, &call, request).await?;
     let (revision, expected_share) = (body.revision, body.expected_share.unwrap_or(1.0));
     if !(0.0..=1.0).contains(&expected_share) {
@@ -68,14 +67,7 @@ pub(crate) async fn post(
         }
         .put(&id(revision)),
     );
-    let changes = StatusChanges {
-        term: None,
-        documents,
-    };
-    let outcome = propose(&shared, &call, CommandBody::ChangeStatus(changes)).await?;
-    Ok(json_at(
-        StatusCode::OK,
-        result_of(outcome, Shape::Single)?.revision,
+    Ok(ok_at(write_status(&shared, &call, documents).await?,
         &body,
     ))
 }

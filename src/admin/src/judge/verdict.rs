@@ -18,10 +18,10 @@ use crate::checks::judge::suspect::undone_by;
 use crate::checks::judge::{SERIES, outcomes};
 use crate::model::trial::Outcome;
 use crate::model::{Revision, State};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 use crate::protocol::target::Segments;
 
 use super::report::{EFFECTS_MAX, advice, detail, is_visible, other_cause, sees, summary};
@@ -73,10 +73,9 @@ fn is_of_earlier_step(harm: &Harm, revision: Revision, state: &State) -> bool {
 
 /// `GET /v1/revisions/{revision}/verdict`
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(text): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let client = &call.principal;
     let state = state_for(&shared, &call).await?;
     let Some(revision) = text
@@ -183,5 +182,5 @@ if first == revision { advice(harm, &state, client) } else { (None, format!("The
             .filter(|text| !text.is_empty()),
         missing,
     };
-    Ok(json_at(StatusCode::OK, state.revision(), &verdict))
+    Ok(ok_at(state.revision(), &verdict))
 }

@@ -12,7 +12,8 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
+use http::request::Parts;
+use axum::extract::{FromRequestParts, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
@@ -62,6 +63,19 @@ impl Call {
     pub(crate) async fn confirm(&self, shared: &Shared) -> Result<(), Problem> {
         accounts::confirm(shared, &self.principal, self.deadline).await
     }
+}
+
+/// The node and the call, which almost every handler needs.
+pub(crate) struct Admitted(pub(crate) Arc<Shared>, pub(crate) Call);
+
+impl FromRequestParts<Arc<Shared>> for Admitted {
+type Rejection = Problem;
+
+async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
+let call = parts.extensions.get::<Call>().cloned();
+let call = call.ok_or_else(|| Problem::internal("the call was not admitted"))?;
+Ok(Admitted(Arc::clone(shared), call))
+}
 }
 
 /// Checks the request's origin, and adds the common headers to every response. If a write fails,

@@ -15,6 +15,12 @@ use crate::api;
 use crate::model::schema::walk::{mask, redact};
 use crate::model::{Kind, Resource, Revision, Timestamp};
 
+/// The result of a handler.
+pub(crate) type Reply = Result<Response, super::problem::Problem>;
+
+/// Works like [`json_at`], with the status 200.
+pub(crate) fn ok_at(revision: Revision, body: &impl Serialize) -> Response { json_at(StatusCode::OK, revision, body) }
+
 /// Builds a JSON response with `revision` in its `Raftgate-Revision` header.
 pub(crate) fn json_at(status: StatusCode, revision: Revision, body: &impl Serialize) -> Response {
     text_at(status, revision, sorted(body).to_string())

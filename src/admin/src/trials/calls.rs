@@ -16,10 +16,10 @@ use crate::model::trial::{
     Cause, Counts, Ended, Judged, Point, Progress, Record, Running, TrialId, Verdict,
 };
 use crate::model::{State, Stored as _};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, state_for};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, time};
+use crate::protocol::render::{Reply, ok_at, json_at, time};
 use crate::protocol::target::Segments;
 use crate::{Shared, api};
 
@@ -171,9 +171,8 @@ fn of_ended(ended: &Ended) -> api::Trial {
 
 /// `GET /v1/trials`
 pub(crate) async fn list(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let only_running = call.parameters.choice("state", "running", "any")?;
     let state = state_for(&shared, &call).await?;
     let running = Running::all(state.status()).map(|(_, it)| Known::Running(it));
@@ -186,34 +185,28 @@ pub(crate) async fn list(
     for ended in items.iter_mut().filter(|trial| trial.ended_at.is_some()) {
         ended.points.clear();
     }
-    Ok(json_at(
-        StatusCode::OK,
-        state.revision(),
+    Ok(ok_at(state.revision(),
         &api::Trials { items },
     ))
 }
 
 /// `GET /v1/trials/{id}`
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(id): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let state = state_for(&shared, &call).await?;
     let known = find_visible(&state, &id, &call.principal)?;
-    Ok(json_at(
-        StatusCode::OK,
-        state.revision(),
+    Ok(ok_at(state.revision(),
         &known.shown(&shared).await,
     ))
 }
 
 /// `POST /v1/trials/{id}/promote`
 pub(crate) async fn promote(
-    Shares(shared): Shares<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(id): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let reason = by_client(&call, "has promoted it early");
     let decision = Decision::Promote(Verdict::new(Cause::Manual, reason));
     end(&shared, &call, &id, decision).await
@@ -221,10 +214,9 @@ pub(crate) async fn promote(
 
 /// `POST /v1/trials/{id}/abort`
 pub(crate) async fn abort(
-    Shares(shared): Shares<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(id): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let reason = by_client(&call, "has aborted it");
     let decision = Decision::Abort(Verdict::new(Cause::Manual, reason));
     end(&shared, &call, &id, decision).await
@@ -246,7 +238,7 @@ async fn end(
     call: &Call,
     id: &str,
     decision: Decision,
-) -> Result<Response, Problem> {
+) -> Reply {
     let state = current_state(shared, call).await?;
     let promotes = matches!(decision, Decision::Promote(_));
     let known = find_visible(&state, id, &call.principal)?;
@@ -281,7 +273,7 @@ async fn end(
         ))),
         (revision, _) => {
             let revision = revision.unwrap_or(state.revision());
-            Ok(json_at(StatusCode::OK, revision, &of_ended(&ended)))
+            Ok(ok_at(revision, &of_ended(&ended)))
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{change_word, now};
 use crate::write::failure::Shape;
-use crate::write::proposal::{preview, propose, result_of};
+use crate::write::proposal::{write_status, preview, propose, result_of};
 use crate::write::scoped::unchanged;
 use crate::write::write_result::WriteResult;
 
@@ -277,10 +277,5 @@ async fn store(
         )));
     }
     result_of(staged, Shape::Single)?;
-    let changes = StatusChanges {
-        term: None,
-        documents: vec![running.put(&id)],
-    };
-    let stored = propose(shared, call, CommandBody::ChangeStatus(changes)).await?;
-    result_of(stored, Shape::Single).map(drop)
+    write_status(shared, call, vec![running.put(&id)]).await?; Ok(())
 }

@@ -10,10 +10,10 @@ use http::StatusCode;
 use super::{Documents, checked_state, duration, signing_node, write};
 use crate::model::upkeep::Invitation;
 use crate::model::{NodeId, State, Stored as _};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, now, time};
+use crate::protocol::render::{Reply, ok_at, json_at, now, time};
 use crate::protocol::target::Segments;
 use crate::tls::Ticket;
 use crate::{Shared, api};
@@ -23,18 +23,16 @@ const ADDRESSES_MAX: usize = 3;
 const WEEK_SECONDS: u64 = 7 * 86_400;
 
 pub(crate) async fn list(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let state = checked_state(&shared, &call).await?;
-    Ok(json_at(StatusCode::OK, state.revision(), &open(&state)))
+    Ok(ok_at(state.revision(), &open(&state)))
 }
 
 pub(crate) async fn create(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let api::NewInvitation {
         expires_in,
         replaces,
@@ -106,10 +104,9 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn revoke(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     Segments(id): Segments<String>,
-) -> Result<Response, Problem> {
+) -> Reply {
     let state = checked_state(&shared, &call).await?;
     if Invitation::read(state.status(), &id).is_none() {
         return Err(Problem::not_found(
@@ -120,7 +117,7 @@ pub(crate) async fn revoke(
     write(&shared, &call, vec![Invitation::remove(&id)]).await?;
     let mut remaining = open(&state);
     remaining.items.retain(|invitation| invitation.id != id);
-    Ok(json_at(StatusCode::OK, state.revision(), &remaining))
+    Ok(ok_at(state.revision(), &remaining))
 }
 
 /// Returns the removals of the invitations whose author's token has left this node's file.

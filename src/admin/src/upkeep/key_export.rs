@@ -13,9 +13,9 @@ use super::{Documents, checked_state, write};
 use crate::model::Stored as _;
 use crate::model::limits::UPKEEP_LEVEL;
 use crate::model::upkeep::KeyExport;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 use crate::secrets::exports;
 use crate::{Shared, api};
 
@@ -64,9 +64,8 @@ pub(super) async fn unrecorded(shared: &Shared) -> Documents {
 }
 
 pub(crate) async fn dismiss(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let state = checked_state(&shared, &call).await?;
     let key = shared
         .admin
@@ -77,9 +76,7 @@ pub(crate) async fn dismiss(
     if KeyExport::read(state.status(), &key).is_none() {
         write(&shared, &call, vec![KeyExport::Dismissed.put(&key)]).await?;
     }
-    Ok(json_at(
-        StatusCode::OK,
-        state.revision(),
+    Ok(ok_at(state.revision(),
         &api::KeyDismissal { key },
     ))
 }

@@ -22,7 +22,7 @@ use crate::protocol::consistency::current_state;
 use crate::protocol::problem::Problem;
 use crate::raft::{Event, Host, Node, TroubleKind};
 use crate::tls::SigningKey;
-use crate::write::proposal::{propose, write_own};
+use crate::write::proposal::{write_status, propose, write_own};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -107,16 +107,7 @@ async fn checked_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
 }
 
 async fn write(shared: &Shared, call: &Call, documents: Documents) -> Result<(), Problem> {
-    propose(
-        shared,
-        call,
-        CommandBody::ChangeStatus(StatusChanges {
-            term: None,
-            documents,
-        }),
-    )
-    .await
-    .map(drop)
+    write_status(shared, call, documents).await.map(drop)
 }
 
 fn signing_node(shared: &Shared) -> Result<(&Node, Arc<SigningKey>), Problem> {

@@ -13,18 +13,17 @@ use super::{checked_state, invitations, signing_node, write};
 use crate::members::node_list;
 use crate::model::Stored as _;
 use crate::model::upkeep::{Rotation, SoleAuthority};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 use crate::raft::{Node, RotationStep};
 use crate::secrets::rotation::{Holder, unreadable};
 use crate::{Shared, api};
 
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let state = checked_state(&shared, &call).await?;
     let node = shared.admin.cluster.node();
     let progress = node.and_then(Node::rotation);
@@ -56,14 +55,13 @@ pub(crate) async fn get(
             .and_then(Node::signing_key)
             .is_none_or(|key| key.allows_link()),
     };
-    Ok(json_at(StatusCode::OK, state.revision(), &body))
+    Ok(ok_at(state.revision(), &body))
 }
 
 pub(crate) async fn begin(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let body: api::NewRotation = read(&shared, &call, request).await?;
     let state = checked_state(&shared, &call).await?;
     let (node, _) = signing_node(&shared)?;
@@ -109,9 +107,8 @@ pub(crate) async fn begin(
 }
 
 pub(crate) async fn finish(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let state = checked_state(&shared, &call).await?;
     let progress = signing_node(&shared)?.0.rotation();
     let progress = progress.ok_or_else(|| {

@@ -11,17 +11,16 @@ use super::{checked_state, duration, write};
 use crate::model::Stored as _;
 use crate::model::spec::format_duration;
 use crate::model::upkeep::VoterGoal;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 use crate::{Shared, api};
 
 pub(crate) async fn put(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let mut body: api::VoterGoal = read(&shared, &call, request).await?;
     let after = duration(
         body.exchange_after.as_deref(),
@@ -49,5 +48,5 @@ pub(crate) async fn put(
         Some(_) => return Err(Problem::invalid_at("/count", "valid values are 3 and 5")),
     };
     write(&shared, &call, vec![document]).await?;
-    Ok(json_at(StatusCode::OK, state.revision(), &body))
+    Ok(ok_at(state.revision(), &body))
 }

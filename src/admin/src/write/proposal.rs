@@ -8,7 +8,7 @@ use super::{fallbacks, growth, managed};
 use crate::Shared;
 use crate::model::access::Credential;
 use crate::model::limits::ACCESS_LEVEL;
-use crate::model::{
+use crate::model::{StatusChanges, Revision, 
     Attributed, Command, CommandBody, IdempotencyKey, Outcome, Refusal, State, Transaction,
 };
 use crate::observe::KnownBug;
@@ -62,6 +62,13 @@ error => not_proposed(&error),
     }
 }
 
+/// Writes status documents on behalf of the client, and returns the current revision.
+pub(crate) async fn write_status(shared: &Shared, call: &Call, documents: Vec<(String, Option<bytes::Bytes>)>) -> Result<Revision, Problem> {
+let changes = StatusChanges { term: None, documents };
+let outcome = propose(shared, call, CommandBody::ChangeStatus(changes)).await?;
+Ok(result_of(outcome, Shape::Single)?.revision)
+}
+
 /// Writes status documents in the node's own name.
 pub(crate) async fn write_own(
     shared: &Shared,
@@ -71,7 +78,7 @@ pub(crate) async fn write_own(
     let command = Command {
         proposed_at: crate::protocol::render::now(),
         actor: "raftgate".to_owned(),
-        body: CommandBody::ChangeStatus(crate::model::StatusChanges {
+        body: CommandBody::ChangeStatus(StatusChanges {
             term: None,
             documents,
         }),

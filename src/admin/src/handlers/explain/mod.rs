@@ -31,9 +31,9 @@ use crate::model::spec::Filter;
 use crate::model::{Kind, Name, Revision};
 use crate::policy::{self, Section};
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, sorted, system_time};
+use crate::protocol::render::{Reply, ok_at, json_at, sorted, system_time};
 use crate::table::decision::{Decision, Ending, Facts, Obstacle};
 use crate::table::{
     AttachedPolicy, Attachment, Bypass, CandidateReport, Matched, Service, Snapshot, is_grpc,
@@ -46,10 +46,9 @@ const ONLY_FOR_LOGINS: &str = "the gateway accepts only the return from a login 
 
 /// `POST /v1/explain`
 pub(crate) async fn post(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Reply {
     let (parts, body) = request.into_parts();
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
     let (question, _share) = received.json().await?;
@@ -59,7 +58,7 @@ pub(crate) async fn post(
         if let Some(scope) = &call.principal.scope {
             censor::censor(&mut report, scope);
         }
-        return Ok(json_at(StatusCode::OK, report.revision, &report));
+        return Ok(ok_at(report.revision, &report));
     }
     let question = Question::read(
         &question,
@@ -134,7 +133,7 @@ pub(crate) async fn post(
     if let Some(scope) = &call.principal.scope {
         censor::censor(&mut report, scope);
     }
-    Ok(json_at(StatusCode::OK, snapshot.revision, &report))
+    Ok(ok_at(snapshot.revision, &report))
 }
 
 /// Adds the decision for the first backend, and the request that each backend gets.

@@ -11,16 +11,15 @@ use crate::Shared;
 use crate::api::{AuditGap, AuditLine, AuditLines};
 use crate::members::Query;
 use crate::observe::AuditRecord;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::protocol::render::json_at;
+use crate::protocol::render::{Reply, ok_at, json_at};
 
 /// `GET /v1/audit?limit=`
 pub(crate) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let limit = (call.parameters).number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
     let query = Query::Audit(limit);
     let (reports, gaps) = tokio::join!(
@@ -41,9 +40,7 @@ pub(crate) async fn list(
     let gaps = gaps.filter(|gap| Some(&gap.until) > start).collect();
     let missing = reports.missing;
     let revision = shared.admin.cluster.state().revision();
-    Ok(json_at(
-        StatusCode::OK,
-        revision,
+    Ok(ok_at(revision,
         &AuditLines {
             items,
             missing,

@@ -13,8 +13,8 @@ use crate::api::{FileListener, NodePorts, PortFailure, Ports};
 use crate::checks::{Fact, Finding, codes};
 use crate::members::{Query, Reports};
 use crate::model::{Kind, Name};
-use crate::protocol::call::Call;
-use crate::protocol::render::json_at;
+use crate::protocol::call::{Admitted, Call};
+use crate::protocol::render::{ok_at, json_at};
 use crate::table::{NodeListeners, OpenListener, Snapshot, UdpProblem, UdpState};
 
 /// The maximum number of failures in a report, so that its size does not grow with the listeners.
@@ -22,8 +22,7 @@ const FAILURES_MAX: usize = 64;
 
 /// `GET /v1/ports`
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Admitted(shared, call): Admitted,
 ) -> Response {
     let mut ports = of_members(&shared, true).await;
     let listeners = shared.admin.listeners();
@@ -41,9 +40,7 @@ pub(crate) async fn get(
             node.failures.iter_mut().for_each(|it| it.reason.clear());
         }
     }
-    json_at(
-        StatusCode::OK,
-        shared.admin.cluster.state().revision(),
+    ok_at(shared.admin.cluster.state().revision(),
         &ports,
     )
 }

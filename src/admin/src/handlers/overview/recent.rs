@@ -17,9 +17,9 @@ use crate::members::Query;
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Kind, Name, ResourceKey, Timestamp};
 use crate::observe::{CredentialUses, ErrorExample, ErrorGroup};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, time};
+use crate::protocol::render::{Reply, ok_at, json_at, time};
 use crate::protocol::target::Segments;
 use crate::{Shared, api};
 
@@ -28,9 +28,8 @@ const REQUESTS_MAX: usize = 10;
 
 /// `GET /v1/errors?route=&service=`
 pub(crate) async fn errors(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let client = &call.principal;
     let reports = shared
         .members
@@ -87,9 +86,7 @@ pub(crate) async fn errors(
         requests: requests.collect(),
         missing: reports.missing.clone(),
     };
-    Ok(json_at(
-        StatusCode::OK,
-        shared.admin.live.load().revision,
+    Ok(ok_at(shared.admin.live.load().revision,
         &body,
     ))
 }
@@ -135,10 +132,9 @@ fn reason(client: &Principal, group: &ErrorGroup, example: Option<&ErrorExample>
 
 /// `GET /v1/consumers/{name}/use`
 pub(crate) async fn consumer_use(
-    State(shared): State<Arc<Shared>>,
+    Admitted(shared, call): Admitted,
     Segments(name): Segments<String>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+) -> Reply {
     call.principal.check_name(Kind::Consumer, &name)?;
     let state = shared.admin.cluster.state();
     if !Name::new(&name)
@@ -168,5 +164,5 @@ pub(crate) async fn consumer_use(
         credentials: credentials.collect(),
         missing: reports.missing,
     };
-    Ok(json_at(StatusCode::OK, state.revision(), &body))
+    Ok(ok_at(state.revision(), &body))
 }

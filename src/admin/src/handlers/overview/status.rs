@@ -28,9 +28,9 @@ use crate::model::secret_text::HIDDEN;
 use crate::model::upkeep::{Demoted, VoterGoal};
 use crate::model::{Kind, NodeId, Revision, Selection, State, Stored as _};
 use crate::protocol::body::offload;
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{json_at, time};
+use crate::protocol::render::{Reply, ok_at, json_at, time};
 use crate::raft::{ClusterStatus, MemberStatus};
 
 const PROBLEMS_MAX: usize = 100;
@@ -56,9 +56,8 @@ impl CountCache {
 
 /// `GET /v1/status`
 pub(crate) async fn get(
-    Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let reports = shared.members.all::<NodeReport>(&Query::Status);
     let (reports, (), are_guards_checked) = tokio::join!(
         reports,
@@ -79,7 +78,7 @@ pub(crate) async fn get(
             &hearing.harms,
             are_guards_checked,
         );
-        Ok(json_at(StatusCode::OK, status.revision, &status))
+        Ok(ok_at(status.revision, &status))
     })
     .await
 }

@@ -27,9 +27,9 @@ use crate::members::{Query, Reports};
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Kind, NodeId, hostname, units};
 use crate::observe::{POLL_TIMEOUT, TailFilter};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::text;
+use crate::protocol::render::{Reply, text};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DURATION_MAX: Duration = Duration::from_secs(600);
@@ -41,9 +41,8 @@ type Polled = (Vec<JsonObject>, u64);
 
 /// `GET /v1/tail?route=&service=&host=&status=&minDuration=&limit=`
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let filter = filter(&call)?;
     let requests_left = call.parameters.number("limit", usize::MAX, usize::MAX)?;
     call.confirm(&shared).await?;

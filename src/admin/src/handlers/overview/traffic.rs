@@ -15,10 +15,10 @@ use crate::access::Principal;
 use crate::members::{Query, Reports};
 use crate::model::{Kind, Name, NodeId, ResourceKey, Timestamp};
 use crate::observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
-use crate::protocol::call::Call;
+use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::PAGE_ITEMS_MAX;
-use crate::protocol::render::{json_at, now, time};
+use crate::protocol::render::{Reply, ok_at, json_at, now, time};
 use crate::table::Snapshot;
 use crate::{Shared, api};
 
@@ -31,9 +31,8 @@ type Series = BTreeMap<u64, Counts>;
 
 /// `GET /v1/traffic?route=&service=&node=&range=&top=&order=`
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Extension(call): Extension<Call>,
-) -> Result<Response, Problem> {
+    Admitted(shared, call): Admitted,
+) -> Reply {
     let filter = route_filter(&call)?;
     let range = range(&call)?;
     let top = call.parameters.number("top", TOP_DEFAULT, PAGE_ITEMS_MAX)?;
@@ -108,7 +107,7 @@ pub(crate) async fn get(
         services: services.collect(),
         missing: [reports.missing.clone(), histories.missing].concat(),
     };
-    Ok(json_at(StatusCode::OK, table.revision, &body))
+    Ok(ok_at(table.revision, &body))
 }
 
 /// Returns the filter for all requests that a client may see.
