@@ -255,7 +255,7 @@ fn candidate_line(candidate: &Candidate) -> String {
 }
 
 fn policy_line(step: &PolicyStep) -> String {
-    let colour = if step.verdict.starts_with("refuses") {
+    let colour = if step.refuses() {
         BAD
     } else {
         DIM

@@ -1,7 +1,7 @@
 //! Reads the responses of nodes that send only sentences. No other module decides anything by one.
 
 use crate::api::findings::{Class, Code, Rendered};
-use crate::api::{MemberLive, Status, WriteResult};
+use crate::api::{Problem, MemberLive, Status, WriteResult};
 
 /// Returns the findings of a write.
 pub(crate) fn findings(response: &WriteResult) -> Vec<Rendered> {
@@ -60,6 +60,14 @@ pub(crate) fn problems(status: &Status) -> Vec<Rendered> {
         .cloned()
         .collect()
 }
+
+/// Returns true if the node does not have the call at all, unlike the resource that it names.
+pub(crate) fn is_unknown_call(problem: &Problem) -> bool {
+    problem.status == 404 && problem.detail.starts_with("there is no /v1/")
+}
+
+/// Returns true if the node does not know the call or one of its parameters.
+pub(crate) fn may_be_too_old(problem: &Problem) -> bool { is_unknown_call(problem) || problem.detail.starts_with("unknown query parameter") }
 
 /// Returns true if a member is not live because it does not respond.
 pub(crate) fn is_silent(member: &MemberLive) -> bool {

@@ -151,7 +151,7 @@ impl<'a> Call<'a> {
 
 /// Returns true if a call failed because the node is too old to have it.
 pub(super) fn is_unknown_call(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(CallError::Refused(problem)) if problem::is_unknown_call(problem))
+    matches!(error.downcast_ref(), Some(CallError::Refused(problem)) if crate::older_nodes::is_unknown_call(problem))
 }
 
 /// The result of sending a call to one server.

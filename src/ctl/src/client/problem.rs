@@ -6,6 +6,7 @@ use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use crate::older_nodes;
 use crate::api::{FieldError, Problem, WriteOutcome};
 
 /// Reads an error response. A body in another format results in a problem with only the status.
@@ -18,10 +19,7 @@ pub(super) fn read(status: StatusCode, body: &Value) -> Problem {
     problem
 }
 
-/// Returns true if the node does not have the call at all, unlike the resource that it names.
-pub(super) fn is_unknown_call(problem: &Problem) -> bool {
-    problem.status == 404 && problem.detail.starts_with("there is no /v1/")
-}
+
 
 /// A problem as the command line shows it.
 pub(super) struct Shown<'a>(pub(super) &'a Problem);
@@ -47,10 +45,10 @@ impl fmt::Display for Shown<'_> {
                 path => write!(f, "\n  {path}: {message}")?,
             }
         }
-        if problem.status == 401 && problem.detail.contains("header authorization") {
-            write!(f, "\n  set RAFTGATE_TOKEN or --token to a valid token")?;
+        if problem.status == 401  {
+            write!(f, "\n  set RAFTGATE_TOKEN or --token to a valid token, or use --cert and --key")?;
         }
-        if is_unknown_call(problem) || problem.detail.starts_with("unknown query parameter") {
+        if older_nodes::may_be_too_old(problem) {
             write!(
                 f,
                 "\n  the node may be older than this command; `cluster status` shows its version"

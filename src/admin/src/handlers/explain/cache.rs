@@ -71,7 +71,7 @@ pub(super) fn step(
     } else {
         ""
     };
-    let mut verdict = match (
+    let of_scripts = if table.scripts(chain).is_empty() { "" } else { "; if a script changes or reads a header, only with `public` or `s-maxage`" }; let verdict = match (
         cache_bypass(&question.method, headers, has_body).or(of_files),
         identity,
     ) {
@@ -84,13 +84,11 @@ pub(super) fn step(
             "passes: stores only responses with `public` or `s-maxage`, because the request has cookies{otherwise}"
         ),
         _ if settings.ttl_for(200).is_none_or(|it| it.is_zero()) => {
-            "passes: uses the cache for responses that state a lifetime".to_owned()
+            format!("passes: uses the cache for responses that state a lifetime{of_scripts}")
         }
-        _ => "passes: uses the cache".to_owned(),
+        _ => format!("passes: uses the cache{of_scripts}"),
     };
-    if verdict.starts_with("passes: uses") && !table.scripts(chain).is_empty() {
-        verdict += "; if a script changes or reads a header, only with `public` or `s-maxage`";
-    }
+    
     Some(Step {
         policy,
         section: None,

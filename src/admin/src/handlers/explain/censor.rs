@@ -68,9 +68,7 @@ pub(super) fn censor(report: &mut api::Explanation, scope: &Scope) {
             HIDDEN.clone_into(&mut step.policy);
             step.managed_by = None;
         }
-        if !scope.owns(&step.policy) && !step.verdict.starts_with("not ") {
-            step.verdict
-                .truncate(step.verdict.find(':').unwrap_or(step.verdict.len()));
+        if !scope.owns(&step.policy) { step.hide_details();
         }
     }
 }

@@ -220,7 +220,7 @@ async fn describe_decision(
     let has_passed = report
         .policies
         .iter()
-        .all(|step| !step.verdict.starts_with("refuses"));
+        .all(|step| !step.refuses());
     // `outcome` and `backends` describe these problems.
     let is_described = |obstacle: &Obstacle<'_>| {
         matched.rule.unservable().is_some()

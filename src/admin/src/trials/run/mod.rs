@@ -239,7 +239,11 @@ impl Run {
             Some(route) => format!("the requests of route {route}"),
             None => "requests".to_owned(),
         };
-        let effect = match finding.response {
+        let fix = match finding.symptom {
+Some((Symptom::Slow, example)) if example.response == Response::GOOD => "; if this is intended, set a limit with --slow-after",
+_ => "",
+};
+let effect = match finding.response {
             _ if let Some((symptom, example)) = finding.symptom.filter(|(symptom, example)| {
                 *symptom != Symptom::Slow || example.response == Response::GOOD
             }) =>
@@ -255,7 +259,7 @@ impl Run {
         };
         Verdict {
             suggestion: finding.suggestion.map(|it| it.to_string()),
-            ..Verdict::new(Cause::Worse, format!("{subject} {effect} more often"))
+            ..Verdict::new(Cause::Worse, format!("{subject} {effect} more often{fix}"))
         }
     }
 

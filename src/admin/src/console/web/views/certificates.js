@@ -1,14 +1,13 @@
 // The validity of certificates, including those for the hosts of routes.
 
 import { pathOf } from '../core/api.js';
-import { LOCAL, poll } from '../core/calls.js';
+import { LOCAL, poll, status } from '../core/calls.js';
 import { h } from '../core/dom.js';
 import { fromNow } from '../core/format.js';
 import { place, setParameters } from '../core/place.js';
 import { badge, button, card, sorted, table } from '../parts/basics.js';
 import { mark } from '../parts/icons.js';
 import { resourceLink } from '../parts/kinds.js';
-import { problemsOf, toneOf } from '../parts/problems.js';
 import { loaded } from '../parts/states.js';
 
 /** @import { Api } from '../core/api.js' */
@@ -26,12 +25,14 @@ function stateCell({ state, message, note }) {
   return [h('span.row', mark(tone), state), h('span.small', [message, note].filter(Boolean).join('; '))];
 }
 
+const EXPIRY_CODES = ['certificate-expiring', 'certificate-expired', 'renewal-overdue', 'renewal-missed'];
+
 /** @param {Certificate} certificate */
 function expiryCell({ name, expiresAt }) {
   if (!expiresAt) return '–';
   const text = h('span', { title: expiresAt }, `${Date.parse(expiresAt) < Date.now() ? 'expired' : 'expires'} ${fromNow(expiresAt)}`);
-  const problem = problemsOf('Certificate', name).find(({ text }) => text.includes(' expire'));
-  return problem ? badge(toneOf(problem), text) : text;
+  const problem = status().data?.findings?.find(({ resource, code }) => resource === `Certificate/${name}` && EXPIRY_CODES.includes(code));
+  return problem ? badge(problem.level === 'critical' ? 'bad' : 'warning', text) : text;
 }
 
 /** @type {Column<Certificate>[]} */

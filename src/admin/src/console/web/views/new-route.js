@@ -189,7 +189,7 @@ export function newRouteView() {
   const taken = dryRun?.error?.status === 412 && banner('bad', `A resource named ${nameIn(checked)} already exists. Choose another name.`);
   const document = checked.backend.trim() ? h('pre.document', yaml) : empty('file', 'The resources appear as you type');
   // A key must not seem to guard requests that another route serves.
-  const isHidden = dryRun?.data?.warnings.some((warning) => warning.includes('gets no request'));
+  const isHidden = dryRun?.data?.findings?.some(({ code }) => ['route-shadowed', 'route-covered', 'host-not-accepted'].includes(code));
   const hidden = isHidden && banner('bad', 'Another route already serves these requests. Edit that route, or choose another host or path.');
   const found = dryRun?.error?.errors.length ? fieldErrors(dryRun.error.errors) : dryRun && findings(dryRun);
   const disabled = !dryRun || !hasPassed(dryRun) || isHidden || isWriting();
