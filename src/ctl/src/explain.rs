@@ -255,11 +255,7 @@ fn candidate_line(candidate: &Candidate) -> String {
 }
 
 fn policy_line(step: &PolicyStep) -> String {
-    let colour = if step.refuses() {
-        BAD
-    } else {
-        DIM
-    };
+    let colour = if step.refuses() { BAD } else { DIM };
     let section = step.section.as_ref().map(|section| format!(", {section}"));
     format!(
         "{}{} ({}): {}",

@@ -1,7 +1,7 @@
 //! Reads the responses of nodes that send only sentences. No other module decides anything by one.
 
 use crate::api::findings::{Class, Code, Rendered};
-use crate::api::{Problem, MemberLive, Status, WriteResult};
+use crate::api::{MemberLive, Problem, Status, WriteResult};
 
 /// Returns the findings of a write.
 pub(crate) fn findings(response: &WriteResult) -> Vec<Rendered> {
@@ -67,7 +67,9 @@ pub(crate) fn is_unknown_call(problem: &Problem) -> bool {
 }
 
 /// Returns true if the node does not know the call or one of its parameters.
-pub(crate) fn may_be_too_old(problem: &Problem) -> bool { is_unknown_call(problem) || problem.detail.starts_with("unknown query parameter") }
+pub(crate) fn may_be_too_old(problem: &Problem) -> bool {
+    is_unknown_call(problem) || problem.detail.starts_with("unknown query parameter")
+}
 
 /// Returns true if a member is not live because it does not respond.
 pub(crate) fn is_silent(member: &MemberLive) -> bool {

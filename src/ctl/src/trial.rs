@@ -221,7 +221,7 @@ fn print_verdict(trial: &Trial) -> anyhow::Result<()> {
         (Some("worse"), _) if trial.groups.as_ref().is_some_and(is_slow) => {
             "; if this is intended, raise --slow-after".to_owned()
         }
-        
+
         (Some("quiet"), _) => "; try it for longer, or add --if-quiet promote".to_owned(),
         _ => String::new(),
     };

@@ -25,28 +25,32 @@ pub(super) fn entries() -> Vec<Entry> {
     vec![
         group
             .needing(Right::Identity)
-            .get("/v1/whoami",
+            .get(
+                "/v1/whoami",
                 accounts::whoami,
                 "whoAmI",
                 "Read the client's own role and scope",
             )
             .returns::<api::Identity>(200, "The client as the node sees it."),
         group
-            .get("/v1/access",
+            .get(
+                "/v1/access",
                 accounts::history,
                 "getAccessHistory",
                 "List the latest changes of accounts",
             )
             .accepts(&[CONSISTENCY])
             .returns::<api::AccessHistory>(200, "The changes."),
-        changes(group.post("/v1/access",
+        changes(group.post(
+            "/v1/access",
             accounts::initialize,
             "initializeAccess",
             "Create the first account, and close open admin APIs permanently",
         ))
         .body::<api::FirstAccount>(),
         group
-            .get("/v1/accounts",
+            .get(
+                "/v1/accounts",
                 accounts::list,
                 "listAccounts",
                 "List accounts by name",
@@ -54,11 +58,7 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&[LIMIT, CONTINUE, CONSISTENCY])
             .returns::<api::Page<api::Account>>(200, "One page of accounts."),
         group
-            .get(account,
-                accounts::get,
-                "getAccount",
-                "Read one account",
-            )
+            .get(account, accounts::get, "getAccount", "Read one account")
             .accepts(&[ACCOUNT, CONSISTENCY])
             .returns::<api::Account>(200, "The account.")
             .header(ETAG)
@@ -82,7 +82,8 @@ pub(super) fn entries() -> Vec<Entry> {
         ))
         .accepts(&[ACCOUNT]),
         group
-            .get(token,
+            .get(
+                token,
                 accounts::get_token,
                 "getToken",
                 "Read a token's expiry and description",

@@ -1,7 +1,5 @@
 //! The calls that review a configuration.
 
-use http::Method;
-
 use super::entry::{Entry, Group};
 use super::parameters::NAME;
 use crate::api;
@@ -15,28 +13,32 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     vec![
         group
-            .get("/v1/advice",
+            .get(
+                "/v1/advice",
                 calls::list,
                 "listAdvice",
                 "List the settings that are probably unintended",
             )
             .returns::<api::AllAdvice>(200, "The advice."),
         group
-            .get("/v1/exposure",
+            .get(
+                "/v1/exposure",
                 calls::exposure,
                 "getExposure",
                 "List the rules that need no credential",
             )
             .returns::<api::Exposure>(200, "The rules."),
         group
-            .get("/v1/probes",
+            .get(
+                "/v1/probes",
                 calls::probes,
                 "getProbes",
                 "List an example request for each rule",
             )
             .returns::<api::Probes>(200, "The requests."),
         group
-            .get("/v1/services/{name}/users",
+            .get(
+                "/v1/services/{name}/users",
                 calls::users,
                 "getServiceUsers",
                 "Name the first resources that use a service",
@@ -45,7 +47,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Users>(200, "The resources."),
         group
             .needing(Right::Write)
-            .post("/v1/advice/dismissals",
+            .post(
+                "/v1/advice/dismissals",
                 calls::dismiss,
                 "dismissAdvice",
                 "Stop giving one rule's advice about a resource",

@@ -1,7 +1,5 @@
 //! The calls for the state and the renewal of certificates.
 
-use http::Method;
-
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, PREFIX};
 use crate::api;
@@ -16,7 +14,8 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     vec![
         group
-            .get("/v1/certificate-states",
+            .get(
+                "/v1/certificate-states",
                 certificates::list,
                 "listCertificateStates",
                 "List the state, expiry and next renewal of all certificates",
@@ -25,7 +24,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::CertificateStates>(200, "The certificates."),
         group
             .needing(Right::Write)
-            .post("/v1/renewals",
+            .post(
+                "/v1/renewals",
                 certificates::renew,
                 "renewCertificate",
                 "Order a certificate now, and end its back-off",
@@ -35,7 +35,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .fails(&[404, 504]),
         group
             .needing(Right::Write)
-            .post("/v1/acme-accounts",
+            .post(
+                "/v1/acme-accounts",
                 certificates::replace_account,
                 "replaceAcmeAccount",
                 "Replace an issuer's account at its CA, and order its failed certificates again",

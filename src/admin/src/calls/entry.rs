@@ -42,11 +42,27 @@ impl Group {
         Group { right, ..self }
     }
 
-    pub(super) fn get<T: 'static>(self, path: &str, handler: impl Handler<T, Arc<Shared>>, id: &str, summary: &str) -> Entry { self.call(Method::GET, path, handler, id, summary) }
+    pub(super) fn get<T: 'static>(
+        self,
+        path: &str,
+        handler: impl Handler<T, Arc<Shared>>,
+        id: &str,
+        summary: &str,
+    ) -> Entry {
+        self.call(Method::GET, path, handler, id, summary)
+    }
 
-pub(super) fn post<T: 'static>(self, path: &str, handler: impl Handler<T, Arc<Shared>>, id: &str, summary: &str) -> Entry { self.call(Method::POST, path, handler, id, summary) }
+    pub(super) fn post<T: 'static>(
+        self,
+        path: &str,
+        handler: impl Handler<T, Arc<Shared>>,
+        id: &str,
+        summary: &str,
+    ) -> Entry {
+        self.call(Method::POST, path, handler, id, summary)
+    }
 
-/// Starts an entry, with the parameters and problems that follow from its right and path.
+    /// Starts an entry, with the parameters and problems that follow from its right and path.
     pub(super) fn call<T: 'static>(
         self,
         method: Method,

@@ -1,7 +1,5 @@
 //! The calls that invalidate something on all nodes.
 
-use http::Method;
-
 use super::entry::{Entry, Group};
 use super::parameters::{NAME, WAIT};
 use crate::api;
@@ -20,7 +18,8 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     vec![
         group
-            .post("/v1/logouts",
+            .post(
+                "/v1/logouts",
                 invalidations::log_out,
                 "logOut",
                 "End a user's sessions on all nodes",
@@ -30,7 +29,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Invalidation>(200, "The logout is committed.")
             .fails(&[404, 504]),
         routes
-            .post("/v1/purges",
+            .post(
+                "/v1/purges",
                 invalidations::purge,
                 "purgeCache",
                 "Remove a route's cached responses on all nodes",
@@ -40,7 +40,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Invalidation>(200, "The purge is committed.")
             .fails(&[404, 409, 504]),
         routes
-            .post("/v1/dismissals",
+            .post(
+                "/v1/dismissals",
                 crate::impact::dismissals::post,
                 "dismissRevision",
                 "Stop reporting the intended effect of a revision on requests",
@@ -50,7 +51,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .fails(&[404, 409, 504]),
         routes
             .needing(Right::Read)
-            .get("/v1/routes/{name}/cache",
+            .get(
+                "/v1/routes/{name}/cache",
                 invalidations::cache_use,
                 "getCacheUse",
                 "Count a route's hits and misses on all nodes",

@@ -65,7 +65,8 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
     let has_hostnames = fields.any(|field| field.name == "hostnames");
     let entries = [
         group
-            .get(&all,
+            .get(
+                &all,
                 reads::list,
                 &format!("list{plural}"),
                 &format!("List {plural} by name"),
@@ -75,7 +76,8 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
             .status(200, "One page of resources.")
             .content(JSON, Body::List(kind)),
         group
-            .get(&one,
+            .get(
+                &one,
                 resources::get,
                 &format!("get{kind}"),
                 &format!("Read one {kind}"),
@@ -130,7 +132,8 @@ fn configuration() -> Vec<Entry> {
     vec![
         group
             .needing(Right::Write)
-            .post("/v1/transactions",
+            .post(
+                "/v1/transactions",
                 transaction::post,
                 "commitTransaction",
                 "Apply several operations atomically",
@@ -141,7 +144,8 @@ fn configuration() -> Vec<Entry> {
             .returns::<WriteResult>(200, WRITTEN)
             .fails(&[404]),
         group
-            .get("/v1/config",
+            .get(
+                "/v1/config",
                 config_document::get,
                 "getConfig",
                 "Read all resources",
@@ -174,11 +178,7 @@ fn configuration() -> Vec<Entry> {
             .returns::<WriteResult>(200, WRITTEN),
         group
             .needing(Right::Administer)
-            .get("/v1/backup",
-                backup::get,
-                "getBackup",
-                "Download a backup",
-            )
+            .get("/v1/backup", backup::get, "getBackup", "Download a backup")
             .accepts(&[CONSISTENCY])
             .status(200, "A file for `raftgate restore`.")
             .content("application/octet-stream", Body::Binary)
@@ -190,7 +190,8 @@ fn history() -> Vec<Entry> {
     let group = group("history");
     vec![
         group
-            .get("/v1/revisions",
+            .get(
+                "/v1/revisions",
                 revisions::list,
                 "listRevisions",
                 "List revisions, newest first",
@@ -199,7 +200,8 @@ fn history() -> Vec<Entry> {
             .accepts(&HISTORY_FILTERS)
             .returns::<api::Page<api::RevisionSummary>>(200, "One page of revisions."),
         group
-            .get("/v1/revisions/{revision}",
+            .get(
+                "/v1/revisions/{revision}",
                 revisions::get,
                 "getRevision",
                 "Read the changes of a revision, or between two revisions",
@@ -208,7 +210,8 @@ fn history() -> Vec<Entry> {
             .returns::<api::RevisionOrDifference>(200, "The changes.")
             .fails(&[404, 410]),
         group
-            .get("/v1/revisions/{revision}/verdict",
+            .get(
+                "/v1/revisions/{revision}/verdict",
                 crate::judge::verdict::get,
                 "getRevisionVerdict",
                 "Judge a revision by the outcomes of its requests on all nodes",
@@ -218,7 +221,8 @@ fn history() -> Vec<Entry> {
             .fails(&[404]),
         group
             .needing(Right::Write)
-            .post("/v1/rollback",
+            .post(
+                "/v1/rollback",
                 rollback::post,
                 "rollBack",
                 "Restore resources of an earlier revision, or undo one revision",
@@ -230,7 +234,8 @@ fn history() -> Vec<Entry> {
             .returns::<WriteResult>(200, WRITTEN)
             .fails(&[404, 410]),
         group
-            .get("/v1/watch",
+            .get(
+                "/v1/watch",
                 watch::get,
                 "watchRevisions",
                 "Stream revisions as the node publishes them",
@@ -253,7 +258,8 @@ fn of_endpoints() -> Vec<Entry> {
     vec![
         group
             .needing(Right::ListEndpoints)
-            .get("/v1/services/{service}/endpoints",
+            .get(
+                "/v1/services/{service}/endpoints",
                 endpoints::list,
                 "listEndpoints",
                 "List a service's endpoints as the node sees them",
@@ -288,7 +294,8 @@ fn of_endpoints() -> Vec<Entry> {
             .returns::<api::RegistrationResult>(200, "The registration no longer exists.")
             .fails(&[404, 504]),
         group
-            .get("/v1/registries",
+            .get(
+                "/v1/registries",
                 registries::list,
                 "listRegistries",
                 "List the service registries as the leader sees them",
@@ -303,7 +310,8 @@ fn cluster() -> Vec<Entry> {
     let member = "/v1/cluster/members/{id}";
     vec![
         group
-            .get("/v1/cluster",
+            .get(
+                "/v1/cluster",
                 reads::cluster,
                 "getCluster",
                 "Read the members, the leader and the digests",
@@ -312,7 +320,8 @@ fn cluster() -> Vec<Entry> {
             .returns::<api::ClusterStatus>(200, "The cluster as the node sees it."),
         group
             .needing(Right::Administer)
-            .post("/v1/cluster/members",
+            .post(
+                "/v1/cluster/members",
                 members::add,
                 "addMember",
                 "Add a learner",
@@ -360,7 +369,8 @@ fn cluster() -> Vec<Entry> {
             .fails(&[404, 422, 504]),
         group
             .needing(Right::Administer)
-            .post("/v1/cluster/leader",
+            .post(
+                "/v1/cluster/leader",
                 members::lead,
                 "transferLeadership",
                 "Transfer leadership",
@@ -370,7 +380,8 @@ fn cluster() -> Vec<Entry> {
             .fails(&[404, 504]),
         group
             .needing(Right::Administer)
-            .post("/v1/cluster/feature-level",
+            .post(
+                "/v1/cluster/feature-level",
                 members::raise_feature_level,
                 "raiseFeatureLevel",
                 "Raise the feature level, which cannot be undone",
@@ -398,7 +409,8 @@ fn node() -> Vec<Entry> {
     let group = group("node");
     vec![
         group
-            .post("/v1/explain",
+            .post(
+                "/v1/explain",
                 explain::post,
                 "explainRequest",
                 "Explain how the node routes a request",
@@ -407,7 +419,8 @@ fn node() -> Vec<Entry> {
             .returns::<api::Explanation>(200, "The explanation.")
             .fails(&[404, 410]),
         group
-            .get("/v1/table",
+            .get(
+                "/v1/table",
                 reads::table,
                 "getTable",
                 "Describe the node's routing table",
@@ -415,7 +428,8 @@ fn node() -> Vec<Entry> {
             .accepts(&[ONLY_LOCAL])
             .returns::<api::Table>(200, "The table."),
         group
-            .get("/v1/table/publications",
+            .get(
+                "/v1/table/publications",
                 reads::publications,
                 "listPublications",
                 "List when the node published recent revisions",
@@ -424,7 +438,8 @@ fn node() -> Vec<Entry> {
             .returns::<api::Publications>(200, "The publications."),
         group
             .needing(Right::Metrics)
-            .get("/metrics",
+            .get(
+                "/metrics",
                 metrics::get,
                 "getMetrics",
                 "Read the node's metrics",
@@ -445,7 +460,8 @@ fn public() -> Vec<Entry> {
     };
     vec![
         probes
-            .get("/livez",
+            .get(
+                "/livez",
                 health::livez,
                 "getLiveness",
                 "Check that the process responds",
@@ -453,7 +469,8 @@ fn public() -> Vec<Entry> {
             .status(200, "The process responds.")
             .content(TEXT, Body::Text),
         probes
-            .get("/readyz",
+            .get(
+                "/readyz",
                 health::readyz,
                 "getReadiness",
                 "Check that the proxy is ready",
@@ -461,7 +478,8 @@ fn public() -> Vec<Entry> {
             .returns::<api::Readiness>(200, "The proxy is ready.")
             .returns::<api::Readiness>(503, "The proxy is not ready."),
         probes
-            .get("/readyz/voter",
+            .get(
+                "/readyz/voter",
                 health::readyz_voter,
                 "getVoterReadiness",
                 "Check that the proxy is ready, and that a started voter has caught up",
@@ -469,7 +487,8 @@ fn public() -> Vec<Entry> {
             .returns::<api::Readiness>(200, "The voter is ready.")
             .returns::<api::Readiness>(503, "The voter is not ready."),
         probes
-            .get("/readyz/control",
+            .get(
+                "/readyz/control",
                 health::readyz_control,
                 "getControlReadiness",
                 "Check that the node can serve reads and writes",
@@ -477,14 +496,16 @@ fn public() -> Vec<Entry> {
             .returns::<api::Readiness>(200, "The control plane is ready.")
             .returns::<api::Readiness>(503, "The control plane is not ready."),
         documents
-            .get("/openapi.json",
+            .get(
+                "/openapi.json",
                 openapi_document,
                 "getOpenApiDocument",
                 "Read this document",
             )
             .returns::<api::JsonObject>(200, "An OpenAPI 3.1 document."),
         documents
-            .get("/schema.json",
+            .get(
+                "/schema.json",
                 schema_document,
                 "getFileSchema",
                 "Read the schema of the files for `raftgate apply`",

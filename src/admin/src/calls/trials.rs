@@ -1,7 +1,5 @@
 //! The calls that manage trials, and the parameters that start one.
 
-use http::Method;
-
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, TRIAL_ID, query};
 use crate::api;
@@ -22,7 +20,8 @@ pub(super) fn entries() -> Vec<Entry> {
     let writes = group.needing(Right::Write);
     vec![
         group
-            .get("/v1/trials",
+            .get(
+                "/v1/trials",
                 calls::list,
                 "listTrials",
                 "List the running and recent trials",
@@ -30,7 +29,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&[STATE, CONSISTENCY])
             .returns::<api::Trials>(200, "The trials."),
         group
-            .get("/v1/trials/{id}",
+            .get(
+                "/v1/trials/{id}",
                 calls::get,
                 "getTrial",
                 "Read the figures or the verdict of a trial",
@@ -39,7 +39,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Trial>(200, "The trial.")
             .fails(&[404]),
         writes
-            .post("/v1/trials/{id}/promote",
+            .post(
+                "/v1/trials/{id}/promote",
                 calls::promote,
                 "promoteTrial",
                 "Make a trial a revision now",
@@ -48,7 +49,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Trial>(200, "The trial is promoted.")
             .fails(&[404, 504]),
         writes
-            .post("/v1/trials/{id}/abort",
+            .post(
+                "/v1/trials/{id}/abort",
                 calls::abort,
                 "abortTrial",
                 "End a trial without a change",

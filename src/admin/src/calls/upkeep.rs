@@ -26,14 +26,16 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::VoterGoal>(200, "The goal is committed.")
             .fails(&[504]),
         group
-            .get("/v1/cluster/invitations",
+            .get(
+                "/v1/cluster/invitations",
                 invitations::list,
                 "listInvitations",
                 "List the invitations",
             )
             .returns::<api::Invitations>(200, "The invitations."),
         group
-            .post("/v1/cluster/invitations",
+            .post(
+                "/v1/cluster/invitations",
                 invitations::create,
                 "createInvitation",
                 "Invite a node",
@@ -53,7 +55,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Invitations>(200, "The remaining invitations.")
             .fails(&[404, 504]),
         group
-            .get("/v1/cluster/rotation",
+            .get(
+                "/v1/cluster/rotation",
                 rotation::get,
                 "getRotation",
                 "Read the state of the CA's rotation",

@@ -1,7 +1,5 @@
 //! The calls for the usage of quotas.
 
-use http::Method;
-
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, query};
 use crate::api;
@@ -30,7 +28,8 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     vec![
         group
-            .get("/v1/usage",
+            .get(
+                "/v1/usage",
                 usage::list,
                 "listUsage",
                 "List the usage of quotas",
@@ -39,7 +38,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::UsagePage>(200, "The last 13 periods of up to 1,000 callers."),
         group
             .needing(Right::Write)
-            .post("/v1/usage/resets",
+            .post(
+                "/v1/usage/resets",
                 usage::reset,
                 "resetUsage",
                 "Reset the usage of quotas",

@@ -3,10 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
-use http::StatusCode;
+use axum::extract::Request;
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 
@@ -14,18 +11,17 @@ use crate::checks::advice::{Dismissed, Site};
 use crate::checks::{Class, Fact, codes};
 use crate::impact::guards::listeners;
 use crate::model::State;
-use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges, Stored as _};
+use crate::model::{Kind, Name, ResourceKey, Stored as _};
 use crate::protocol::body::offload;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at};
+use crate::protocol::render::{Reply, ok_at};
 use crate::protocol::target::Segments;
 use crate::table::Snapshot;
 use crate::table::witness::{self, openings};
-use crate::write::failure::Shape;
-use crate::write::proposal::{write_status, propose, result_of};
+use crate::write::proposal::write_status;
 use crate::{Shared, api};
 
 /// Returns the table of `state`, or an older one if this node does not compile it in time.
@@ -40,9 +36,7 @@ async fn newest_table(shared: &Shared, call: &Call, state: &State) -> Arc<Snapsh
 }
 
 /// `GET /v1/advice`
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let state = call.read(&shared).await?;
     let table = newest_table(&shared, &call, &state).await;
     offload(usize::MAX, move || {
@@ -61,9 +55,7 @@ pub(crate) async fn list(
 }
 
 /// `GET /v1/exposure`
-pub(crate) async fn exposure(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn exposure(Admitted(shared, call): Admitted) -> Reply {
     let table = shared.admin.live.load();
     offload(usize::MAX, move || {
         let (found, incomplete) = openings(&table, &listeners(&shared));
@@ -77,7 +69,8 @@ pub(crate) async fn exposure(
             service: service.to_string(),
             example,
         });
-        Ok(ok_at(table.revision,
+        Ok(ok_at(
+            table.revision,
             &api::Exposure {
                 items: items.collect(),
                 incomplete,
@@ -88,9 +81,7 @@ pub(crate) async fn exposure(
 }
 
 /// `GET /v1/probes`
-pub(crate) async fn probes(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn probes(Admitted(shared, call): Admitted) -> Reply {
     let table = shared.admin.live.load();
     offload(usize::MAX, move || {
         let (found, incomplete) =
@@ -119,7 +110,8 @@ pub(crate) async fn probes(
                 headers: headers.collect(),
             }
         });
-        Ok(ok_at(table.revision,
+        Ok(ok_at(
+            table.revision,
             &api::Probes {
                 items: items.collect(),
                 incomplete,
@@ -145,9 +137,7 @@ pub(crate) async fn users(
         let items = users
             .map(|user| call.principal.tell(&Fact::from(&user)))
             .collect();
-        Ok(ok_at(table.revision,
-            &api::Users { items },
-        ))
+        Ok(ok_at(table.revision, &api::Users { items }))
     })
     .await
 }
@@ -157,10 +147,7 @@ fn key_of(kind: &str, name: &str) -> Option<ResourceKey> {
 }
 
 /// `POST /v1/advice/dismissals`
-pub(crate) async fn dismiss(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn dismiss(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body: api::AdviceDismissal = read(&shared, &call, request).await?;
     let not_found = || {
         Problem::not_found(format!(
@@ -205,7 +192,5 @@ pub(crate) async fn dismiss(
     let documents = outdated
         .chain([Dismissed { created_revision }.put(&Dismissed::id(code, &key))])
         .collect();
-    Ok(ok_at(write_status(&shared, &call, documents).await?,
-        &body,
-    ))
+    Ok(ok_at(write_status(&shared, &call, documents).await?, &body))
 }

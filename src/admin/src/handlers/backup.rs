@@ -8,10 +8,8 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
 use axum::body::Body;
-use axum::extract::State as Shares;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderValue, header};
@@ -25,7 +23,7 @@ use crate::access::Principal;
 use crate::access::accounts::is_current;
 use crate::model::limits::ACME_LEVEL;
 use crate::model::{Stored, Timestamp};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::consistency::state_for;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
@@ -87,9 +85,7 @@ pub(crate) async fn record(shared: &Shared) {
 }
 
 /// `GET /v1/backup`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let Ok(permit) = Arc::clone(&shared.backups).try_acquire_owned() else {
         return Err(Problem::unavailable(
             "too many backups are in progress on this node; retry later",

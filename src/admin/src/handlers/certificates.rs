@@ -1,40 +1,31 @@
 //! The state of certificates, and requests to renew one or to replace an account.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
-use bytes::Bytes;
+use axum::extract::Request;
 use http::StatusCode;
 
 use crate::Shared;
 use crate::api::{self, CertificateState, field_names};
 use crate::model::acme::{Account, Budget, Order, Pause, RenewalRequest, Schedule, ordered_hosts};
 use crate::model::kinds::columns::joined;
-use crate::model::{
-    CommandBody, Kind, ResourceKey, State, Status, StatusChanges, Stored as _, Timestamp, hostname,
-};
+use crate::model::{Kind, ResourceKey, State, Status, Stored as _, Timestamp, hostname};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{state_for, table_of};
 use crate::protocol::fields::Fields;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, now, time};
+use crate::protocol::render::{Reply, json_at, now, ok_at, time};
 use crate::secrets::Keyring;
 use crate::table::acme::{Issuer, Wanted, open_copies};
 use crate::table::{Certificate, Snapshot};
-use crate::write::failure::Shape;
-use crate::write::proposal::{write_status, propose, result_of};
+use crate::write::proposal::write_status;
 
 /// The maximum number of back-offs that the replacement of an account ends.
 const RENEWALS_MAX: usize = 1_000;
 
 /// `GET /v1/certificate-states`
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let state = state_for(&shared, &call).await?;
     let table = table_of(&shared, &call, &state).await?;
     offload(usize::MAX, move || {
@@ -53,10 +44,7 @@ pub(crate) async fn list(
 }
 
 /// `POST /v1/renewals`
-pub(crate) async fn renew(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn renew(Admitted(shared, call): Admitted, request: Request) -> Reply {
     call.principal
         .check_unscoped("renew certificates, because all teams share the CA's limits")?;
     let name = only_field(&shared, &call, request, field_names::<api::Renewal>()).await?;
@@ -86,10 +74,7 @@ pub(crate) async fn renew(
 }
 
 /// `POST /v1/acme-accounts`
-pub(crate) async fn replace_account(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn replace_account(Admitted(shared, call): Admitted, request: Request) -> Reply {
     call.principal
         .check_unscoped("replace an account at a CA, because all teams share it")?;
     let fields = field_names::<api::AccountReplacement>();
@@ -146,7 +131,6 @@ async fn only_field(
     let text = fields.string(names[0]).map(str::to_owned);
     text.map_err(|error| Problem::invalid(vec![error]))
 }
-
 
 fn pauses(status: &Status) -> Vec<Pause> {
     let all = Pause::all(status).map(|(_, pause)| pause);

@@ -9,30 +9,23 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::Arc;
 
-use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Request, State as Shares};
+use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
 
-use crate::Shared;
 use crate::api::ConfigItem;
 use crate::model::{Kind, Resource, ResourceKey, Selection, State};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::consistency::state_for;
 use crate::protocol::document::Format;
 use crate::protocol::headers::{REVISION, already_has, response_format, tag_of};
-use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, Detail, append, shown, shown_value};
+use crate::protocol::render::{Detail, Reply, append, shown, shown_value};
 
 /// `GET /v1/config`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn get(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let selection = call.principal.visible(call.parameters.selection()?);
     let state = state_for(&shared, &call).await?;
     let revision = state.revision();

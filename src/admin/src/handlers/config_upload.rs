@@ -21,10 +21,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
+use axum::extract::Request;
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
@@ -33,7 +31,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
-use crate::protocol::render::Reply;
 use super::config_reader::{Batch, BodyReader, DesiredConfig, Reading};
 use super::step_deadlines::StepDeadlines;
 use crate::checks::{Findings, codes};
@@ -46,6 +43,7 @@ use crate::protocol::call::{Admitted, Call};
 use crate::protocol::document::Format;
 use crate::protocol::headers::{body_format, state_condition};
 use crate::protocol::problem::Problem;
+use crate::protocol::render::Reply;
 use crate::write::checking::{self, conflicts_since, examine};
 use crate::write::failure::{Shape, refused};
 use crate::write::proposal::{attempt_key, propose, result_of};
@@ -66,10 +64,7 @@ const ACTIVATION_TIME_PER_OPERATION: Duration = Duration::from_micros(50);
 const PIECES_MAX: usize = 4;
 
 /// `PUT /v1/config?prune=true`
-pub(crate) async fn put(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn put(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let (parts, body) = request.into_parts();
     let prune = call.parameters.flag("prune")?;
     let expected = state_condition(&parts.headers)?;

@@ -1,21 +1,16 @@
 //! A service's endpoints, as this node or each member sees them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::State;
-use axum::response::Response;
-use http::StatusCode;
 use serde_json::Value;
 
 use crate::members::Query;
 use crate::model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
 use crate::model::{Kind, Name, Revision, State as Resources};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, now, system_time, time};
+use crate::protocol::render::{Reply, now, ok_at, system_time, time};
 use crate::protocol::target::Segments;
 use crate::table::{
     Service, Snapshot, has_instances, instances_of, missing_instances, registrations_of,

@@ -2,13 +2,10 @@
 //! reverts.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
+use axum::extract::Request;
 use bytes::Bytes;
-use http::{StatusCode, Uri};
+use http::Uri;
 use itertools::Itertools as _;
 use serde_json::Value;
 
@@ -22,30 +19,24 @@ use crate::model::path::{EscapedSlashes, escaped_for_clients, normalize};
 use crate::model::purge::{Purge, Selector};
 use crate::model::spec::FieldError;
 use crate::model::trial::Running;
-use crate::model::{
-    CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges, Stored as _, hostname,
-};
+use crate::model::{Kind, Name, Operation, ResourceKey, State, Stored as _, hostname};
 use crate::observe::NOT_STORED;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, now};
+use crate::protocol::render::{Reply, now, ok_at};
 use crate::protocol::target::Segments;
 use crate::table::trial::TrialTable;
 use crate::table::{CompiledRule, Snapshot};
-use crate::write::failure::Shape;
-use crate::write::proposal::{write_status, propose, result_of};
+use crate::write::proposal::write_status;
 use crate::write::write_result::Served;
 
 const URL_BYTES_MAX: usize = 2048;
 const TAGS_MAX: usize = 100;
 
 /// `POST /v1/logouts`
-pub(crate) async fn log_out(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn log_out(Admitted(shared, call): Admitted, request: Request) -> Reply {
     call.principal
         .check_unscoped("end sessions, because teams share the policies with a login")?;
     let body: api::Logout = read(&shared, &call, request).await?;
@@ -85,10 +76,7 @@ pub(crate) async fn log_out(
 }
 
 /// `POST /v1/purges`
-pub(crate) async fn purge(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn purge(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body: api::Purge = read(&shared, &call, request).await?;
     call.principal.check_name(Kind::Route, &body.route)?;
     let selectors = selectors(&body).map_err(|error| Problem::invalid(vec![error]))?;

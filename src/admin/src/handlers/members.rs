@@ -2,10 +2,7 @@
 //! each change and when it is rejected. Every response contains this node's view of the cluster
 //! after the change.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, StatusCode, header};
 use serde_json::Value;
@@ -22,16 +19,13 @@ use crate::protocol::fields::Fields;
 use crate::protocol::fields::type_of;
 use crate::protocol::headers::IDEMPOTENCY_KEY;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at};
+use crate::protocol::render::{Reply, json_at, ok_at};
 use crate::protocol::target::Segments;
 use crate::raft::{MemberChange, MemberError};
 
 /// `POST /v1/cluster/members`: adds a node that is waiting to join. The node becomes a learner. The
 /// body is `{"peerAddress", "id"?}`.
-pub(crate) async fn add(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn add(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body = body(&shared, &call, request).await?;
     let fields =
         Fields::read(&body, "", field_names::<api::AddMember>()).map_err(Problem::invalid)?;
@@ -116,10 +110,7 @@ pub(crate) async fn remove(
 }
 
 /// `POST /v1/cluster/leader`: transfers leadership to the voter in `{"id"}`.
-pub(crate) async fn lead(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn lead(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body = body(&shared, &call, request).await?;
     let fields = Fields::read(&body, "", field_names::<api::TransferLeadership>())
         .map_err(Problem::invalid)?;
@@ -150,7 +141,8 @@ pub(crate) async fn raise_feature_level(
         .await
         .map_err(not_changed)?;
     let state = shared.admin.cluster.state();
-    Ok(ok_at(state.revision(),
+    Ok(ok_at(
+        state.revision(),
         &api::FeatureLevel {
             feature_level: state.feature_level(),
         },
@@ -159,10 +151,7 @@ pub(crate) async fn raise_feature_level(
 
 /// `PUT /v1/note`: sets the `{"text"}` that `/v1/cluster` shows.
 #[cfg(feature = "next-format")]
-pub(crate) async fn put_note(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn put_note(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body = body(&shared, &call, request).await?;
     let text = body["text"].as_str().unwrap_or_default().to_owned();
     crate::write::proposal::propose(&shared, &call, crate::model::CommandBody::SetNote(text))

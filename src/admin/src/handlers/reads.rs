@@ -3,20 +3,15 @@
 //! Resource reads are linearizable unless the client passes `?consistency=local`. The table and the
 //! cluster status are always this node's own view.
 
-use std::sync::Arc;
-
 use axum::Extension;
-use axum::extract::State as Shares;
-use axum::response::Response;
 use http::StatusCode;
 use serde::Deserialize;
 
-use crate::Shared;
 use crate::api;
 use crate::checks::reason_of;
 use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, Selection, State};
 use crate::protocol::body::offload;
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
 use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
@@ -24,8 +19,8 @@ use crate::protocol::query::PAGE_BYTES_MAX;
 use crate::protocol::query::PAGE_ITEMS_DEFAULT;
 use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::protocol::query::Parameters;
-use crate::protocol::render::{Reply, ok_at, 
-    Detail, Verbatim, json_at, resource_text, system_time, text, text_at,
+use crate::protocol::render::{
+    Detail, Reply, Verbatim, ok_at, resource_text, system_time, text, text_at,
 };
 use crate::raft::MemberStatus;
 use crate::table::PUBLICATIONS_MAX;
@@ -160,9 +155,7 @@ struct Hosts {
 }
 
 /// `GET /v1/table`: describes the routing table that this node serves.
-pub(crate) async fn table(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn table(Admitted(shared, call): Admitted) -> Reply {
     only_local(&call)?;
     let snapshot = shared.admin.live.load();
     let counts = snapshot.counts();
@@ -223,9 +216,7 @@ pub(crate) async fn table(
 /// `GET /v1/table/publications?fromRevision=&limit=`: lists when this node published recent
 /// revisions, according to the machine's monotonic clock. These timestamps allow propagation delay
 /// to be measured more precisely than polling does.
-pub(crate) async fn publications(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn publications(Admitted(shared, call): Admitted) -> Reply {
     let from = call.parameters.number("fromRevision", 1, usize::MAX)?;
     let limit = call
         .parameters
@@ -242,15 +233,11 @@ pub(crate) async fn publications(
     let body = api::Publications {
         publications: publications.collect(),
     };
-    Ok(ok_at(shared.admin.live.load().revision,
-        &body,
-    ))
+    Ok(ok_at(shared.admin.live.load().revision, &body))
 }
 
 /// `GET /v1/cluster`: the cluster as this node sees it.
-pub(crate) async fn cluster(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn cluster(Admitted(shared, call): Admitted) -> Reply {
     only_local(&call)?;
     shared.admin.cluster.refresh_status().await;
     let status = shared.admin.cluster.status();

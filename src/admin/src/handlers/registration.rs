@@ -3,10 +3,7 @@
 //! The same call registers and renews an endpoint. Only calls that change something are written to
 //! the log.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;

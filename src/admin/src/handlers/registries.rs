@@ -1,21 +1,14 @@
 //! The status of the service registries, as reported by the node that watches them.
 
-use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use axum::Extension;
-use axum::extract::State;
-use axum::response::Response;
-use http::StatusCode;
-
+use crate::api;
 use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
-use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, system_time};
+use crate::protocol::render::{Reply, ok_at, system_time};
 use crate::raft::RegistryStatus;
 use crate::table::{Snapshot, has_instances, instances_of, missing_instances};
-use crate::{Shared, api};
 
 /// The maximum number of problems to list in each category: invalid routes, and services without
 /// endpoints.
@@ -24,9 +17,7 @@ const PROBLEMS_MAX: usize = 5;
 const ROUTES_MAX: usize = 1_000;
 
 /// `GET /v1/registries`
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     only_local(&call)?;
     let (node_id, registries) = shared.admin.cluster.registries().unzip();
     let table = shared.admin.live.load();

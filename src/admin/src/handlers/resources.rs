@@ -1,19 +1,15 @@
 //! Handlers for a single resource: `GET`, `PUT` and `DELETE` on `/v1/{kind-plural}/{name}`.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::{Request, State};
-use axum::response::{IntoResponse as _, Response};
+use axum::extract::Request;
+use axum::response::IntoResponse as _;
 use http::{HeaderValue, StatusCode, header};
 
-use crate::Shared;
 use crate::admission::may_have_script;
 use crate::protocol::consistency::state_for;
 use crate::protocol::target::Target;
 
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::document::{Format, read_json};
 use crate::protocol::headers::{
     REVISION, already_has, body_format, conditions, response_format, tag_of,

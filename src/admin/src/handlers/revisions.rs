@@ -8,14 +8,13 @@ use std::convert::Infallible;
 use std::iter;
 use std::sync::Arc;
 
-use axum::Extension;
 use axum::body::Body;
-use axum::extract::State as Shares;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
 
 use crate::access::Principal;
+use crate::api;
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Change, HistoryEntry, Kind, Name, Revision, State, Version};
 use crate::protocol::call::{Admitted, Call};
@@ -23,20 +22,17 @@ use crate::protocol::consistency::state_for;
 use crate::protocol::headers::{REVISION, number};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::protocol::render::{Reply, 
-    Detail, Verbatim, change_word, created_change, shown, text, text_at, time,
+use crate::protocol::render::{
+    Detail, Reply, Verbatim, change_word, created_change, shown, text, text_at, time,
 };
 use crate::protocol::target::Segments;
-use crate::{Shared, api};
 
 /// The number of changes per response chunk.
 const CHUNK_CHANGES: usize = 64;
 
 /// `GET /v1/revisions?limit=&continue=&kind=&name=&actor=`: lists revisions, newest first, with the names of the
 /// changed resources.
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let limit = call
         .parameters
         .number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;

@@ -9,11 +9,9 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{Request, State as Shares};
-use axum::response::Response;
 use http::StatusCode;
 use tokio::time::Instant;
 
-use crate::protocol::render::Reply;
 use super::config_reader::Batch;
 use super::config_upload::{Basis, Upload};
 use super::rollback_plan::{Plan, Target};
@@ -26,6 +24,7 @@ use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::headers::state_condition;
 use crate::protocol::problem::Problem;
+use crate::protocol::render::Reply;
 use crate::write::checking::{examine, present};
 use crate::write::failure::Shape;
 use crate::write::write_result::WriteResult;

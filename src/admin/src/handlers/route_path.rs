@@ -3,25 +3,22 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::State;
-use axum::response::Response;
-use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::policy_summary::sections;
 use crate::access::Principal;
+use crate::api;
 use crate::checks::reason_of;
 use crate::listeners::Listener;
 use crate::model::secret_text::HIDDEN;
 use crate::model::spec::{BackendRef, Filter, RouteMatch, format_duration};
 use crate::model::{Kind, Name, ResourceKey, hostname};
 use crate::policy::{Section, section_against_strangers, steps};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at};
+use crate::protocol::render::{Reply, ok_at};
 use crate::protocol::target::Segments;
 use crate::table::{AttachedPolicy, Attachment, CompiledRule, Snapshot};
-use crate::{Shared, api};
 
 /// `GET /v1/{routes,grpcroutes}/{name}/path`
 pub(crate) async fn get(

@@ -7,10 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::Extension;
 use axum::extract::State as Shares;
 use axum::response::Response;
-use http::StatusCode;
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
 
@@ -26,7 +24,7 @@ use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::protocol::render::{Reply, ok_at, Detail, json_at, shown_value, time};
+use crate::protocol::render::{Detail, Reply, ok_at, shown_value, time};
 
 /// The time after which a search returns the hits so far.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(200);
@@ -55,9 +53,7 @@ pub(crate) async fn kinds(Shares(shared): Shares<Arc<Shared>>) -> Response {
 }
 
 /// `GET /v1/search?q=&kind=&uses=&limit=&continue=`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let search = Search::read(&call)?;
     let state = state_for(&shared, &call).await?;
     let revision = state.revision();

@@ -2,15 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::{Request, State};
-use axum::response::Response;
+use axum::extract::Request;
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
 
-use crate::protocol::render::Reply;
-use crate::Shared;
 use crate::admission::{at, may_have_script};
 use crate::api::{self, field_names};
 use crate::model::access::Scope;
@@ -18,11 +14,12 @@ use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::model::spec::FieldError;
 use crate::model::{Precondition, Revision};
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::document::read_json;
 use crate::protocol::fields::{Fields, type_of};
 use crate::protocol::headers::no_conditions;
 use crate::protocol::problem::Problem;
+use crate::protocol::render::Reply;
 use crate::write::content::{Content, Draft};
 use crate::write::secret_use::{SecretUse, sealer_for, secret_use};
 
@@ -30,10 +27,7 @@ use crate::write::failure::Shape;
 use crate::write::{WriteOptions, transact};
 
 /// `POST /v1/transactions`
-pub(crate) async fn post(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let (parts, body) = request.into_parts();
     no_conditions(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;

@@ -1,12 +1,8 @@
 //! Shows and resets the usage of quotas.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
-use http::StatusCode;
+use axum::extract::Request;
 use itertools::Itertools as _;
 
 use crate::checks::{Finding, codes};
@@ -18,7 +14,7 @@ use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, now};
+use crate::protocol::render::{Reply, now, ok_at};
 use crate::table::{AttachedPolicy, Snapshot};
 use crate::write::failure::Shape;
 use crate::write::proposal::{propose, result_of};
@@ -76,9 +72,7 @@ fn limit(table: &Snapshot, policy: &Name, caller: &str, period: &str) -> Option<
 }
 
 /// `GET /v1/usage`
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let filter = ["policy", "caller", "after"].map(|name| call.parameters.get(name));
     if let Some(policy) = filter[0] {
         call.principal.check_name(Kind::Policy, policy)?;
@@ -115,10 +109,7 @@ pub(crate) async fn list(
 }
 
 /// `POST /v1/usage/resets`
-pub(crate) async fn reset(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn reset(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body: api::UsageReset = read(&shared, &call, request).await?;
     match (&body.policy, &body.caller) {
         (Some(policy), _) => call.principal.check_name(Kind::Policy, policy)?,
@@ -169,7 +160,8 @@ pub(crate) async fn reset(
             Shape::Single,
         )?;
     }
-    Ok(ok_at(state.revision(),
+    Ok(ok_at(
+        state.revision(),
         &api::UsageResetResult {
             count: erased.len(),
         },

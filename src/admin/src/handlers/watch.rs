@@ -10,10 +10,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Request, State as Shares};
-use axum::response::{IntoResponse as _, Response};
+use axum::extract::Request;
+use axum::response::IntoResponse as _;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tokio::sync::watch;
@@ -28,7 +27,7 @@ use crate::api::{WatchEvent, WatchGone};
 use crate::cluster::Phase;
 use crate::model::{Published, Revision, State};
 use crate::observe::KnownBug;
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::headers::number;
 use crate::protocol::problem::Problem;
 use crate::protocol::query::Parameters;
@@ -53,10 +52,7 @@ const START_AGAIN: &str = "read all resources again and watch from that revision
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// `GET /v1/watch?fromRevision=&kind=`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn get(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let filter = Filter::of(&call)?;
     let published = shared.admin.live.published();
     let seen =

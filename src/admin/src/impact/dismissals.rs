@@ -1,32 +1,23 @@
 //! `POST /v1/dismissals`: records that the effect of a revision is intended.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
-use http::StatusCode;
+use axum::extract::Request;
 
 use crate::admission::at;
+use crate::api;
 use crate::checks::judge::dismissals::{Dismissed, id};
-use crate::model::{CommandBody, Revision, StatusChanges, Stored};
-use crate::protocol::call::{Admitted, Call};
+use crate::model::{Revision, Stored};
+use crate::protocol::call::Admitted;
 use crate::protocol::consistency::current_state;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at};
-use crate::write::failure::Shape;
-use crate::write::proposal::{write_status, propose, result_of};
-use crate::{Shared, api};
+use crate::protocol::render::{Reply, ok_at};
+use crate::write::proposal::write_status;
 
 /// The number of dismissals that are kept. A node follows far fewer revisions at one time.
 const KEPT_MAX: usize = 256;
 
 /// `POST /v1/dismissals`
-pub(crate) async fn post(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body: api::Dismissal = read(&shared, &call, request).await?;
     let (revision, expected_share) = (body.revision, body.expected_share.unwrap_or(1.0));
     if !(0.0..=1.0).contains(&expected_share) {
@@ -67,7 +58,5 @@ pub(crate) async fn post(
         }
         .put(&id(revision)),
     );
-    Ok(ok_at(write_status(&shared, &call, documents).await?,
-        &body,
-    ))
+    Ok(ok_at(write_status(&shared, &call, documents).await?, &body))
 }

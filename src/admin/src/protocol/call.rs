@@ -12,11 +12,11 @@
 
 use std::sync::Arc;
 
-use http::request::Parts;
 use axum::extract::{FromRequestParts, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
+use http::request::Parts;
 use http::{HeaderValue, Method};
 use tokio::time::{Instant, timeout_at};
 
@@ -69,13 +69,13 @@ impl Call {
 pub(crate) struct Admitted(pub(crate) Arc<Shared>, pub(crate) Call);
 
 impl FromRequestParts<Arc<Shared>> for Admitted {
-type Rejection = Problem;
+    type Rejection = Problem;
 
-async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
-let call = parts.extensions.get::<Call>().cloned();
-let call = call.ok_or_else(|| Problem::internal("the call was not admitted"))?;
-Ok(Admitted(Arc::clone(shared), call))
-}
+    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
+        let call = parts.extensions.get::<Call>().cloned();
+        let call = call.ok_or_else(|| Problem::internal("the call was not admitted"))?;
+        Ok(Admitted(Arc::clone(shared), call))
+    }
 }
 
 /// Checks the request's origin, and adds the common headers to every response. If a write fails,

@@ -19,7 +19,9 @@ use crate::model::{Kind, Resource, Revision, Timestamp};
 pub(crate) type Reply = Result<Response, super::problem::Problem>;
 
 /// Works like [`json_at`], with the status 200.
-pub(crate) fn ok_at(revision: Revision, body: &impl Serialize) -> Response { json_at(StatusCode::OK, revision, body) }
+pub(crate) fn ok_at(revision: Revision, body: &impl Serialize) -> Response {
+    json_at(StatusCode::OK, revision, body)
+}
 
 /// Builds a JSON response with `revision` in its `Raftgate-Revision` header.
 pub(crate) fn json_at(status: StatusCode, revision: Revision, body: &impl Serialize) -> Response {

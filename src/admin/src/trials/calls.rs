@@ -1,13 +1,8 @@
 //! The calls under `/v1/trials`.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::State as Shares;
-use axum::response::Response;
 use futures_util::future::join_all;
-use http::StatusCode;
 
 use super::conclusion::{Decision, check_scope, conclude};
 use crate::access::Principal;
@@ -19,7 +14,7 @@ use crate::model::{State, Stored as _};
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, state_for};
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, time};
+use crate::protocol::render::{Reply, ok_at, time};
 use crate::protocol::target::Segments;
 use crate::{Shared, api};
 
@@ -170,9 +165,7 @@ fn of_ended(ended: &Ended) -> api::Trial {
 }
 
 /// `GET /v1/trials`
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let only_running = call.parameters.choice("state", "running", "any")?;
     let state = state_for(&shared, &call).await?;
     let running = Running::all(state.status()).map(|(_, it)| Known::Running(it));
@@ -185,21 +178,14 @@ pub(crate) async fn list(
     for ended in items.iter_mut().filter(|trial| trial.ended_at.is_some()) {
         ended.points.clear();
     }
-    Ok(ok_at(state.revision(),
-        &api::Trials { items },
-    ))
+    Ok(ok_at(state.revision(), &api::Trials { items }))
 }
 
 /// `GET /v1/trials/{id}`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-    Segments(id): Segments<String>,
-) -> Reply {
+pub(crate) async fn get(Admitted(shared, call): Admitted, Segments(id): Segments<String>) -> Reply {
     let state = state_for(&shared, &call).await?;
     let known = find_visible(&state, &id, &call.principal)?;
-    Ok(ok_at(state.revision(),
-        &known.shown(&shared).await,
-    ))
+    Ok(ok_at(state.revision(), &known.shown(&shared).await))
 }
 
 /// `POST /v1/trials/{id}/promote`
@@ -233,12 +219,7 @@ fn by_client(call: &Call, action: &str) -> String {
 }
 
 /// Ends a trial for a client. The response is 409 if the trial has the opposite end.
-async fn end(
-    shared: &Shared,
-    call: &Call,
-    id: &str,
-    decision: Decision,
-) -> Reply {
+async fn end(shared: &Shared, call: &Call, id: &str, decision: Decision) -> Reply {
     let state = current_state(shared, call).await?;
     let promotes = matches!(decision, Decision::Promote(_));
     let known = find_visible(&state, id, &call.principal)?;

@@ -15,13 +15,13 @@ use crate::model::trial::{
 };
 use crate::model::{
     Chunk, CommandBody, Digest, IdempotencyKey, Kind, Outcome, Refusal, Resource, ResourceKey,
-    State, StatusChanges, Stored as _, Transaction,
+    State, Stored as _, Transaction,
 };
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{change_word, now};
 use crate::write::failure::Shape;
-use crate::write::proposal::{write_status, preview, propose, result_of};
+use crate::write::proposal::{preview, propose, result_of, write_status};
 use crate::write::scoped::unchanged;
 use crate::write::write_result::WriteResult;
 
@@ -277,5 +277,6 @@ async fn store(
         )));
     }
     result_of(staged, Shape::Single)?;
-    write_status(shared, call, vec![running.put(&id)]).await?; Ok(())
+    write_status(shared, call, vec![running.put(&id)]).await?;
+    Ok(())
 }

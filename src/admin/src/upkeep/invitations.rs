@@ -1,19 +1,15 @@
 //! `/v1/cluster/invitations`.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
+use axum::extract::Request;
 use http::StatusCode;
 
 use super::{Documents, checked_state, duration, signing_node, write};
 use crate::model::upkeep::Invitation;
 use crate::model::{NodeId, State, Stored as _};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, now, time};
+use crate::protocol::render::{Reply, json_at, now, ok_at, time};
 use crate::protocol::target::Segments;
 use crate::tls::Ticket;
 use crate::{Shared, api};
@@ -22,17 +18,12 @@ const OPEN_MAX: usize = 100;
 const ADDRESSES_MAX: usize = 3;
 const WEEK_SECONDS: u64 = 7 * 86_400;
 
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let state = checked_state(&shared, &call).await?;
     Ok(ok_at(state.revision(), &open(&state)))
 }
 
-pub(crate) async fn create(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn create(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let api::NewInvitation {
         expires_in,
         replaces,

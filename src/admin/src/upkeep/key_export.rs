@@ -2,20 +2,13 @@
 //!
 //! `secrets export` needs no running node, so it leaves a mark in the data directory.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::State as Shares;
-use axum::response::Response;
-use http::StatusCode;
-
 use super::{Documents, checked_state, write};
 use crate::model::Stored as _;
 use crate::model::limits::UPKEEP_LEVEL;
 use crate::model::upkeep::KeyExport;
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at};
+use crate::protocol::render::{Reply, ok_at};
 use crate::secrets::exports;
 use crate::{Shared, api};
 
@@ -63,9 +56,7 @@ pub(super) async fn unrecorded(shared: &Shared) -> Documents {
         .collect()
 }
 
-pub(crate) async fn dismiss(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn dismiss(Admitted(shared, call): Admitted) -> Reply {
     let state = checked_state(&shared, &call).await?;
     let key = shared
         .admin
@@ -76,7 +67,5 @@ pub(crate) async fn dismiss(
     if KeyExport::read(state.status(), &key).is_none() {
         write(&shared, &call, vec![KeyExport::Dismissed.put(&key)]).await?;
     }
-    Ok(ok_at(state.revision(),
-        &api::KeyDismissal { key },
-    ))
+    Ok(ok_at(state.revision(), &api::KeyDismissal { key }))
 }

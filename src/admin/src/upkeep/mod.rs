@@ -15,14 +15,14 @@ use tokio::runtime::Handle;
 
 use crate::Shared;
 use crate::model::limits::UPKEEP_LEVEL;
-use crate::model::{CommandBody, State, StatusChanges, units};
+use crate::model::{State, units};
 use crate::observe::AuditEntry;
 use crate::protocol::call::Call;
 use crate::protocol::consistency::current_state;
 use crate::protocol::problem::Problem;
 use crate::raft::{Event, Host, Node, TroubleKind};
 use crate::tls::SigningKey;
-use crate::write::proposal::{write_status, propose, write_own};
+use crate::write::proposal::{write_own, write_status};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

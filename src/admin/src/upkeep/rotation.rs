@@ -1,29 +1,24 @@
 //! `/v1/cluster/rotation`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
+use axum::extract::Request;
 use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::{checked_state, invitations, signing_node, write};
+use crate::api;
 use crate::members::node_list;
 use crate::model::Stored as _;
 use crate::model::upkeep::{Rotation, SoleAuthority};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at};
+use crate::protocol::render::{Reply, json_at, ok_at};
 use crate::raft::{Node, RotationStep};
 use crate::secrets::rotation::{Holder, unreadable};
-use crate::{Shared, api};
 
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let state = checked_state(&shared, &call).await?;
     let node = shared.admin.cluster.node();
     let progress = node.and_then(Node::rotation);
@@ -58,10 +53,7 @@ pub(crate) async fn get(
     Ok(ok_at(state.revision(), &body))
 }
 
-pub(crate) async fn begin(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn begin(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body: api::NewRotation = read(&shared, &call, request).await?;
     let state = checked_state(&shared, &call).await?;
     let (node, _) = signing_node(&shared)?;
@@ -106,9 +98,7 @@ pub(crate) async fn begin(
     ))
 }
 
-pub(crate) async fn finish(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn finish(Admitted(shared, call): Admitted) -> Reply {
     let state = checked_state(&shared, &call).await?;
     let progress = signing_node(&shared)?.0.rotation();
     let progress = progress.ok_or_else(|| {

@@ -1,26 +1,18 @@
 //! `PUT /v1/cluster/voters`.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
-use axum::response::Response;
-use http::StatusCode;
+use axum::extract::Request;
 
 use super::{checked_state, duration, write};
+use crate::api;
 use crate::model::Stored as _;
 use crate::model::spec::format_duration;
 use crate::model::upkeep::VoterGoal;
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at};
-use crate::{Shared, api};
+use crate::protocol::render::{Reply, ok_at};
 
-pub(crate) async fn put(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn put(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let mut body: api::VoterGoal = read(&shared, &call, request).await?;
     let after = duration(
         body.exchange_after.as_deref(),

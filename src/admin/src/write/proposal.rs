@@ -8,8 +8,9 @@ use super::{fallbacks, growth, managed};
 use crate::Shared;
 use crate::model::access::Credential;
 use crate::model::limits::ACCESS_LEVEL;
-use crate::model::{StatusChanges, Revision, 
-    Attributed, Command, CommandBody, IdempotencyKey, Outcome, Refusal, State, Transaction,
+use crate::model::{
+    Attributed, Command, CommandBody, IdempotencyKey, Outcome, Refusal, Revision, State,
+    StatusChanges, Transaction,
 };
 use crate::observe::KnownBug;
 use crate::protocol::body::offload;
@@ -63,10 +64,17 @@ error => not_proposed(&error),
 }
 
 /// Writes status documents on behalf of the client, and returns the current revision.
-pub(crate) async fn write_status(shared: &Shared, call: &Call, documents: Vec<(String, Option<bytes::Bytes>)>) -> Result<Revision, Problem> {
-let changes = StatusChanges { term: None, documents };
-let outcome = propose(shared, call, CommandBody::ChangeStatus(changes)).await?;
-Ok(result_of(outcome, Shape::Single)?.revision)
+pub(crate) async fn write_status(
+    shared: &Shared,
+    call: &Call,
+    documents: Vec<(String, Option<bytes::Bytes>)>,
+) -> Result<Revision, Problem> {
+    let changes = StatusChanges {
+        term: None,
+        documents,
+    };
+    let outcome = propose(shared, call, CommandBody::ChangeStatus(changes)).await?;
+    Ok(result_of(outcome, Shape::Single)?.revision)
 }
 
 /// Writes status documents in the node's own name.

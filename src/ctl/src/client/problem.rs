@@ -6,8 +6,8 @@ use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::older_nodes;
 use crate::api::{FieldError, Problem, WriteOutcome};
+use crate::older_nodes;
 
 /// Reads an error response. A body in another format results in a problem with only the status.
 pub(super) fn read(status: StatusCode, body: &Value) -> Problem {
@@ -18,8 +18,6 @@ pub(super) fn read(status: StatusCode, body: &Value) -> Problem {
     }
     problem
 }
-
-
 
 /// A problem as the command line shows it.
 pub(super) struct Shown<'a>(pub(super) &'a Problem);
@@ -45,8 +43,11 @@ impl fmt::Display for Shown<'_> {
                 path => write!(f, "\n  {path}: {message}")?,
             }
         }
-        if problem.status == 401  {
-            write!(f, "\n  set RAFTGATE_TOKEN or --token to a valid token, or use --cert and --key")?;
+        if problem.status == 401 {
+            write!(
+                f,
+                "\n  set RAFTGATE_TOKEN or --token to a valid token, or use --cert and --key"
+            )?;
         }
         if older_nodes::may_be_too_old(problem) {
             write!(

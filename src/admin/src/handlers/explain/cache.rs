@@ -71,7 +71,12 @@ pub(super) fn step(
     } else {
         ""
     };
-    let of_scripts = if table.scripts(chain).is_empty() { "" } else { "; if a script changes or reads a header, only with `public` or `s-maxage`" }; let verdict = match (
+    let of_scripts = if table.scripts(chain).is_empty() {
+        ""
+    } else {
+        "; if a script changes or reads a header, only with `public` or `s-maxage`"
+    };
+    let verdict = match (
         cache_bypass(&question.method, headers, has_body).or(of_files),
         identity,
     ) {
@@ -88,7 +93,7 @@ pub(super) fn step(
         }
         _ => format!("passes: uses the cache{of_scripts}"),
     };
-    
+
     Some(Step {
         policy,
         section: None,

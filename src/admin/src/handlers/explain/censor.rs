@@ -68,7 +68,8 @@ pub(super) fn censor(report: &mut api::Explanation, scope: &Scope) {
             HIDDEN.clone_into(&mut step.policy);
             step.managed_by = None;
         }
-        if !scope.owns(&step.policy) { step.hide_details();
+        if !scope.owns(&step.policy) {
+            step.hide_details();
         }
     }
 }

@@ -15,9 +15,7 @@ mod stream;
 
 use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::{Request, State};
-use axum::response::Response;
+use axum::extract::Request;
 use http::StatusCode;
 use http::header::HOST;
 
@@ -31,9 +29,9 @@ use crate::model::spec::Filter;
 use crate::model::{Kind, Name, Revision};
 use crate::policy::{self, Section};
 use crate::protocol::body::{Received, offload};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, sorted, system_time};
+use crate::protocol::render::{Reply, ok_at, sorted, system_time};
 use crate::table::decision::{Decision, Ending, Facts, Obstacle};
 use crate::table::{
     AttachedPolicy, Attachment, Bypass, CandidateReport, Matched, Service, Snapshot, is_grpc,
@@ -45,10 +43,7 @@ const PASSED_ON: &str =
 const ONLY_FOR_LOGINS: &str = "the gateway accepts only the return from a login at this path";
 
 /// `POST /v1/explain`
-pub(crate) async fn post(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Reply {
+pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let (parts, body) = request.into_parts();
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
     let (question, _share) = received.json().await?;
@@ -217,10 +212,7 @@ async fn describe_decision(
             );
         }
     }
-    let has_passed = report
-        .policies
-        .iter()
-        .all(|step| !step.refuses());
+    let has_passed = report.policies.iter().all(|step| !step.refuses());
     // `outcome` and `backends` describe these problems.
     let is_described = |obstacle: &Obstacle<'_>| {
         matched.rule.unservable().is_some()

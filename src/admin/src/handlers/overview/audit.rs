@@ -1,25 +1,14 @@
 //! `GET /v1/audit`: the latest audit lines of all members.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::State;
-use axum::response::Response;
-use http::StatusCode;
-
-use crate::Shared;
 use crate::api::{AuditGap, AuditLine, AuditLines};
 use crate::members::Query;
 use crate::observe::AuditRecord;
-use crate::protocol::call::{Admitted, Call};
-use crate::protocol::problem::Problem;
+use crate::protocol::call::Admitted;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::protocol::render::{Reply, ok_at, json_at};
+use crate::protocol::render::{Reply, ok_at};
 
 /// `GET /v1/audit?limit=`
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let limit = (call.parameters).number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
     let query = Query::Audit(limit);
     let (reports, gaps) = tokio::join!(
@@ -40,7 +29,8 @@ pub(crate) async fn list(
     let gaps = gaps.filter(|gap| Some(&gap.until) > start).collect();
     let missing = reports.missing;
     let revision = shared.admin.cluster.state().revision();
-    Ok(ok_at(revision,
+    Ok(ok_at(
+        revision,
         &AuditLines {
             items,
             missing,

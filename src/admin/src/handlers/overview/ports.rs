@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::State;
 use axum::response::Response;
-use http::StatusCode;
 
 use super::report::NodeReport;
 use crate::Shared;
@@ -13,17 +10,15 @@ use crate::api::{FileListener, NodePorts, PortFailure, Ports};
 use crate::checks::{Fact, Finding, codes};
 use crate::members::{Query, Reports};
 use crate::model::{Kind, Name};
-use crate::protocol::call::{Admitted, Call};
-use crate::protocol::render::{ok_at, json_at};
+use crate::protocol::call::Admitted;
+use crate::protocol::render::ok_at;
 use crate::table::{NodeListeners, OpenListener, Snapshot, UdpProblem, UdpState};
 
 /// The maximum number of failures in a report, so that its size does not grow with the listeners.
 const FAILURES_MAX: usize = 64;
 
 /// `GET /v1/ports`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-) -> Response {
+pub(crate) async fn get(Admitted(shared, call): Admitted) -> Response {
     let mut ports = of_members(&shared, true).await;
     let listeners = shared.admin.listeners();
     let listeners = listeners.iter().filter(|it| it.open.serves(&[] as &[&str]));
@@ -40,9 +35,7 @@ pub(crate) async fn get(
             node.failures.iter_mut().for_each(|it| it.reason.clear());
         }
     }
-    ok_at(shared.admin.cluster.state().revision(),
-        &ports,
-    )
+    ok_at(shared.admin.cluster.state().revision(), &ports)
 }
 
 /// Queries all members. If `may_reuse`, reports can be a second old, unless the configuration has

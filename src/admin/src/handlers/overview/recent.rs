@@ -2,34 +2,27 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::State;
-use axum::response::Response;
-use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::traffic::route_filter;
 use crate::access::Principal;
+use crate::api;
 use crate::api::openapi::Right;
 use crate::members::Query;
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Kind, Name, ResourceKey, Timestamp};
 use crate::observe::{CredentialUses, ErrorExample, ErrorGroup};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, time};
+use crate::protocol::render::{Reply, ok_at, time};
 use crate::protocol::target::Segments;
-use crate::{Shared, api};
 
 const GROUPS_MAX: usize = 50;
 const REQUESTS_MAX: usize = 10;
 
 /// `GET /v1/errors?route=&service=`
-pub(crate) async fn errors(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn errors(Admitted(shared, call): Admitted) -> Reply {
     let client = &call.principal;
     let reports = shared
         .members
@@ -86,9 +79,7 @@ pub(crate) async fn errors(
         requests: requests.collect(),
         missing: reports.missing.clone(),
     };
-    Ok(ok_at(shared.admin.live.load().revision,
-        &body,
-    ))
+    Ok(ok_at(shared.admin.live.load().revision, &body))
 }
 
 /// Describes a group, without its count.

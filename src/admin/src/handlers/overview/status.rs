@@ -1,12 +1,8 @@
 //! `GET /v1/status`: the members, the number of resources, and all current problems.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-use axum::Extension;
-use axum::extract::State as Shares;
-use axum::response::Response;
-use http::StatusCode;
 use itertools::Itertools as _;
 use serde::Deserialize as _;
 
@@ -28,9 +24,8 @@ use crate::model::secret_text::HIDDEN;
 use crate::model::upkeep::{Demoted, VoterGoal};
 use crate::model::{Kind, NodeId, Revision, Selection, State, Stored as _};
 use crate::protocol::body::offload;
-use crate::protocol::call::{Admitted, Call};
-use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at, time};
+use crate::protocol::call::Admitted;
+use crate::protocol::render::{Reply, ok_at, time};
 use crate::raft::{ClusterStatus, MemberStatus};
 
 const PROBLEMS_MAX: usize = 100;
@@ -55,9 +50,7 @@ impl CountCache {
 }
 
 /// `GET /v1/status`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let reports = shared.members.all::<NodeReport>(&Query::Status);
     let (reports, (), are_guards_checked) = tokio::join!(
         reports,

@@ -2,12 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 
-use axum::Extension;
-use axum::extract::State;
-use axum::response::Response;
-use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::report::NodeReport;
@@ -18,7 +13,7 @@ use crate::observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilt
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::PAGE_ITEMS_MAX;
-use crate::protocol::render::{Reply, ok_at, json_at, now, time};
+use crate::protocol::render::{Reply, now, ok_at, time};
 use crate::table::Snapshot;
 use crate::{Shared, api};
 
@@ -30,9 +25,7 @@ const CHARTED_ROUTES_MAX: usize = 10;
 type Series = BTreeMap<u64, Counts>;
 
 /// `GET /v1/traffic?route=&service=&node=&range=&top=&order=`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-) -> Reply {
+pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let filter = route_filter(&call)?;
     let range = range(&call)?;
     let top = call.parameters.number("top", TOP_DEFAULT, PAGE_ITEMS_MAX)?;

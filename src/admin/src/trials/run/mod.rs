@@ -240,10 +240,12 @@ impl Run {
             None => "requests".to_owned(),
         };
         let fix = match finding.symptom {
-Some((Symptom::Slow, example)) if example.response == Response::GOOD => "; if this is intended, set a limit with --slow-after",
-_ => "",
-};
-let effect = match finding.response {
+            Some((Symptom::Slow, example)) if example.response == Response::GOOD => {
+                "; if this is intended, set a limit with --slow-after"
+            }
+            _ => "",
+        };
+        let effect = match finding.response {
             _ if let Some((symptom, example)) = finding.symptom.filter(|(symptom, example)| {
                 *symptom != Symptom::Slow || example.response == Response::GOOD
             }) =>
