@@ -16,6 +16,7 @@ use rustls::{
     StreamOwned,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::TcpSocket;
 use tokio::sync::oneshot;
 use tokio_rustls::TlsConnector;
 
@@ -289,7 +290,14 @@ async fn relay(mut client: tokio::net::TcpStream, gateway: SocketAddr) -> io::Re
             break HTTP1;
         }
     };
-    let stream = tokio::net::TcpStream::connect(gateway).await?;
+    let socket = if gateway.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    // A buffer that grows could take a whole large response, and so hide a slow client.
+    socket.set_recv_buffer_size(200_000)?;
+    let stream = socket.connect(gateway).await?;
     stream.set_nodelay(true)?;
     let connector = TlsConnector::from(Arc::new(self::client(&[protocol])));
     let mut server = connector
