@@ -65,13 +65,16 @@ impl Snapshot {
             .take(CLOSEST_SCANNED_MAX)
             .filter_map(|route| route.rules.first())
             .flat_map(|rule| &rule.scope.hostnames);
-        suggestion(
-            host,
-            hosts
-                .map(|host| host.as_str())
-                .filter(|host| !host.starts_with('*'))
-                .unique(),
-        )
+        let hosts = hosts.map(|host| host.as_str()).unique();
+        let (wildcards, exact): (Vec<_>, Vec<_>) = hosts.partition(|host| host.starts_with('*'));
+        let parents = host
+            .match_indices('.')
+            .map(|(dot, _)| format!("*{}", &host[dot..]));
+        let of_parents = parents.map(|parent| suggestion(&parent, wildcards.iter().copied()));
+        let mut hints = [suggestion(host, exact.into_iter())]
+            .into_iter()
+            .chain(of_parents);
+        hints.find(|hint| !hint.is_empty()).unwrap_or_default()
     }
 
     /// Explains why no rule matches `request`. `other_path` is the first result of

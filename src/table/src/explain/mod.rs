@@ -128,8 +128,15 @@ impl Snapshot {
                 ControlFlow::Continue(())
             });
         let patterns = self.host_levels(request.host);
+        let similar = if outcome.is_none() {
+            self.suggested_host(request.host, &patterns)
+        } else {
+            String::new()
+        };
+        // The routes for all hosts would only distract from a misspelt one.
+        let is_misspelt = candidates.is_empty() && !similar.is_empty();
         let mut other_path = None;
-        if candidates.is_empty() {
+        if candidates.is_empty() && !is_misspelt {
             let closest = self.closest(&patterns, request.path);
             candidates = closest
                 .candidates
@@ -140,8 +147,8 @@ impl Snapshot {
             other_path = closest.candidates.into_iter().next();
         }
         let unmatched = outcome.is_none().then(|| {
-            self.why_unmatched(routes, request, !patterns.is_empty(), other_path.as_ref())
-                + &self.suggested_host(request.host, &patterns)
+            let has_host = !patterns.is_empty() && !is_misspelt;
+            self.why_unmatched(routes, request, has_host, other_path.as_ref()) + &similar
         });
         let host_levels = patterns.into_iter().map(host_text).collect();
         Explanation {
