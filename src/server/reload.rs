@@ -1,4 +1,4 @@
-//! Updates the listeners, the admin tokens, `shapes`, `[files]` and `[acme]` from the configuration on SIGHUP.
+//! Updates the listeners, the admin tokens, the access log, `shapes`, `[requests]`, `[files]` and `[acme]` from the configuration on SIGHUP.
 //!
 //! The steps that can fail (reading, validating, binding) come first, so that an error changes
 //! nothing. Then new listeners start, changed listeners apply their options to new connections, and
@@ -24,6 +24,7 @@ use tracing::{error, info, warn};
 use super::addresses::{Group, Site};
 use super::inherited::Inherited;
 use super::restart::Process;
+use super::sinks::open_access_log;
 use super::{ReadConfig, Server, ServerError, listen};
 
 /// The reason that a reloaded configuration is rejected.
@@ -64,6 +65,7 @@ pub(super) fn adopt(config: &mut NodeConfig, new: NodeConfig) {
     config.acme = new.acme;
     config.local = new.local;
     config.shapes = new.shapes;
+    config.access_log = new.access_log;
 }
 
 impl Server {
@@ -106,6 +108,9 @@ impl Server {
         if self.callers.would_lose_all(&config.admin.tokens) && !self.has_admin_account() {
             return Err(ReloadError::NoCredential);
         }
+        let access_log = (self.config.access_log != config.access_log)
+            .then(|| open_access_log(&config, &self.metrics))
+            .transpose()?;
         let file = Group::all(&config.listeners);
         let mut groups = file.clone();
         for group in &mut groups {
@@ -157,6 +162,16 @@ impl Server {
         self.shapes
             .set_enabled(config.shapes, std::time::Instant::now());
         self.sites = sites;
+        self.metrics
+            .kept()
+            .set_budget(config.request_bytes(), Timestamp::of(SystemTime::now()));
+        if let Some(log) = access_log {
+            self.sinks.set_access_log(log);
+            self.config.access_log = config.access_log.clone();
+            if let Some(proxy) = &self.proxy {
+                proxy.set_access_log(self.sinks.access_log().as_ref());
+            }
+        }
         if self.config.admin.tokens != config.admin.tokens {
             self.callers.set_tokens(&config.admin.tokens);
             self.config.admin.tokens = config.admin.tokens.clone();

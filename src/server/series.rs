@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use raftgate_admin::Cluster;
 use raftgate_base::clock::now;
 use raftgate_base::observe::{Metrics, Range};
-use raftgate_model::{Kind, Name, ResourceKey, State};
+use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp};
 use raftgate_table::{Live, Snapshot};
 use tokio::{task, time};
 
@@ -24,6 +24,7 @@ pub(super) async fn maintain(cluster: impl Cluster, live: Arc<Live>, metrics: Me
         let work = task::spawn_blocking(move || {
             drop(metrics.sample_traffic(now()));
             metrics.tails.expire(Instant::now());
+            metrics.kept().expire(Timestamp::of(SystemTime::now()));
             sweep(&state, &table, &metrics);
         });
         if let Err(error) = work.await {

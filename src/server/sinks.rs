@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use raftgate_base::config::NodeConfig;
 use raftgate_base::observe::{
-    AccessLog, AuditRecord, Counter, LineLog, LogEntry, Metrics, RequestSinks, TraceOptions, Traces,
+    AccessEntry, AccessLog, AuditRecord, Counter, LineLog, LogEntry, Metrics, RequestSinks,
+    TraceOptions, Traces,
 };
 use raftgate_model::NodeId;
+use tokio::sync::watch;
 use tokio::task;
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
@@ -28,7 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The access log and traces, with their background writers.
 #[derive(Debug)]
 pub(super) struct Sinks {
-    access_log: Option<(AccessLog, JoinHandle<()>)>,
+    /// The access log, which a reload can replace.
+    access_log: watch::Sender<Opened<AccessEntry>>,
     audit_log: Opened<AuditRecord>,
     /// The exporter task, which sends the remaining spans once all producers are dropped.
     exporter: Option<task::JoinHandle<()>>,
@@ -38,17 +41,26 @@ pub(super) struct Sinks {
 impl Sinks {
     /// Opens the log files, so that an unwritable path fails at startup.
     pub(super) fn open(config: &NodeConfig, metrics: &Metrics) -> Result<Sinks, ServerError> {
-        let access_log = open(
-            config.access_log.path.as_deref(),
-            &metrics.access_log_dropped,
-        );
+        let access_log = open_access_log(config, metrics)?;
         let audit_log = open(config.audit_log.path.as_deref(), &metrics.audit_log_dropped);
         Ok(Sinks {
-            access_log: access_log.map_err(ServerError::AccessLog)?,
+            access_log: watch::Sender::new(access_log),
             audit_log: audit_log.map_err(ServerError::AuditLog)?,
             exporter: None,
             reopening: task::JoinSet::new(),
         })
+    }
+
+    pub(super) fn access_log(&self) -> Option<AccessLog> {
+        self.access_log
+            .borrow()
+            .as_ref()
+            .map(|(log, _)| log.clone())
+    }
+
+    /// Replaces the access log. The former writer ends once the workers have dropped it.
+    pub(super) fn set_access_log(&self, log: Opened<AccessEntry>) {
+        self.access_log.send_replace(log);
     }
 
     /// Returns the audit log's file, if there is one.
@@ -58,11 +70,11 @@ impl Sinks {
 
     /// Reopens the log files after each rotation.
     pub(super) fn reopen_on(&mut self, mut rotations: Rotations) {
-        let access_log = self.access_log.as_ref().map(|(log, _)| log.clone());
+        let access_log = self.access_log.subscribe();
         let audit_log = self.audit_log();
         self.reopening.spawn(async move {
             while rotations.next().await.is_some() {
-                access_log.iter().for_each(LineLog::reopen);
+                access_log.borrow().iter().for_each(|(log, _)| log.reopen());
                 audit_log.iter().for_each(LineLog::reopen);
             }
         });
@@ -75,7 +87,7 @@ impl Sinks {
         node_id: NodeId,
         metrics: &Metrics,
     ) -> Result<RequestSinks, ServerError> {
-        let access_log = self.access_log.as_ref().map(|(log, _)| log.clone());
+        let access_log = self.access_log();
         let Some(tracing) = &config.tracing else {
             return Ok(RequestSinks {
                 access_log,
@@ -104,12 +116,26 @@ impl Sinks {
         {
             warn!("timed out sending the last spans to the collector");
         }
-        tokio::join!(flush(self.access_log), flush(self.audit_log));
+        tokio::join!(
+            flush(self.access_log.send_replace(None)),
+            flush(self.audit_log)
+        );
     }
 }
 
 /// A log and its writer thread, if the log is enabled.
 type Opened<E> = Option<(LineLog<E>, JoinHandle<()>)>;
+
+pub(super) fn open_access_log(
+    config: &NodeConfig,
+    metrics: &Metrics,
+) -> Result<Opened<AccessEntry>, ServerError> {
+    open(
+        config.access_log.path.as_deref(),
+        &metrics.access_log_dropped,
+    )
+    .map_err(ServerError::AccessLog)
+}
 
 fn open<E: LogEntry>(path: Option<&Path>, dropped: &Counter) -> io::Result<Opened<E>> {
     let open = |path: &Path| LineLog::open((path != "-").then_some(path), dropped.clone());

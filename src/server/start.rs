@@ -11,6 +11,7 @@ use raftgate_controllers::acme;
 use raftgate_controllers::discovery::{self, Discovery};
 use raftgate_controllers::jwks::Issuers;
 use raftgate_controllers::usage::Reporter;
+use raftgate_model::Timestamp;
 use raftgate_model::usage::Report;
 use raftgate_proxy::Publisher;
 use raftgate_raft::controller::{ControllerThread, SessionKey};
@@ -220,6 +221,10 @@ impl Server {
         let admin_listeners = watch::Sender::new(config.listeners.iter().map(explain).collect());
         let shapes = Arc::new(Shapes::default());
         shapes.set_enabled(config.shapes, std::time::Instant::now());
+        metrics.kept().set_budget(
+            config.request_bytes(),
+            Timestamp::of(std::time::SystemTime::now()),
+        );
         let state = AdminState {
             shapes: Arc::clone(&shapes),
             cluster: Arc::new(node.clone()),

@@ -17,7 +17,8 @@ use crate::api::MissingNode;
 use crate::cluster::Cluster;
 use crate::model::trial::TrialId;
 use crate::model::{NodeId, Revision};
-use crate::observe::{Range, RouteFilter, TailFilter};
+use crate::observe::kept::KeptQuery;
+use crate::observe::{Range, RequesterFilter, RouteFilter, TailFilter};
 use crate::protocol::render::text;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +43,11 @@ pub(crate) enum Query {
     AuditGap,
     /// Starts a tail if necessary, and requests its new entries and the number of skipped ones.
     PollTail(u64, TailFilter),
+    /// Works like `PollTail`. It is a query of its own, because an older member must not ignore a filter.
+    PollTailOf(u64, TailFilter, RequesterFilter),
     EndTail(u64),
+    /// Requests the failed and slow requests.
+    Requests(KeptQuery),
     /// Requests the state of the `Listener` resources.
     Ports,
     /// Requests a route's counts of cached requests.

@@ -9,11 +9,12 @@ use tokio::runtime::Handle;
 
 use crate::Shared;
 use crate::handlers::endpoints;
-use crate::handlers::overview::ports;
 use crate::handlers::overview::report::NodeReport;
+use crate::handlers::overview::{ports, requests};
 use crate::judge;
 use crate::members::Query;
 use crate::model::Name;
+use crate::observe::RequesterFilter;
 use crate::protocol::render::{now, text};
 use crate::raft::Inspector;
 
@@ -21,6 +22,14 @@ use crate::raft::Inspector;
 pub(crate) fn report(shared: &Weak<Shared>, query: Query) -> Result<Bytes, String> {
     let shared = &*shared.upgrade().ok_or("it is stopping")?;
     let metrics = &shared.admin.metrics;
+    let poll_tail = |id, filter, requester| {
+        let polled = metrics
+            .tails
+            .poll_with_options(id, filter, requester, Instant::now());
+        polled
+            .map(|lines| text(&lines))
+            .map_err(|error| error.to_string())
+    };
     let report = match query {
         Query::Status => text(&NodeReport::of(shared)),
         Query::Series(filters, range) => {
@@ -56,10 +65,9 @@ pub(crate) fn report(shared: &Weak<Shared>, query: Query) -> Result<Bytes, Strin
         Query::Held => text(&shared.admin.live.held()),
         Query::Zone => text(&crate::zones::served(shared)),
         Query::AuditGap => text(&shared.audit.gap()),
-        Query::PollTail(id, filter) => {
-            let polled = metrics.tails.poll_with_options(id, filter, Instant::now());
-            text(&polled.map_err(|error| error.to_string())?)
-        }
+        Query::Requests(query) => text(&requests::of_this_node(shared, &query)?),
+        Query::PollTail(id, filter) => poll_tail(id, filter, RequesterFilter::default())?,
+        Query::PollTailOf(id, filter, requester) => poll_tail(id, filter, requester)?,
         Query::EndTail(id) => {
             metrics.tails.end(id);
             text(&())

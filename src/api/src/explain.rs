@@ -260,16 +260,23 @@ pub struct PolicyStep {
     /// The section of the policy, such as `rateLimit`, or null if the policy is missing.
     pub section: Option<String>,
     /// The result as `KEYWORDS` or `KEYWORDS: DETAILS`. The first keyword is `passes`, `refuses`, `switched` or `not`.
-pub verdict: String, }
+    pub verdict: String,
+}
 
 impl PolicyStep {
-/// Returns true if the step ends the request.
-pub fn refuses(&self) -> bool { self.verdict.starts_with("refuses") }
+    /// Returns true if the step ends the request.
+    pub fn refuses(&self) -> bool {
+        self.verdict.starts_with("refuses")
+    }
 
-/// Removes the details of a step that has run, because they describe its policy.
-pub fn hide_details(&mut self) {
-if let Some(end) = self.verdict.find(':') && !self.verdict.starts_with("not ") { self.verdict.truncate(end); }
-}
+    /// Removes the details of a step that has run, because they describe its policy.
+    pub fn hide_details(&mut self) {
+        if let Some(end) = self.verdict.find(':')
+            && !self.verdict.starts_with("not ")
+        {
+            self.verdict.truncate(end);
+        }
+    }
 }
 
 /// An error response of the gateway.

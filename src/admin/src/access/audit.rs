@@ -128,7 +128,8 @@ impl Audit {
             audit: self,
             trail,
             address,
-            is_recorded: is_write(request) || matches!(path, "/v1/backup" | "/v1/tail"),
+            is_recorded: is_write(request)
+                || matches!(path, "/v1/backup" | "/v1/tail" | "/v1/requests"),
             may_renew: request.method() == http::Method::PUT && path.contains("/endpoints/"),
         }
     }

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 use super::Principal;
 use crate::Shared;
 use crate::model::upkeep::Enrolment;
-use crate::model::{NodeId, State};
+use crate::model::{NodeId, State, Timestamp};
 use crate::protocol::problem::Problem;
-use crate::tls::node_of;
+use crate::tls::{Validity, node_of};
 
 /// The verified certificate of a connection, and the node that it names.
 #[derive(Debug, Clone)]
@@ -25,6 +25,12 @@ pub(crate) struct ClientNode {
 impl ClientCertificate {
     pub(crate) fn new(der: &[u8]) -> ClientCertificate {
         ClientCertificate(Arc::new((der.to_vec(), OnceLock::new())))
+    }
+
+    /// Returns the end of the certificate's validity.
+    pub(crate) fn expires_at(&self) -> Option<Timestamp> {
+        let validity = Validity::of(&self.0.0.as_slice().into()).ok()?;
+        Some(Timestamp::of_seconds(validity.ends_at))
     }
 
     /// Returns the node that the certificate names, if it is of this cluster.

@@ -1,15 +1,13 @@
 //! The calls that the console, `status`, `top` and `tail` add to the API.
 
-use http::Method;
-
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, CONTINUE, LIMIT, NAME, SELECTION, header, query};
 use crate::api;
 use crate::api::openapi::{Body, Parameter, Right, Values};
-use crate::handlers::overview::{audit, recent, status, tail, traffic};
+use crate::handlers::overview::{audit, recent, requests, status, tail, traffic};
 use crate::handlers::{route_path, search};
 use crate::model::Kind;
-use crate::observe::{AccessEntry, AuditRecord, WithOptions};
+use crate::observe::{AuditRecord, Tailed, WithOptions};
 use crate::protocol::query::PAGE_ITEMS_MAX;
 
 const ROUTE_FILTERS: [Parameter; 2] = [
@@ -46,7 +44,35 @@ const TRAFFIC: [Parameter; 4] = [
         "Puts the routes and services with the most requests, or the most 5xx responses, first.",
     ),
 ];
-const TAIL: [Parameter; 4] = [
+const KEPT: [Parameter; 2] = [
+    query(
+        "since",
+        Values::Text,
+        "The highest age, such as `10m`. The default and the maximum are `24h`.",
+    ),
+    query(
+        "limit",
+        Values::UpTo(PAGE_ITEMS_MAX),
+        "The maximum number of requests. The default is 40.",
+    ),
+];
+
+const REQUEST_FILTERS: [Parameter; 6] = [
+    query(
+        "id",
+        Values::Text,
+        "Selects only the requests whose ID starts with this text.",
+    ),
+    query(
+        "consumer",
+        Values::Name,
+        "Selects only the requests of this consumer.",
+    ),
+    query(
+        "client",
+        Values::Text,
+        "Selects only the requests from this IP address or network.",
+    ),
     query(
         "host",
         Values::Text,
@@ -62,12 +88,13 @@ const TAIL: [Parameter; 4] = [
         Values::Text,
         "Selects only the requests that took at least this long, such as `250ms`.",
     ),
-    query(
-        "limit",
-        Values::AtLeast(1),
-        "Ends the stream after this many requests.",
-    ),
 ];
+
+const TAIL_LIMIT: Parameter = query(
+    "limit",
+    Values::AtLeast(1),
+    "Ends the stream after this many requests.",
+);
 const SEARCH: [Parameter; 2] = [
     query(
         "q",
@@ -93,14 +120,16 @@ pub(super) fn entries() -> Vec<Entry> {
     };
     let mut calls = vec![
         group
-            .get("/v1/status",
+            .get(
+                "/v1/status",
                 status::get,
                 "getStatus",
                 "Read the members and problems of the whole cluster",
             )
             .returns::<api::Status>(200, "The status."),
         group
-            .get("/v1/traffic",
+            .get(
+                "/v1/traffic",
                 traffic::get,
                 "getTraffic",
                 "Read the history of requests on all members",
@@ -110,7 +139,8 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Traffic>(200, "The traffic.")
             .fails(&[404]),
         group
-            .get("/v1/errors",
+            .get(
+                "/v1/errors",
                 recent::errors,
                 "getRecentErrors",
                 "Read the recent 4xx and 5xx responses of all members",
@@ -121,7 +151,8 @@ pub(super) fn entries() -> Vec<Entry> {
             tag: Kind::Consumer.plural(),
             ..group
         }
-        .get("/v1/consumers/{name}/use",
+        .get(
+            "/v1/consumers/{name}/use",
             recent::consumer_use,
             "getConsumerUse",
             "Count a consumer's requests on all members",
@@ -130,7 +161,8 @@ pub(super) fn entries() -> Vec<Entry> {
         .returns::<api::ConsumerUse>(200, "The counts.")
         .fails(&[404]),
         group
-            .get("/v1/ports",
+            .get(
+                "/v1/ports",
                 crate::handlers::overview::ports::get,
                 "getPorts",
                 "Read the state of the listeners on all members",
@@ -138,25 +170,40 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Ports>(200, "The failures of each member."),
         group
             .needing(Right::Write)
-            .get("/v1/tail",
+            .get(
+                "/v1/tail",
                 tail::get,
                 "tailRequests",
                 "Stream the requests of all members",
             )
             .accepts(&ROUTE_FILTERS)
-            .accepts(&TAIL)
+            .accepts(&REQUEST_FILTERS)
+            .accepts(&[TAIL_LIMIT])
             .status(
                 200,
                 "A stream of up to 10 minutes. Each non-empty line is a `TailLine`.",
             )
             .content(
                 "application/x-ndjson",
-                Body::of::<api::TailLine<WithOptions<AccessEntry>>>(),
+                Body::of::<api::TailLine<WithOptions<Tailed>>>(),
             )
             .header(UNBUFFERED),
         group
+            .needing(Right::Write)
+            .get(
+                "/v1/requests",
+                requests::list,
+                "listRequests",
+                "List the failed and slow requests of all members",
+            )
+            .accepts(&ROUTE_FILTERS)
+            .accepts(&REQUEST_FILTERS)
+            .accepts(&KEPT)
+            .returns::<api::KeptRequests>(200, "The requests."),
+        group
             .needing(Right::Administer)
-            .get("/v1/audit",
+            .get(
+                "/v1/audit",
                 audit::list,
                 "listAuditLines",
                 "List the latest audit lines of all members",
@@ -164,14 +211,16 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&[LIMIT])
             .returns::<api::AuditLines<AuditRecord>>(200, "The lines."),
         group
-            .get("/v1/kinds",
+            .get(
+                "/v1/kinds",
                 search::kinds,
                 "listKinds",
                 "List the kinds of resources",
             )
             .returns::<api::Kinds>(200, "The kinds."),
         group
-            .get("/v1/search",
+            .get(
+                "/v1/search",
                 search::get,
                 "searchResources",
                 "Find resources by a text or by a reference",
@@ -191,7 +240,8 @@ fn path_of(kind: Kind) -> Entry {
         right: Right::Read,
     };
     group
-        .get(&format!("/v1/{}/{{name}}/path", kind.plural()),
+        .get(
+            &format!("/v1/{}/{{name}}/path", kind.plural()),
             route_path::get,
             &format!("get{kind}Path"),
             &format!("Read the listeners, rules, policies and services of one {kind}"),

@@ -1,16 +1,16 @@
 //! Accounts and their tokens: `/v1/access`, `/v1/accounts` and `/v1/whoami`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
-use axum::extract::{Request, State as Shares};
+use axum::extract::Request;
 use axum::response::Response;
+use http::header;
 use http::request::Parts;
-use http::{StatusCode, header};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use crate::access::Proof;
+use crate::access::nodes::ClientCertificate;
 use crate::model::access::{
     AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountDocument,
     Credential, LIFETIME_DEFAULT, ScopeLimits, Token, account_name, deserialize, is_token_id,
@@ -24,7 +24,7 @@ use crate::protocol::consistency::state_for;
 use crate::protocol::headers::{check_note, tag_of, version_condition};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::protocol::render::{Reply, ok_at, json_at, now, sorted, time};
+use crate::protocol::render::{Reply, now, ok_at, sorted, time};
 use crate::protocol::target::Segments;
 use crate::write::WriteOptions;
 use crate::write::failure::{Shape, refused};
@@ -50,8 +50,13 @@ pub(super) fn lasting_tokens(state: &State) -> impl Iterator<Item = (&Name, &str
 /// `GET /v1/whoami`
 pub(crate) async fn whoami(
     Admitted(shared, call): Admitted,
+    connection: http::Extensions,
 ) -> Response {
     let principal = &call.principal;
+    let expires_at = match (&principal.proof, connection.get::<ClientCertificate>()) {
+        (Proof::Certificate(_), Some(certificate)) => certificate.expires_at(),
+        _ => principal.expires_at,
+    };
     let services = principal.services.as_ref();
     let mut scope = principal.scope.as_ref().map(sorted);
     if let Some(scope) = scope
@@ -67,17 +72,13 @@ pub(crate) async fn whoami(
         other_accounts: principal.other_accounts.clone(),
         services: services.map(|names| names.iter().map(Name::to_string).collect()),
         credential: principal.proof.name(&principal.name),
-        expires_at: principal.expires_at.map(time),
+        expires_at: expires_at.map(time),
     };
-    ok_at(shared.admin.cluster.state().revision(),
-        &body,
-    )
+    ok_at(shared.admin.cluster.state().revision(), &body)
 }
 
 /// `GET /v1/access`
-pub(crate) async fn history(
-    Admitted(shared, call): Admitted,
-) -> Handled {
+pub(crate) async fn history(Admitted(shared, call): Admitted) -> Handled {
     let state = state_for(&shared, &call).await?;
     let body = api::AccessHistory {
         initialized: state.access().is_initialized(),
@@ -87,10 +88,7 @@ pub(crate) async fn history(
 }
 
 /// `POST /v1/access`: creates the first account, after which no admin API is open.
-pub(crate) async fn initialize(
-    Admitted(shared, call): Admitted,
-    request: Request,
-) -> Handled {
+pub(crate) async fn initialize(Admitted(shared, call): Admitted, request: Request) -> Handled {
     let (write, body) = Write::with_body(&shared, &call, request).await?;
     let first: api::FirstAccount = deserialize(&body).map_err(invalid)?;
     let name = account_name(&first.account).map_err(|it| Problem::invalid_at("/account", it))?;
@@ -104,9 +102,7 @@ pub(crate) async fn initialize(
 }
 
 /// `GET /v1/accounts?limit=&continue=`
-pub(crate) async fn list(
-    Admitted(shared, call): Admitted,
-) -> Handled {
+pub(crate) async fn list(Admitted(shared, call): Admitted) -> Handled {
     let limit = call
         .parameters
         .number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;

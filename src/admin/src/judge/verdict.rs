@@ -1,15 +1,8 @@
 //! The verdict on one revision.
 
-use std::sync::Arc;
-
-use axum::Extension;
-use axum::extract::State as Shares;
-use axum::response::Response;
-use http::StatusCode;
 use itertools::Itertools as _;
 
 use super::Hearing;
-use crate::Shared;
 use crate::access::Principal;
 use crate::api::{self};
 use crate::checks::judge::evidence::{Counts, Coverage, Evidence};
@@ -18,10 +11,10 @@ use crate::checks::judge::suspect::undone_by;
 use crate::checks::judge::{SERIES, outcomes};
 use crate::model::trial::Outcome;
 use crate::model::{Revision, State};
-use crate::protocol::call::{Admitted, Call};
+use crate::protocol::call::Admitted;
 use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, ok_at, json_at};
+use crate::protocol::render::{Reply, ok_at};
 use crate::protocol::target::Segments;
 
 use super::report::{EFFECTS_MAX, advice, detail, is_visible, other_cause, sees, summary};
@@ -145,7 +138,7 @@ pub(crate) async fn get(
         (_, Coverage::Unknown) => ("unjudged", "it was not judged, or no longer is: a node follows its recent revisions for an hour, and until it restarts".to_owned()),
         (_, Coverage::Partial) => ("unjudged", "it was not judged in full, because there were too many other changes or paths".to_owned()),
         _ if let Some(undo) = undone_by(&state, revision) => ("undone", format!("it was undone by revision {undo}")),
-_ if failures > 0 => ("unclear", format!("{failures} of {total} sampled requests have new failures, which may have another cause; see `raftgate tail`")),
+_ if failures > 0 => ("unclear", format!("{failures} of {total} sampled requests have new failures, which may have another cause; see `raftgate requests`")),
 _ if requests < SAMPLES_MIN => ("quiet", format!("too few affected requests to tell ({total} sampled)")),
         _ => ("harmless", format!("no harm in {total} sampled requests that it affects{together}")),
     };

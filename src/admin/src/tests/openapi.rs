@@ -145,6 +145,7 @@ async fn every_described_response_of_every_call_occurs() {
         "GET /v1/traffic",
         "GET /v1/audit",
         "GET /v1/errors",
+        "GET /v1/requests",
         "GET /v1/consumers/a/use",
         "GET /v1/ports",
         "GET /v1/kinds",

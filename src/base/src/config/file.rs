@@ -41,7 +41,9 @@ pub(super) struct NodeFile {
     #[serde(default)]
     pub(super) files: FilesFile,
     #[serde(default)]
-    pub(super) cache: CacheFile,
+    pub(super) cache: MemoryFile,
+    #[serde(default)]
+    pub(super) requests: MemoryFile,
     pub(super) backup: Option<super::upkeep::BackupFile>,
     #[serde(default)]
     pub(super) kubernetes: BTreeMap<String, KubernetesFile>,
@@ -51,7 +53,7 @@ pub(super) struct NodeFile {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct CacheFile {
+pub(super) struct MemoryFile {
     pub(super) memory: Option<Size>,
 }
 

@@ -12,6 +12,7 @@ use super::file::FilesFile;
 use super::validate::Checked;
 use super::{ConfigError, KubernetesConnection, NodeConfig};
 use crate::model::Name;
+use crate::observe::kept::KEPT_BYTES_DEFAULT;
 
 /// A handle to the current [`LocalConfig`], which a reload replaces. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -49,6 +50,8 @@ pub struct LocalConfig {
     pub console_login: Option<ConsoleLogin>,
     /// The key `cache.memory`, in bytes.
     pub cache_memory: Option<u64>,
+    /// The key `requests.memory`, in bytes.
+    pub request_memory: Option<u64>,
     /// The key `zone`.
     pub zone: Option<String>,
     /// The schedule of backups, if there is one.
@@ -86,8 +89,27 @@ impl LocalConfig {
     }
 }
 
+impl NodeConfig {
+    /// Returns the memory for failed and slow requests, in bytes.
+    pub fn request_bytes(&self) -> u64 {
+        let default = if self.shapes { KEPT_BYTES_DEFAULT } else { 0 };
+        self.local.request_memory.unwrap_or(default)
+    }
+}
+
+/// Validates `requests.memory`.
+pub(super) fn request_memory(file: &super::file::MemoryFile) -> Checked<Option<u64>> {
+    match file.memory.map(|size| size.0) {
+        Some(bytes @ 1..) if !(64 << 10..=128 << 20).contains(&bytes) => Err(ConfigError::key(
+            "requests.memory",
+            "must be 0, or from \"64KiB\" to \"128MiB\"",
+        )),
+        bytes => Ok(bytes),
+    }
+}
+
 /// Validates `cache.memory`.
-pub(super) fn cache_memory(file: &super::file::CacheFile) -> Checked<Option<u64>> {
+pub(super) fn cache_memory(file: &super::file::MemoryFile) -> Checked<Option<u64>> {
     match file.memory.map(|size| size.0) {
         Some(..1_048_576) => Err(ConfigError::key(
             "cache.memory",

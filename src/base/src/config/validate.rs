@@ -63,6 +63,7 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
         local: LocalConfig {
             kubernetes: kubernetes::resolve(file.kubernetes)?,
             console_login: console_login.map(ConsoleLogin::of),
+            request_memory: local::request_memory(&file.requests)?,
             cache_memory: local::cache_memory(&file.cache)?,
             zone: file.zone.filter(|zone| !zone.is_empty()),
             backup: file

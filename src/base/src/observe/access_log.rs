@@ -90,7 +90,7 @@ pub struct AccessEntry {
 }
 
 /// The later fields of a request, which the released [`AccessEntry`] lacks.
-#[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessOptions {
     /// The cache's result: hit, stale, revalidated, miss or bypass.

@@ -251,9 +251,10 @@ fn write_all<W: Write, E: LogEntry>(
 
 fn append<E: LogEntry>(lines: &mut Vec<u8>, line: &WithOptions<E>) {
     let begin = lines.len();
-    let written = match (line.options.cache, line.options.trial) {
-        (None, None) => serde_json::to_writer(&mut *lines, &line.entry),
-        _ => serde_json::to_writer(&mut *lines, line),
+    let written = if line.options == AccessOptions::default() {
+        serde_json::to_writer(&mut *lines, &line.entry)
+    } else {
+        serde_json::to_writer(&mut *lines, line)
     };
     match written {
         Ok(()) => lines.push(b'\n'),

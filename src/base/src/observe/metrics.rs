@@ -62,6 +62,7 @@ macro_rules! families {
             pub(super) traffic: Arc<Mutex<Traffic>>,
             /// The clients that follow this node's requests.
             pub tails: Arc<Tails>,
+            pub(super) kept: Arc<super::kept::KeptRequests>,
             pub(super) failing_scripts: Arc<FailingPolicies>,
             pub(super) failing_logins: Arc<FailingPolicies>,
             pub(super) recent_errors: Arc<super::recent_errors::RecentErrors>,
@@ -76,7 +77,7 @@ macro_rules! families {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
-                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), failing_scripts: Arc::default(), failing_logins: Arc::default(), recent_errors: Arc::default(), consumer_uses: Arc::default(), sampling: Arc::default(), $($field),+ }
+                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), kept: Arc::default(), failing_scripts: Arc::default(), failing_logins: Arc::default(), recent_errors: Arc::default(), consumer_uses: Arc::default(), sampling: Arc::default(), $($field),+ }
             }
         }
     };

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::kept::KeptRequest;
 use super::{Metrics, RouteFilter};
 use crate::model::{Name, Revision, Timestamp};
 
@@ -30,7 +31,7 @@ pub struct ErrorKind {
     pub error: Option<&'static str>,
 }
 
-/// One request of a group.
+/// The part of a [`KeptRequest`] that `/v1/errors` shows, even if the node keeps no requests.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ErrorExample {
     /// The end of the request.
@@ -131,13 +132,7 @@ impl Metrics {
 
     /// Counts a response with a status of at least 400.
     #[doc(hidden)]
-    pub fn note_error_response(
-        &self,
-        kind: ErrorKind,
-        revision: Revision,
-        now: Instant,
-        example: impl FnOnce() -> ErrorExample,
-    ) {
+    pub fn note_error_response(&self, kind: ErrorKind, now: Instant, request: &KeptRequest<'_>) {
         let groups = &mut self.error_periods(now).groups[0];
         let limit = if kind.status < 500 {
             GROUPS_MAX / 2
@@ -149,11 +144,17 @@ impl Metrics {
         }
         let totals = groups.entry(kind).or_default();
         totals.count += 1;
-        totals.revision = totals.revision.max(revision);
+        totals.revision = totals.revision.max(Revision(request.revision));
         if totals.next_example.is_none_or(|next| now >= next) {
             totals.next_example = Some(now + EXAMPLE_INTERVAL);
             totals.examples.truncate(EXAMPLES_MAX - 1);
-            totals.examples.push_front(example());
+            totals.examples.push_front(ErrorExample {
+                at: Timestamp(request.millis),
+                request: format!("{} {}{}", request.method, request.host, request.path),
+                endpoint: request.endpoint.to_owned(),
+                detail: request.detail.to_owned(),
+                seconds: request.seconds,
+            });
         }
     }
 
@@ -233,14 +234,14 @@ mod tests {
                 status,
                 error: None,
             };
-            let example = || ErrorExample {
-                at: Timestamp(0),
-                request: String::new(),
-                endpoint: String::new(),
-                detail: String::new(),
-                seconds: 0.0,
-            };
-            metrics.note_error_response(kind, Revision(7), now, example);
+            metrics.note_error_response(
+                kind,
+                now,
+                &KeptRequest {
+                    revision: 7,
+                    ..KeptRequest::default()
+                },
+            );
         };
         (0..5000).for_each(|rule| note(rule, 429, start));
         (0..50).for_each(|step| note(0, 502, start + EXAMPLE_INTERVAL * step));

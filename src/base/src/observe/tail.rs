@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{AccessEntry, AccessOptions, RouteFilter, WithOptions};
+use super::{AccessEntry, AccessOptions, Requester, RequesterFilter, RouteFilter, WithOptions};
 
 /// The maximum number of tails on a node.
 const TAILS_MAX: usize = 8;
@@ -83,12 +84,30 @@ impl TailFilter {
         }
     }
 
-    fn matches(&self, request: &Completed<'_>) -> bool {
-        (self.statuses.0..=self.statuses.1).contains(&request.status)
+    pub(super) fn has_status(&self, status: u16) -> bool {
+        (self.statuses.0..=self.statuses.1).contains(&status)
+    }
+
+    pub(super) fn matches(&self, request: &Completed<'_>) -> bool {
+        self.has_status(request.status)
             && request.seconds >= self.seconds_min
             && self.host.as_ref().is_none_or(|host| host == request.host)
             && self.routes.matches(request.route, request.service)
     }
+}
+
+/// A live request, with the facts that its explanation needs.
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+pub struct Tailed {
+    /// The fields of the access log.
+    #[serde(flatten)]
+    pub entry: AccessEntry,
+    /// The client's scheme, which a trusted proxy may have reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheme: Option<&'static str>,
+    /// The listener's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listener: Option<String>,
 }
 
 /// One client's subscription.
@@ -96,34 +115,38 @@ impl TailFilter {
 pub struct Tail {
     id: u64,
     filter: TailFilter,
+    requester: RequesterFilter,
     /// The number of entries that may be added before the next poll.
     room: AtomicU64,
     skipped: AtomicU64,
-    entries: Mutex<Vec<WithOptions<AccessEntry>>>,
+    entries: Mutex<Vec<WithOptions<Tailed>>>,
     polled_at: Mutex<Instant>,
 }
 
 impl Tail {
     /// Adds an entry for which [`Tails::reserve`] has returned this tail.
     pub fn push(&self, entry: &AccessEntry) {
+        let entry = Tailed {
+            entry: entry.clone(),
+            ..Tailed::default()
+        };
         self.push_with(entry, AccessOptions::default());
     }
 
     /// Works like [`Tail::push`], and adds the fields of the cache.
     #[doc(hidden)]
-    pub fn push_with(&self, entry: &AccessEntry, options: AccessOptions) {
-        let entry = AccessEntry {
-            user_agent: None,
-            referer: None,
-            ..entry.clone()
-        };
+    pub fn push_with(&self, mut entry: Tailed, options: AccessOptions) {
+        entry.entry.user_agent = None;
+        entry.entry.referer = None;
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.push(WithOptions { entry, options });
     }
 
-    /// The host is one of the details, so a tail that filters by it needs them even to count.
+    /// The host and the sender are details, so a tail that filters by them needs details even to count.
     fn needs_details(&self) -> bool {
-        self.filter.host.is_some() || self.room.load(Ordering::Relaxed) > RESERVED_LINES
+        self.filter.host.is_some()
+            || !self.requester.is_all()
+            || self.room.load(Ordering::Relaxed) > RESERVED_LINES
     }
 
     fn take_room(&self) -> bool {
@@ -135,7 +158,7 @@ impl Tail {
         taken.is_ok()
     }
 
-    fn take(&self, now: Instant) -> (Vec<WithOptions<AccessEntry>>, u64) {
+    fn take(&self, now: Instant) -> (Vec<WithOptions<Tailed>>, u64) {
         let mut polled_at = (self.polled_at.lock()).unwrap_or_else(PoisonError::into_inner);
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut polled_at, now));
         let earned = (elapsed.as_secs_f64() * LINES_PER_SECOND as f64) as u64;
@@ -175,18 +198,33 @@ impl Tails {
     /// Counts a request whose details were not collected as skipped by the tails that want it.
     pub fn skip(&self, request: &Completed<'_>) {
         let tails = self.tails.read().unwrap_or_else(PoisonError::into_inner);
-        for tail in tails.iter().filter(|tail| tail.filter.matches(request)) {
+        for tail in tails
+            .iter()
+            .filter(|tail| tail.requester.is_all() && tail.filter.matches(request))
+        {
             tail.skipped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Returns the tails that want a request and have room for it.
     pub fn reserve(&self, request: &Completed<'_>) -> Vec<Arc<Tail>> {
+        self.reserve_for(request, &Requester::default())
+    }
+
+    /// Works like [`Tails::reserve`] for a request whose sender is known.
+    #[doc(hidden)]
+    pub fn reserve_for(
+        &self,
+        request: &Completed<'_>,
+        requester: &Requester<'_>,
+    ) -> Vec<Arc<Tail>> {
         if !self.is_active() {
             return Vec::new();
         }
         let tails = self.tails.read().unwrap_or_else(PoisonError::into_inner);
-        let wanting = tails.iter().filter(|tail| tail.filter.matches(request));
+        let wanting = tails
+            .iter()
+            .filter(|tail| tail.requester.matches(requester) && tail.filter.matches(request));
         let reserved: Vec<_> = wanting.filter(|tail| tail.take_room()).cloned().collect();
         // Room is added only under the write lock, so this cannot hide new room.
         if !reserved.is_empty() && !tails.iter().any(|tail| tail.needs_details()) {
@@ -203,18 +241,23 @@ impl Tails {
         filter: TailFilter,
         now: Instant,
     ) -> Result<(Vec<AccessEntry>, u64), TailError> {
-        let (lines, skipped) = self.poll_with_options(id, filter, now)?;
-        Ok((lines.into_iter().map(|it| it.entry).collect(), skipped))
+        let (lines, skipped) =
+            self.poll_with_options(id, filter, RequesterFilter::default(), now)?;
+        Ok((
+            lines.into_iter().map(|line| line.entry.entry).collect(),
+            skipped,
+        ))
     }
 
-    /// Works like [`Tails::poll`], and also returns the fields of the cache.
+    /// Works like [`Tails::poll`], with the later conditions and fields.
     #[doc(hidden)]
     pub fn poll_with_options(
         &self,
         id: u64,
         filter: TailFilter,
+        requester: RequesterFilter,
         now: Instant,
-    ) -> Result<(Vec<WithOptions<AccessEntry>>, u64), TailError> {
+    ) -> Result<(Vec<WithOptions<Tailed>>, u64), TailError> {
         self.change(|tails| {
             tails.retain(|tail| tail.id == id || !tail.is_expired(now));
             if tails.iter().all(|tail| tail.id != id) {
@@ -222,6 +265,7 @@ impl Tails {
                 tails.push(Arc::new(Tail {
                     id,
                     filter,
+                    requester,
                     room: AtomicU64::new(LINES_PER_SECOND),
                     skipped: AtomicU64::new(0),
                     entries: Mutex::default(),

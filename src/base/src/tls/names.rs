@@ -216,7 +216,9 @@ impl Validity {
         })
     }
 
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Validity, String> {
+    /// Reads the validity of one certificate.
+    #[doc(hidden)]
+    pub fn of(certificate: &CertificateDer<'_>) -> Result<Validity, String> {
         let parsed = parse(certificate)?;
         let validity = parsed.validity();
         Ok(Validity {

@@ -19,7 +19,7 @@ use super::{ClientConnection, Phase};
 use crate::exchange::exchange_record::counters::Labels;
 use crate::message::error::ProxyError;
 use crate::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
-use crate::observe::{AccessEntry, Completed};
+use crate::observe::AccessEntry;
 use crate::time;
 
 /// The timeout for writing the last bytes, and for each read after that.
@@ -154,33 +154,21 @@ impl ClientConnection {
             status: error.status(),
         };
         self.worker().counters.handle(labels).record(0.0);
-        let tails = metrics.tails.reserve(&Completed {
-            route: "",
-            service: "",
-            host: "",
+
+        let entry = AccessEntry {
+            time: humantime::format_rfc3339_millis(time::wall()).to_string(),
+            node: metrics.node_id.get().cast_unsigned(),
+            request_id: String::from_utf8_lossy(request_id.as_bytes()).into_owned(),
+            client: self.peer().to_string(),
+            peer: self.peer().to_string(),
+            revision,
             status: error.status().as_u16(),
-            seconds: 0.0,
-        });
-        let log = self.worker().sinks.access_log.as_ref();
-        if log.is_some() || !tails.is_empty() {
-            let entry = AccessEntry {
-                time: humantime::format_rfc3339_millis(time::wall()).to_string(),
-                node: metrics.node_id.get().cast_unsigned(),
-                request_id: String::from_utf8_lossy(request_id.as_bytes()).into_owned(),
-                client: self.peer().to_string(),
-                peer: self.peer().to_string(),
-                revision,
-                status: error.status().as_u16(),
-                bytes: body.len() as u64,
-                error: Some(error.error().to_owned()),
-                error_detail: Some(error.detail().to_owned()),
-                ..AccessEntry::default()
-            };
-            tails.iter().for_each(|tail| tail.push(&entry));
-            if let Some(log) = log {
-                log.record(entry);
-            }
-        }
+            bytes: body.len() as u64,
+            error: Some(error.error().to_owned()),
+            error_detail: Some(error.detail().to_owned()),
+            ..AccessEntry::default()
+        };
+        self.worker().write_entry(entry, true);
         serialize_response(error.status(), headers, &body)
     }
 }

@@ -37,7 +37,7 @@ impl Tunnel {
             .await;
         self.record.add_bytes(bytes);
         if connection.has_backend_failed.get() && !connection.is_revoked() {
-            self.record.note_broken();
+            self.record.note_broken("connection_terminated");
         }
         match copied {
             _ if connection.is_revoked() => self.record.note_error("http_request_denied"),

@@ -161,6 +161,9 @@ impl Exchange<'_> {
             Protocol::Http1 => {}
         }
         record.note_status(head.status());
+        if asked.is_grpc || web_call.is_some() {
+            record.note_grpc_status(head.headers());
+        }
         if record.watched.is_some() {
             record.note_headers(&mut head);
         }

@@ -39,7 +39,8 @@ impl<'c> Exchange<'c> {
         let head = &mut request.head;
         let random_id = || self.connection.worker().random_id();
         request.upgrade = Upgrade::of(head, request.present, random_id)?;
-        let admitted = admit(self.connection, head, request.present)?;
+        let admitted = admit(self.connection, head, request.present)
+            .inspect_err(|_| self.record.note_refused_target(head))?;
         self.options = admitted.options;
         self.record
             .note_target(admitted.authority.host(), head.uri.path());

@@ -211,22 +211,39 @@ impl RequestId {
 
     /// Returns the ID as an `X-Request-Id` value.
     pub(crate) fn value(&self) -> HeaderValue {
-        let number = match self {
-            RequestId::Sent(value) => return value.clone(),
-            RequestId::Made(number) => *number,
-        };
-        let digit = |number: u8| number + if number < 10 { b'0' } else { b'a' - 10 };
-        let mut digits = [0_u8; 32];
-        for (pair, byte) in digits
-            .as_chunks_mut::<2>()
-            .0
-            .iter_mut()
-            .zip(number.to_be_bytes())
-        {
-            *pair = [digit(byte >> 4), digit(byte & 15)];
+        match self {
+            RequestId::Sent(value) => value.clone(),
+            RequestId::Made(number) => HeaderValue::from_bytes(&hexadecimal(*number))
+                .expect("hexadecimal digits are a valid value"),
         }
-        HeaderValue::from_bytes(&digits).expect("hexadecimal digits are a valid value")
     }
+
+    /// Returns the ID without allocating.
+    pub(crate) fn text<'a>(&'a self, buffer: &'a mut [u8; 32]) -> &'a str {
+        let bytes = match self {
+            RequestId::Sent(value) => value.as_bytes(),
+            RequestId::Made(number) => {
+                *buffer = hexadecimal(*number);
+                buffer
+            }
+        };
+        str::from_utf8(bytes).unwrap_or_default()
+    }
+}
+
+#[inline]
+fn hexadecimal(number: u128) -> [u8; 32] {
+    let digit = |number: u8| number + if number < 10 { b'0' } else { b'a' - 10 };
+    let mut digits = [0_u8; 32];
+    for (pair, byte) in digits
+        .as_chunks_mut::<2>()
+        .0
+        .iter_mut()
+        .zip(number.to_be_bytes())
+    {
+        *pair = [digit(byte >> 4), digit(byte & 15)];
+    }
+    digits
 }
 
 #[cfg(test)]

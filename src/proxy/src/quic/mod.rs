@@ -41,6 +41,7 @@ use crate::listener::slot::ListenerSlot;
 #[cfg(test)]
 use crate::tests::RealTime as Runtime;
 use crate::tls::{Secured, SecuredClient};
+use crate::worker::failures::Handshake;
 use crate::worker::{TICK, Worker};
 
 /// The number of a worker's unfinished handshakes from which clients must first prove their address.
@@ -151,7 +152,16 @@ impl Acceptor {
         }
         let address = incoming.remote_address().ip().to_canonical();
         match incoming.accept_with(server) {
-            Err(error) => count_failure(&self.worker, &listener, address, &error),
+            Err(error) => {
+                let failed = Handshake {
+                    listener: &listener,
+                    protocol: "QUIC",
+                    client: address,
+                    host: "",
+                };
+                self.worker
+                    .note_failed_handshake(failed, reason_of(&error), &error);
+            }
             Ok(connecting) => {
                 let (worker, usage) = (Rc::clone(&self.worker), self.binding.usage());
                 let established = Rc::downgrade(&self.established);
@@ -179,17 +189,26 @@ async fn establish(
     connecting: Connecting,
     address: IpAddr,
 ) -> Option<(quinn::Connection, Secured, Admission)> {
+    let failed = Handshake {
+        listener,
+        protocol: "QUIC",
+        client: address,
+        host: "",
+    };
     let handshake = Arrival::new(worker, listener, address)?
         .in_time(connecting)
         .await;
     let quic = handshake
         .unwrap_or(Err(ConnectionError::TimedOut))
-        .inspect_err(|error| count_failure(worker, listener, address, error))
+        .inspect_err(|error| worker.note_failed_handshake(failed, reason_of(error), error))
         .ok()?;
     listener.offer.note_handshake();
     let Some(secured) = secured(listener, &quic) else {
-        let failures = &worker.metrics.tls_handshake_failures;
-        failures.with_label_values(&["client_certificate"]).inc();
+        worker.note_failed_handshake(
+            failed,
+            "client_certificate",
+            &"the client's certificate is not valid",
+        );
         quic.close(
             Code::RequestRejected.into(),
             b"the certificate is not valid",
@@ -239,8 +258,9 @@ fn count_refusal(worker: &Worker, reason: &str) {
     refused.with_label_values(&[reason]).inc();
 }
 
-fn count_failure(worker: &Worker, listener: &Listener, client: IpAddr, error: &ConnectionError) {
-    let reason = match error {
+/// Returns the metric's label for a failed handshake.
+fn reason_of(error: &ConnectionError) -> &'static str {
+    match error {
         ConnectionError::TimedOut => "timeout",
         ConnectionError::ConnectionClosed(_) => "alert",
         // The codes from 0x100 on are the alerts of TLS (RFC 9001 §4.8).
@@ -258,8 +278,5 @@ fn count_failure(worker: &Worker, listener: &Listener, client: IpAddr, error: &C
             },
         },
         _ => "closed",
-    };
-    let failures = &worker.metrics.tls_handshake_failures;
-    failures.with_label_values(&[reason]).inc();
-    tracing::debug!(listener = listener.options.name, %client, %error, "QUIC handshake failed");
+    }
 }

@@ -227,7 +227,11 @@ impl StreamRecord {
 
 impl Drop for StreamRecord {
     fn drop(&mut self) {
-        let Worker { metrics, sinks, .. } = &*self.worker;
+        let Worker {
+            metrics,
+            access_log,
+            ..
+        } = &*self.worker;
         let completed = Completed {
             route: self.rule.as_ref().map_or("", |(it, _)| it.route.as_str()),
             service: self.service.as_ref().map_or("", Name::as_str),
@@ -250,11 +254,9 @@ impl Drop for StreamRecord {
                 .with_label_values(&[refusal.policy.as_str(), section, ""])
                 .inc();
         }
-        for tail in metrics.tails.reserve(&completed) {
-            tail.push(&self.entry(&completed));
-        }
-        if let Some(log) = &sinks.access_log {
-            log.record(self.entry(&completed));
+        let has_failed = !matches!(self.ending, Ending::Closed | Ending::Drained);
+        if has_failed || metrics.tails.is_active() || access_log.borrow().is_some() {
+            self.worker.write_entry(self.entry(&completed), has_failed);
         }
     }
 }

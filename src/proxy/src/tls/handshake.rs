@@ -30,6 +30,7 @@ use crate::observe::LogThrottle;
 use crate::stream::{self, Client, ClientEnd};
 use crate::table::Snapshot;
 use crate::time;
+use crate::worker::failures::Handshake;
 
 /// The server names for which a handshake has failed because there is no certificate.
 static UNKNOWN_NAMES: LazyLock<LogThrottle<String>> = LazyLock::new(LogThrottle::default);
@@ -62,7 +63,7 @@ enum Failure {
     #[error("the connection ended")]
     Closed(#[source] io::Error),
     /// One side rejected the other's certificate or messages.
-    #[error("the handshake failed")]
+    #[error(transparent)]
     Refused(#[from] rustls::Error),
 }
 
@@ -120,7 +121,12 @@ pub(crate) async fn serve(
     let Some(arrival) = Arrival::new(&worker, &listener, address) else {
         return;
     };
-    let failures = &worker.metrics.tls_handshake_failures;
+    let handshake = |host| Handshake {
+        listener: &listener,
+        protocol: "TLS",
+        client: address,
+        host,
+    };
     let sharing = Rc::clone(&listener);
     let mut server_name = String::new();
     let (stream, secured) = match arrival
@@ -142,19 +148,21 @@ pub(crate) async fn serve(
         }
         Some(Ok(Opened::Done)) => return,
         Some(Err((failure, stream))) => {
-            failures.with_label_values(&[failure.reason()]).inc();
+            worker.note_failed_handshake(handshake(&server_name), failure.reason(), &failure);
             // A balancer's health check closes before its ClientHello.
             if !server_name.is_empty() || !matches!(failure, Failure::Closed(_)) {
                 worker.note_connection(&listener, &server_name, false);
             }
-            tracing::debug!(listener = listener.options.name, client = %address, error = &failure as &dyn std::error::Error, "TLS handshake failed");
+
             let refusal = matches!(failure, Failure::PlainHttp).then_some(PLAIN_HTTP);
             if let Some(stream) = stream {
                 arrival.refuse(stream, refusal).await;
             }
             return;
         }
-        None => return failures.with_label_values(&["timeout"]).inc(),
+        None => {
+            return worker.note_failed_handshake(handshake(&server_name), "timeout", &"timed out");
+        }
     };
     drop((arrival, server_name));
     connection::serve(worker, listener, stream, address, Some(secured)).await;

@@ -4,6 +4,7 @@
 //! deadlines of each connection. Timeouts that need precision, such as a rule's, have their own
 //! timers.
 
+pub(crate) mod failures;
 pub(crate) mod sampler;
 pub(crate) mod succession;
 pub(crate) mod trials;
@@ -34,7 +35,7 @@ use crate::cache::store::{SharedStore, Store};
 use crate::config::LocalSettings;
 use crate::membership::MembershipLease;
 use crate::model::Name;
-use crate::observe::{Metrics, RequestSinks};
+use crate::observe::{AccessLog, Metrics, RequestSinks, Traces};
 use crate::policy::{Checks, LogoutQueue};
 use crate::quic::{self, ports::Part};
 use crate::script::{Runner, STACK_BYTES};
@@ -108,6 +109,8 @@ pub(super) enum Command {
     Respond(Bytes, oneshot::Sender<Option<Bytes>>),
     /// Drop the sender, which shows that all earlier commands have been followed.
     Confirm(oneshot::Sender<()>),
+    /// Replace the access log.
+    SetAccessLog(Option<AccessLog>),
     /// Send copies of the listening sockets.
     CopySockets(oneshot::Sender<Vec<io::Result<OwnedFd>>>),
     /// Start no further request, and then drop the sender.
@@ -150,7 +153,8 @@ pub(super) struct Worker {
     pub(super) upstreams: Upstreams,
     pub(super) metrics: Metrics,
     pub(super) counters: Counters,
-    pub(super) sinks: RequestSinks,
+    pub(super) access_log: RefCell<Option<AccessLog>>,
+    pub(super) traces: Option<Traces>,
     pub(super) settings: LocalSettings,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
@@ -208,7 +212,8 @@ impl Worker {
             live: Arc::clone(live),
             upstreams: Upstreams::new(clients, endpoints, metrics.upstream_connects.clone()),
             metrics: metrics.clone(),
-            sinks: setup.sinks.clone(),
+            access_log: RefCell::new(setup.sinks.access_log.clone()),
+            traces: setup.sinks.traces.clone(),
             settings: setup.settings.clone(),
             membership: setup.membership.clone(),
             checks: Arc::clone(&setup.checks),
@@ -382,6 +387,8 @@ impl Worker {
 
 async fn run_worker(setup: Setup) {
     let worker = Rc::new(Worker::new(&setup));
+    // A replaced log must close.
+    drop(setup.sinks);
     let Setup {
         index,
         draining,
@@ -498,6 +505,7 @@ impl ListenerSlots {
                     response.send(members::respond(&worker, &message).await)
                 });
             }
+            Command::SetAccessLog(log) => drop(self.worker.access_log.replace(log)),
             Command::Confirm(confirmation) => drop(confirmation),
             Command::CopySockets(copies) => {
                 let _ = copies.send(

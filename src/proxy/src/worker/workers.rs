@@ -17,7 +17,7 @@ use crate::exchange::policies::login::{members::Members, renewals::Renewals};
 use crate::limits::Limits;
 use crate::listener::{BindError, BoundListener, ListenerOptions};
 use crate::membership::MembershipLease;
-use crate::observe::{Metrics, RequestSinks};
+use crate::observe::{AccessLog, Metrics, RequestSinks};
 use crate::policy::{Checks, IssuerKeys, LogoutQueue};
 use crate::quic::ports::UdpPorts;
 use crate::table::impact::Shapes;
@@ -210,6 +210,14 @@ impl ProxyHandle {
     pub fn bind_udp(&mut self) {
         for part in self.udp.bind_missing() {
             let _ = self.workers[part.worker].send(Command::ListenQuic(Box::new(part)));
+        }
+    }
+
+    /// Replaces the access log.
+    #[doc(hidden)]
+    pub fn set_access_log(&self, log: Option<&AccessLog>) {
+        for worker in self.workers.iter() {
+            let _ = worker.send(Command::SetAccessLog(log.cloned()));
         }
     }
 

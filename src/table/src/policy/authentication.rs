@@ -261,6 +261,10 @@ fn is_token(text: &str) -> bool {
     text.starts_with('e') && text.matches('.').count() == 2
 }
 
+pub(super) fn key_credential(key: &str) -> Credential {
+    Credential::ApiKey(hexadecimal(&Sha256::digest(key.as_bytes())).into())
+}
+
 fn api_key<'q>(
     method: &ApiKeyMethod,
     of_header: Option<Cow<'q, str>>,
@@ -273,7 +277,7 @@ fn api_key<'q>(
     let Some(key) = given else {
         return Ok(Found::Nothing);
     };
-    let credential = Credential::ApiKey(hexadecimal(&Sha256::digest(key.as_bytes())).into());
+    let credential = key_credential(&key);
     let consumer = question
         .consumers
         .find(&credential)

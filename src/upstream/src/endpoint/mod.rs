@@ -84,6 +84,7 @@ pub struct Endpoint {
     id: EndpointId,
     /// The name of the endpoint in errors and logs.
     pub(super) label: Box<str>,
+    shared_address: Rc<str>,
     /// The [`stable_hash`] of the label.
     hash: u64,
     latency: Cell<Option<PeakLatency>>,
@@ -123,6 +124,7 @@ impl Endpoint {
             hash: stable_hash(label.as_bytes()),
             latency: Cell::new(None),
             label: label.into(),
+            shared_address: Rc::from(&*id.address),
             target: target.clone(),
             health,
             load,
@@ -142,6 +144,13 @@ impl Endpoint {
         });
         budget.register(&endpoint);
         endpoint
+    }
+
+    /// Returns the address for a record, which must not keep a removed endpoint's connections.
+    #[doc(hidden)]
+    #[inline]
+    pub fn shared_address(&self) -> Rc<str> {
+        Rc::clone(&self.shared_address)
     }
 
     /// Returns `host:port` as written in the service's spec.

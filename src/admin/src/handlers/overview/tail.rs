@@ -7,17 +7,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
 use axum::body::Body;
-use axum::extract::State;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use futures_util::{StreamExt as _, stream};
 use itertools::Itertools as _;
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::traffic::route_filter;
+use super::filters::filters;
 use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::is_current;
@@ -25,9 +23,9 @@ use crate::api::{JsonObject, TailNotice};
 use crate::cluster::Phase;
 use crate::members::{Query, Reports};
 use crate::model::secret_text::HIDDEN;
-use crate::model::{Kind, NodeId, hostname, units};
-use crate::observe::{POLL_TIMEOUT, TailFilter};
-use crate::protocol::call::{Admitted, Call};
+use crate::model::{Kind, NodeId};
+use crate::observe::{POLL_TIMEOUT, RequesterFilter, TailFilter};
+use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, text};
 
@@ -39,11 +37,9 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A member's new entries, and the number of requests that it skipped.
 type Polled = (Vec<JsonObject>, u64);
 
-/// `GET /v1/tail?route=&service=&host=&status=&minDuration=&limit=`
-pub(crate) async fn get(
-    Admitted(shared, call): Admitted,
-) -> Reply {
-    let filter = filter(&call)?;
+/// `GET /v1/tail`
+pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
+    let (filter, requester) = filters(&call)?;
     let requests_left = call.parameters.number("limit", usize::MAX, usize::MAX)?;
     call.confirm(&shared).await?;
     let mut tail = Tail {
@@ -52,6 +48,7 @@ pub(crate) async fn get(
         client: call.principal,
         id: fastrand::u64(..),
         filter,
+        requester,
         requests_left,
         missing: BTreeSet::new(),
         ends_at: Instant::now() + DURATION_MAX,
@@ -72,46 +69,6 @@ pub(crate) async fn get(
     Ok((headers, Body::from_stream(pieces.map(Ok::<_, Infallible>))).into_response())
 }
 
-fn filter(call: &Call) -> Result<TailFilter, Problem> {
-    let invalid = |name: &str, expected: &str| {
-        let given = call.parameters.get(name).unwrap_or_default();
-        Problem::malformed(format!(
-            "query parameter {name:?} must be {expected}, not {given:?}"
-        ))
-    };
-    let statuses = call.parameters.get("status").map(statuses);
-    let duration = call.parameters.get("minDuration").map(units::duration);
-    let host = call.parameters.get("host").map(|text| {
-        let text = hostname::to_ascii(text);
-        Some(hostname::without_dot(hostname::host_of(&text)?).to_ascii_lowercase())
-    });
-    let client = &call.principal;
-    let tails_max = client.limits.tails.unwrap_or(u32::MAX) as usize;
-    Ok(TailFilter {
-        team: client
-            .scope
-            .as_ref()
-            .map(|_| (client.name.to_string(), tails_max)),
-        routes: route_filter(call)?,
-        host: (host.map(|it| it.ok_or_else(|| invalid("host", "a hostname")))).transpose()?,
-        statuses: (statuses.unwrap_or(Some((0, u16::MAX))))
-            .ok_or_else(|| invalid("status", "a status such as 404, or a class such as 5xx"))?,
-        seconds_min: (duration.unwrap_or(Some(Duration::ZERO)))
-            .ok_or_else(|| invalid("minDuration", "a duration such as 250ms"))?
-            .as_secs_f64(),
-    })
-}
-
-/// Parses `404` or `5xx` into the lowest and the highest status.
-fn statuses(text: &str) -> Option<(u16, u16)> {
-    let text = text.to_ascii_lowercase();
-    let bound = |digits| {
-        let status: u16 = text.replacen("xx", digits, 1).parse().ok()?;
-        (100..600).contains(&status).then_some(status)
-    };
-    bound("00").zip(bound("99"))
-}
-
 /// The state of one client's tail. Dropping it ends the tail on all members.
 struct Tail {
     shared: Arc<Shared>,
@@ -120,6 +77,7 @@ struct Tail {
     node: NodeId,
     id: u64,
     filter: TailFilter,
+    requester: RequesterFilter,
     requests_left: usize,
     /// The members that the client knows to be missing.
     missing: BTreeSet<NodeId>,
@@ -166,10 +124,13 @@ impl Tail {
     }
 
     async fn poll(&self) -> Reports<Polled> {
-        self.shared
-            .members
-            .unshared(&Query::PollTail(self.id, self.filter.clone()))
-            .await
+        let filter = self.filter.clone();
+        let query = if self.requester.is_all() {
+            Query::PollTail(self.id, filter)
+        } else {
+            Query::PollTailOf(self.id, filter, self.requester.clone())
+        };
+        self.shared.members.unshared(&query).await
     }
 
     fn lines(&mut self, reports: Reports<Polled>) -> String {

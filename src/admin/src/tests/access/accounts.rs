@@ -14,7 +14,7 @@ fn allowed(method: &str, path: &str) -> &'static str {
         _ if !is_of("/v1/") => "nobody metrics endpoints viewer editor admin",
         _ if is_of("/v1/acc") || is_of("/v1/cluster/") => "admin",
         (_, "/v1/backup" | "/v1/note" | "/v1/audit") => "admin",
-        (_, "/v1/tail") => "editor admin",
+        (_, "/v1/tail" | "/v1/requests") => "editor admin",
         ("GET", _) if path.ends_with("/endpoints") => "endpoints viewer editor admin",
         _ if path.contains("/endpoints/") => "endpoints editor admin",
         ("GET", _) | (_, "/v1/explain") => "viewer editor admin",

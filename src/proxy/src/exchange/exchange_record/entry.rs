@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{ExchangeRecord, LogFields};
 use crate::message::protocol::Protocol;
-use crate::model::client_info;
-use crate::observe::{AccessEntry, AccessOptions, Span};
+use crate::model::{Name, client_info};
+use crate::observe::{AccessEntry, AccessOptions, Requester, Span, Tailed};
 use crate::table::Service;
 use crate::time;
 
@@ -15,9 +15,15 @@ impl ExchangeRecord {
     pub(super) fn write_entry(&mut self, mut fields: Box<LogFields>, duration: f64) {
         let worker = self.connection.worker();
         let completed = self.completed(&fields.host, duration);
-        let tails = worker.metrics.tails.reserve(&completed);
+        let mut digits = [0; 32];
+        let requester = Requester {
+            id: self.request_id.text(&mut digits),
+            client: Some(self.client()),
+            consumer: self.failure.consumer.as_ref().map_or("", Name::as_str),
+        };
+        let tails = worker.metrics.tails.reserve_for(&completed, &requester);
         let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
-        if tails.is_empty() && !is_sampled && worker.sinks.access_log.is_none() {
+        if tails.is_empty() && !is_sampled && worker.access_log.borrow().is_none() {
             return;
         }
         let pattern = fields.pattern.take();
@@ -28,12 +34,20 @@ impl ExchangeRecord {
             ..fields.cache
         };
         let entry = self.entry(*fields, duration);
-        tails
-            .iter()
-            .for_each(|tail| tail.push_with(&entry, options));
-        let sinks = &self.connection.worker().sinks;
+        for tail in tails {
+            let tailed = Tailed {
+                scheme: Some(self.scheme()),
+                listener: Some(self.listener_name(&entry.host).to_owned()),
+                entry: AccessEntry {
+                    consumer: self.failure.consumer.as_ref().map(Name::to_string),
+                    ..entry.clone()
+                },
+            };
+            tail.push_with(tailed, options);
+        }
+        let worker = self.connection.worker();
         if let (Some(traces), Some(trace)) =
-            (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
+            (&worker.traces, self.trace.filter(|trace| trace.is_sampled))
         {
             let scheme = client_info::scheme(self.connection.secured().is_some());
             let ended = time::wall();
@@ -49,7 +63,7 @@ impl ExchangeRecord {
                 entry: entry.clone(),
             });
         }
-        if let Some(log) = &sinks.access_log {
+        if let Some(log) = &*worker.access_log.borrow() {
             log.record_with(entry, options);
         }
     }
@@ -61,9 +75,9 @@ impl ExchangeRecord {
             node: (self.connection.worker().metrics.node_id.get()).cast_unsigned(),
             request_id: String::from_utf8_lossy(self.request_id().as_bytes()).into_owned(),
             trace_id: log.trace_id,
-            client: log.client.unwrap_or(self.connection.peer()).to_string(),
+            client: self.client().to_string(),
             peer: self.connection.peer().to_string(),
-            protocol: Protocol::name(log.version),
+            protocol: Protocol::name(self.version),
             method: self.method,
             host: log.host,
             path: log.path,
@@ -84,7 +98,12 @@ impl ExchangeRecord {
             captures: log.captures,
             revision: self.revision().0,
             service: self.service.as_ref().map(name_of).unwrap_or_default(),
-            endpoint: log.endpoint,
+            endpoint: self
+                .failure
+                .endpoint
+                .as_deref()
+                .unwrap_or_default()
+                .to_owned(),
             status: self.status.as_u16(),
             bytes: self.bytes,
             duration,
@@ -94,8 +113,8 @@ impl ExchangeRecord {
             error_detail: log.error_detail,
             consumer: log.consumer,
             credential: log.credential,
-            policy: log.policy,
-            refusal: log.refusal,
+            policy: self.refusal().map(|(policy, _)| policy.to_owned()),
+            refusal: self.refusal().map(|(_, reason)| reason.to_owned()),
         }
     }
 }

@@ -4,6 +4,7 @@ use super::ExchangeRecord;
 use crate::exchange::draw::set_cookies;
 use crate::model::trial::{Response, Sender};
 use crate::model::{Kind, Name, ResourceKey};
+use crate::observe::kept::Fault;
 use crate::table::AttachedPolicy;
 
 impl ExchangeRecord {
@@ -24,8 +25,9 @@ impl ExchangeRecord {
                 observation.endpoint = self
                     .failure
                     .endpoint
-                    .as_ref()
-                    .map(|endpoint| endpoint.address().to_owned());
+                    .as_deref()
+                    .filter(|_| self.status.as_u16() >= 400)
+                    .map(str::to_owned);
                 observation.way.service = self
                     .service
                     .as_ref()
@@ -41,7 +43,9 @@ impl ExchangeRecord {
     }
 
     /// Records that the gateway or the backend has broken the response off.
-    pub(crate) fn note_broken(&self) {
+    #[cold]
+    pub(crate) fn note_broken(&mut self, error: &'static str) {
+        self.failure.setbacks().fault = Some(Fault::Gateway(error));
         if let Some(watched) = &self.watched {
             watched.note(Response::BROKEN);
         }

@@ -1,6 +1,7 @@
 //! Collects data about one exchange for metrics, the access log, tails and traces. The data is
 //! written when the record is dropped, regardless of how the exchange ends.
 
+mod client;
 pub(crate) mod counters;
 mod entry;
 mod failure;
@@ -10,7 +11,6 @@ mod service;
 pub(crate) mod trace;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,8 +18,9 @@ use std::time::Instant;
 use http::header::{REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 
+use self::client::Reported;
 use self::counters::{Counters, Labels, method_label};
-use self::failure::FailureFacts;
+use self::failure::{FailureFacts, SLOW_SECONDS};
 use self::trace::TraceParent;
 use super::bill::Bill;
 use super::forward::outcome::Outcome;
@@ -29,7 +30,6 @@ use crate::message::headers::RequestId;
 use crate::model::Revision;
 use crate::model::trial::TrialId;
 use crate::observe::{AccessOptions, Completed, Trace};
-use crate::policy::client_address;
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
 use crate::time;
 use crate::upstream::{Admission, ClientBody, InFlight};
@@ -47,6 +47,8 @@ pub(crate) struct ExchangeRecord {
     connection: Rc<ClientConnection>,
     started: Instant,
     method: &'static str,
+    version: Version,
+    reported: Reported,
     /// The response status. The initial value is 499, nginx's code for a client that disconnects
     /// before the response is sent.
     status: StatusCode,
@@ -86,22 +88,20 @@ pub(crate) struct ExchangeRecord {
 struct LogFields {
     trace_id: Option<String>,
     trace_state: String,
-    /// The client address reported by a trusted proxy.
-    client: Option<IpAddr>,
+
     method: Method,
     error_detail: Option<String>,
     host: String,
     path: String,
     user_agent: Option<String>,
     referer: Option<String>,
-    version: Version,
+
     pattern: Option<String>,
     captures: BTreeMap<String, String>,
-    endpoint: String,
+
     consumer: Option<String>,
     credential: Option<String>,
-    policy: Option<String>,
-    refusal: Option<String>,
+
     cache: AccessOptions,
 }
 
@@ -116,8 +116,8 @@ impl ExchangeRecord {
         connection.begin_exchange();
         connection.worker().metrics.requests_active.inc();
         let worker = connection.worker();
-        let logs = worker.sinks.access_log.is_some();
-        let traces = worker.sinks.traces.as_ref();
+        let logs = worker.access_log.borrow().is_some();
+        let traces = worker.traces.as_ref();
         let is_tailed = worker.metrics.tails.needs_details();
         let parent = if logs || is_tailed || traces.is_some() {
             TraceParent::of(request.headers())
@@ -131,27 +131,26 @@ impl ExchangeRecord {
             let trace_id = trace
                 .map(|trace| trace.trace_id)
                 .or(parent.map(|parent| parent.trace_id));
-            let trusted_proxies = &connection.listener().options.trusted_proxies;
+
             Box::new(LogFields {
                 trace_state: trace
                     .map(|trace| trace::state(trace, request.headers()))
                     .unwrap_or_default(),
-                client: connection
-                    .is_trusted()
-                    .then(|| client_address(request.headers(), trusted_proxies))
-                    .flatten(),
+
                 method: request.method().clone(),
                 trace_id: trace_id.map(|id| id.to_string()),
                 path: request.uri().path().to_owned(),
                 user_agent: logged(USER_AGENT).map(|it| header_text(it.as_bytes())),
                 referer: logged(REFERER).map(|it| header_text(without_query(it.as_bytes()))),
-                version: request.version(),
+
                 ..LogFields::default()
             })
         });
         Box::new(ExchangeRecord {
             started: time::now(),
             method: method_label(request.method()),
+            version: request.version(),
+            reported: Reported::of(connection, request.headers()),
             status: StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
             rule: None,
             service: None,
@@ -196,8 +195,7 @@ impl ExchangeRecord {
 
     /// Records the requested host and path.
     pub(crate) fn note_target(&mut self, host: &str, path: &str) {
-        self.failure.add_to_target(host);
-        self.failure.add_to_target(path);
+        self.failure.set_target(host, path);
         if let Some(log) = &mut self.log {
             log.host = host.to_owned();
         }
@@ -238,8 +236,7 @@ impl ExchangeRecord {
             self.settle();
         }
         self.failure.is_of_backend = self.attempts > 0 && self.error.is_none();
-        // A long response must not keep a removed endpoint's pool.
-        self.failure.endpoint.take_if(|_| status.as_u16() < 400);
+
         self.record_shape();
     }
 
@@ -270,7 +267,7 @@ impl ExchangeRecord {
     /// Records a human-readable cause for the gateway's error.
     pub(crate) fn note_error_detail(&mut self, detail: &str) {
         if !self.failure.has_cause {
-            detail.clone_into(&mut self.failure.detail);
+            self.failure.detail = cut(detail);
         }
         if let Some(log) = &mut self.log {
             log.error_detail = Some(detail.to_owned());
@@ -315,6 +312,16 @@ impl ExchangeRecord {
         }
     }
 
+    fn labels(&self) -> Labels<'_> {
+        Labels {
+            kind: self.kind(),
+            route: self.rule.as_ref().map(|rule| &rule.route),
+            service: self.service.as_ref().map(|service| &service.id.name),
+            method: self.method,
+            status: self.status,
+        }
+    }
+
     fn count(&self, counters: &Counters, duration: f64) {
         let usual = self
             .rule
@@ -324,13 +331,7 @@ impl ExchangeRecord {
         if let Some(counter) = usual.and_then(UsualCounter::get) {
             return counter.record(duration);
         }
-        let counter = counters.handle(Labels {
-            kind: self.kind(),
-            route: self.rule.as_ref().map(|rule| &rule.route),
-            service: self.service.as_ref().map(|service| &service.id.name),
-            method: self.method,
-            status: self.status,
-        });
+        let counter = counters.handle(self.labels());
         counter.record(duration);
         if let Some(usual) = usual {
             usual.keep(counter);
@@ -394,19 +395,19 @@ impl Drop for ExchangeRecord {
         if self.is_background {
             return;
         }
-        if self.watched.is_some()
-            && connection.is_stalled()
-            && self.status.as_u16() < 300
-            && !self.is_revoked()
-        {
-            self.note_broken();
+        if connection.is_stalled() && self.status.as_u16() < 300 && !self.is_revoked() {
+            self.note_broken("idle_timeout");
         }
         worker.metrics.request_duration.observe(duration);
         self.count(&worker.counters, duration);
         if self.status.as_u16() >= 400 {
             // The client may have left before the response.
             self.record_shape();
-            self.count_error_response(duration);
+        }
+        let has_failed =
+            self.status.as_u16() >= 400 || self.error.is_some() || self.failure.setbacks.is_some();
+        if has_failed || duration >= SLOW_SECONDS {
+            self.keep(duration);
         }
         if let Some(fields) = self.log.take() {
             self.write_entry(fields, duration);

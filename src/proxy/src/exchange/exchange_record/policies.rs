@@ -1,19 +1,66 @@
 //! Records the results of guards, scripts, quotas and the cache.
 
 use http::StatusCode;
+use itertools::Itertools as _;
 
 use super::ExchangeRecord;
 use crate::model::Name;
+use crate::model::spec::AccessRule;
 use crate::observe::AccessOptions;
 use crate::policy::{Caller, Refusal, Section};
+use crate::table::AttachedPolicy;
+
+/// The number of entries of `access` that a record describes.
+const ALLOWED_MAX: usize = 4;
 
 impl ExchangeRecord {
+    /// Records the policies that apply.
+    pub(crate) fn note_policies(&mut self, chain: &[AttachedPolicy]) {
+        let applied = chain
+            .iter()
+            .filter(|attached| attached.spec().is_some() || attached.is_missing());
+        self.failure.policies = applied.map(|attached| attached.name.clone()).collect();
+    }
+
+    /// Records the consumer of a refused request, unless it is already known.
+    pub(crate) fn note_key_owner(&mut self, find: impl FnOnce() -> Option<Name>) {
+        self.failure.consumer = self.failure.consumer.take().or_else(find);
+    }
+
+    /// Records what the `access` of a refusing policy requires.
+    pub(crate) fn note_allowed(&mut self, rules: &[AccessRule]) {
+        let describe = |rule: &AccessRule| {
+            let lists = [
+                ("group", rule.groups.iter().join("|")),
+                ("consumer", rule.consumers.iter().join("|")),
+                ("method", rule.methods.iter().join("|")),
+            ];
+            let named = lists
+                .iter()
+                .filter(|(_, values)| !values.is_empty())
+                .map(|(name, values)| format!("{name} {values}"));
+            named
+                .chain((!rule.claims.is_empty()).then(|| "certain claims".to_owned()))
+                .join(" with ")
+        };
+        let first = rules.iter().take(ALLOWED_MAX).map(describe);
+        let mut all = first.chain((rules.len() > ALLOWED_MAX).then(|| "others".to_owned()));
+        self.failure.setbacks().allowed = all.join(", or ");
+    }
+
+    /// Returns the policy that has ended the exchange, and its reason.
+    pub(super) fn refusal(&self) -> Option<(&str, &str)> {
+        let setbacks = self.failure.setbacks.as_ref()?;
+        Some((setbacks.policy.as_ref()?.as_str(), &setbacks.refusal))
+    }
+
     /// Records the authenticated caller.
     pub(crate) fn note_caller(&mut self, caller: &Caller) {
         if let Some(consumer) = &caller.consumer {
             let mut uses = self.connection.worker().consumer_uses.borrow_mut();
             uses.note(&consumer.name, &caller.credential);
             self.note_consumer(&consumer.name);
+            self.failure.consumer = Some(consumer.name.clone());
         }
         if let Some(log) = &mut self.log {
             log.consumer = caller
@@ -42,31 +89,25 @@ impl ExchangeRecord {
             .policy_refusals
             .with_label_values(&[refusal.policy.as_str(), section, consumer])
             .inc();
-        self.note_policy(&refusal.policy);
+        self.note_ending(&refusal.policy, || refusal.reason.detail().into_owned());
         if let Some(caller) = &refusal.caller {
             self.note_caller(caller);
-        }
-        if let Some(log) = &mut self.log {
-            log.policy = Some(refusal.policy.to_string());
-            log.refusal = Some(refusal.reason.detail().into_owned());
         }
     }
 
     /// Records why a policy has refused the request, in more detail than its client may see.
     pub(crate) fn note_refusal_cause(&mut self, cause: String) {
-        if let Some(log) = &mut self.log {
-            log.refusal = Some(cause.clone());
-        }
-        (self.failure.detail, self.failure.has_cause) = (cause, true);
+        self.failure.detail = super::cut(&cause);
+        self.failure.has_cause = true;
+        self.failure.setbacks().refusal = cause;
     }
 
-    /// Records that a script has ended the exchange.
-    pub(crate) fn note_script(&mut self, policy: &Name, cause: impl FnOnce() -> String) {
+    /// Records that a policy or its script has ended the exchange.
+    pub(crate) fn note_ending(&mut self, policy: &Name, cause: impl FnOnce() -> String) {
         self.note_policy(policy);
-        if let Some(log) = &mut self.log {
-            log.policy = Some(policy.to_string());
-            log.refusal = Some(cause());
-        }
+        let setbacks = self.failure.setbacks();
+        setbacks.policy = Some(policy.clone());
+        setbacks.refusal = cause();
     }
 
     /// Records that a script has sent its own response.
@@ -87,7 +128,7 @@ impl ExchangeRecord {
         refusals
             .with_label_values(&[policy.as_str(), section, ""])
             .inc();
-        self.note_script(policy, cause);
+        self.note_ending(policy, cause);
     }
 
     /// Records the cache's result.

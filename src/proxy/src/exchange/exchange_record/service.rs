@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 
 use super::ExchangeRecord;
 use crate::exchange::forward::outcome::{Outcome, PassiveCheck, is_unavailable};
@@ -23,6 +23,7 @@ impl ExchangeRecord {
 
     /// Frees the request's share of a service that has failed.
     pub(crate) fn leave_service(&mut self) {
+        self.close_attempt();
         self.end_call(false);
         self.admission = None;
         self.in_flight = None;
@@ -37,11 +38,16 @@ impl ExchangeRecord {
 
     /// Records an attempt to send the request to an endpoint.
     pub(crate) fn note_try(&mut self, endpoint: &Rc<Endpoint>) {
-        self.attempts += 1;
-        self.failure.endpoint = Some(Rc::clone(endpoint));
-        if let Some(log) = &mut self.log {
-            log.endpoint = endpoint.address().to_owned();
+        if self.attempts > 0 {
+            self.close_attempt();
         }
+        self.attempts += 1;
+        self.failure.endpoint = Some(endpoint.shared_address());
+    }
+
+    /// Records the start of that attempt.
+    pub(crate) fn note_attempt_start(&mut self, now: Instant) {
+        self.failure.attempt_started = Some(now);
     }
 
     /// Returns the time until the last response's headers arrived.
@@ -50,7 +56,8 @@ impl ExchangeRecord {
     }
 
     /// Records the time from `sent_at` until the backend's response headers arrived.
-    pub(crate) fn note_upstream(&mut self, sent_at: Instant) {
+    pub(crate) fn note_upstream(&mut self, sent_at: Instant, status: StatusCode) {
+        self.failure.attempt_status = Some(status.as_u16());
         let seconds = time::since(sent_at).as_secs_f64();
         self.connection
             .worker()
@@ -68,7 +75,8 @@ impl ExchangeRecord {
         if let Some(bill) = &mut self.bill {
             bill.note_headers(trailers);
         }
-        self.end_call(is_unavailable(trailers));
+        self.note_grpc_status(trailers);
+        self.end_call(self.failure.setbacks.is_some() && is_unavailable(trailers));
     }
 
     pub(super) fn end_call(&mut self, is_unavailable: bool) {

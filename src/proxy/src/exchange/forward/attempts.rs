@@ -98,6 +98,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<Step, ProxyError> {
         let progress = request.body().progress();
         let attempt_started = time::now();
+        record.note_attempt_start(attempt_started);
         let deadline = earlier(
             self.total,
             self.rule
@@ -117,6 +118,7 @@ impl<'a> Attempts<'a> {
         let upstream = match opened {
             Some(Ok(upstream)) => upstream,
             Some(Err(failure @ SendFailure::ConnectionLimit { .. })) => {
+                record.note_failed_attempt(&failure);
                 // The limit applies to the whole service, and slow clients can exhaust it.
                 self.note_outcome(record, Outcome::Excused);
                 let name = &self.backend.service.id.name;
@@ -129,6 +131,7 @@ impl<'a> Attempts<'a> {
                 return Err(ProxyError::upstream(name, &failure));
             }
             Some(Err(failure)) => {
+                record.note_failed_attempt(&failure);
                 let is_excused = matches!(failure, SendFailure::TooMany { .. })
                     || body_error(client.progress).is_some();
                 self.note_failed(record, is_excused);
@@ -136,6 +139,7 @@ impl<'a> Attempts<'a> {
                 return Ok(Step::NotConnected(request, failure));
             }
             None => {
+                record.note_failed_attempt(&"no connection in time");
                 let is_short = is_client_deadline
                     || self.is_guests_timeout(deadline)
                     || !had_enough_time(first_started, record.started());
@@ -157,7 +161,7 @@ impl<'a> Attempts<'a> {
         .await;
         match sent {
             Some(Ok(response)) => {
-                record.note_upstream(attempt_started);
+                record.note_upstream(attempt_started, response.status());
                 if let Some(bill) = &mut record.bill {
                     bill.note_response(&response);
                 }
@@ -168,6 +172,7 @@ impl<'a> Attempts<'a> {
                 self.handle_response(response, deadline, failed_request)
             }
             Some(Err(error)) => {
+                record.note_failed_attempt(&error.failure);
                 if let SendFailure::Protocol { source, .. } = &*error.failure {
                     record.log_bad_response(&source.detail());
                 }
@@ -190,6 +195,7 @@ impl<'a> Attempts<'a> {
                 self.failed(&error.failure, progress.as_deref(), failed_request)
             }
             None => {
+                record.note_failed_attempt(&"no response in time");
                 let started = record.started();
                 let is_of_guest = self.is_guests_timeout(deadline);
                 let is_to_blame = |sent| {

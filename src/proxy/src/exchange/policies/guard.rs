@@ -21,7 +21,7 @@ use crate::model::overrides::{overrides_method, remove_where};
 use crate::model::spec::{FixedResponse, PolicySpec};
 use crate::policy::{
     Confinement, Grant, IdentityHeaders, Passed, Question, Reason, Refusal, client_address,
-    decide_confined, hide,
+    decide_confined, hide, key_owner,
 };
 use crate::table::decision::{Decision, Obstacle};
 use crate::table::{AttachedPolicy, Snapshot, is_grpc};
@@ -39,6 +39,7 @@ impl Exchange<'_> {
         let head = &mut request.head;
         let table = &routed.matched.snapshot;
         let chain = &decision.policies[..];
+        self.record.note_policies(chain);
         let shaping = shaping(decision);
         let is_fallback = shaping.len() < chain.len();
         // Scripts, caches and header modifiers are all part of a policy's options.
@@ -194,6 +195,20 @@ impl Exchange<'_> {
     ) -> Early {
         let record = &mut self.record;
         record.note_refusal(&refusal);
+        if matches!(refusal.reason, Reason::Forbidden { is_nobody: false })
+            && let Some(policy) = routed.matched.snapshot.policy(&refusal.policy)
+            && let Some(rules) = &policy.spec.access
+        {
+            record.note_allowed(rules);
+        }
+        record.note_key_owner(|| {
+            key_owner(
+                &routed.matched.snapshot,
+                chain,
+                &head.headers,
+                head.uri.query(),
+            )
+        });
         self.response_headers.limits = std::mem::take(&mut refusal.limits);
         if routed.matched.snapshot.has_logins() {
             let refused = login::refusals::Refused {

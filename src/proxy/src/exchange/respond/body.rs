@@ -339,14 +339,16 @@ impl ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Some(record) = &mut self.record {
-            record.note_error(match error {
+            let kind = match error {
                 BodyError::Broken(_) => "http_response_incomplete",
                 BodyError::File(_) | BodyError::Compression(_) => "proxy_internal_error",
                 BodyError::Deadline => "http_response_timeout",
                 BodyError::Revoked => "http_request_denied",
-            });
+            };
+            record.note_error(kind);
+            record.note_error_detail(&error.to_string());
             if !matches!(error, BodyError::Revoked) {
-                record.note_broken();
+                record.note_broken(kind);
             }
             if let BodyError::Broken(source) = &error {
                 let cause = source.detail();

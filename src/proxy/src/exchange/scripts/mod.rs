@@ -266,7 +266,7 @@ impl Scripts {
         let time_left = || deadline.map(|it| it.saturating_duration_since(time::now()));
         let check_time = |record: &mut ExchangeRecord| match time_left() {
             Some(Duration::ZERO) => {
-                record.note_script(&policy, || "it has used up `timeouts.request`".to_owned());
+                record.note_ending(&policy, || "it has used up `timeouts.request`".to_owned());
                 Err(ProxyError::script_timeout(&policy))
             }
             _ => Ok(()),
@@ -274,7 +274,7 @@ impl Scripts {
         loop {
             let step;
             (job, step) = worker.scripts.step(job, team).await.map_err(|failure| {
-                record.note_script(&policy, || failure.to_string());
+                record.note_ending(&policy, || failure.to_string());
                 // `status` would blame the script of the current revision.
                 if !table.is_policy_on_trial(&policy) {
                     worker.metrics.note_script_failure(
@@ -311,7 +311,7 @@ impl Scripts {
                         Box::pin(unread.read(routed, share, job.script.body_bytes_max, record))
                             .await;
                     job.message.body = Some(body.inspect_err(|error| {
-                        record.note_script(&policy, || error.detail().to_owned())
+                        record.note_ending(&policy, || error.detail().to_owned())
                     })?);
                 }
                 Step::Calls(mut call) => {
