@@ -5,6 +5,7 @@
 # With HTTP2=1, the client is h2load. With WRITES=1, it counts all threads of the node for one write of a route.
 # With RECORDED=COUNT, it fails if the result is over 3% higher. PROFILE=DIRECTORY keeps the files for callgrind_annotate.
 # RATE=N sends N requests per second. Timers and samples then add the same share on a slow machine as on a fast one.
+# With NOT_FOUND=1, no route matches the requests.
 # With TRIAL=1, a trial of the route runs in its last step, so that half of the requests get the change.
 # POLICY=gzip compresses 20 KB of JSON, and POLICY=cache measures a hit of 1 KiB. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
 set -euo pipefail
@@ -46,7 +47,7 @@ start_raftgate() {
         "${counting[@]}" "$1" serve --node-id 1 --data-dir "$work/data" \
         --peer-address 127.0.0.1:18571 --admin-address 127.0.0.1:18581 --address 127.0.0.1:18591 2>"$work/log" & node=$! pids+=($!)
     curl -fs --retry 60 --retry-delay 1 --retry-all-errors -o /dev/null 127.0.0.1:18581/readyz/control
-    "$1" --server 127.0.0.1:18581 --timeout 30s route set all --to 127.0.0.1:18570 --wait >/dev/null
+    "$1" --server 127.0.0.1:18581 --timeout 30s route set all --to 127.0.0.1:18570 ${NOT_FOUND:+--host other.test} --wait >/dev/null
     if [ -n "${BALANCING-}" ]; then
         echo "{kind: Service, name: all, spec: {loadBalancing: $BALANCING, endpoints: [$(printf '"127.0.2.%s:18570",' {1..100})]}}" |
             "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
@@ -79,6 +80,8 @@ send() {
                 printf "json {\"rules\":[{\"matches\":[{\"path\":{\"value\":\"/%d-%d\"}}],\"backendRefs\":[{\"name\":\"all\"}]}]}\n", i, run
             }
         }' | curl -s ${RATE:+--rate "$RATE/s"} --fail-early -K - | wc -c
+    elif [ -n "${NOT_FOUND-}" ]; then
+        curl -s ${RATE:+--rate "$RATE/s"} "127.0.0.1:18591/[1-$1]" | wc -c
     elif [ -n "${HTTP2-}" ]; then
         h2load ${RATE:+--rps "$RATE"} -n "$1" -H "${header/%:/: 1}" http://127.0.0.1:18591/1 |
             awk -v count="$1" '/^status codes:/ && $3 != count { exit 1 } /^traffic:/ { gsub(/[()]/, ""); print $(NF - 1) }'

@@ -60,6 +60,7 @@ mod rate_limits;
 mod recovery;
 mod registration;
 mod registries;
+mod requests;
 mod responses;
 mod restarts;
 mod restores;

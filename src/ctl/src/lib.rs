@@ -318,6 +318,9 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         } => overview::status::run(&client, output, check, notices).await,
         ClientCommand::Top(arguments) => overview::top::run(&client, arguments).await,
         ClientCommand::Tail(arguments) => overview::tail::run(&client, arguments).await,
+        ClientCommand::Requests { arguments, since } => {
+            overview::requests::run(&client, &arguments, since).await
+        }
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
         ClientCommand::Cluster(command) => upkeep::run(&client, connection, command).await,
         ClientCommand::Access(command) => access::run(&client, &command).await,

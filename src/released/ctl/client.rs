@@ -247,7 +247,7 @@ impl ClientCommand {
                 notices: false,
             },
             Self::Top(arguments) => To::Top(arguments),
-            Self::Tail(arguments) => To::Tail(arguments),
+            Self::Tail(arguments) => To::Tail(arguments.into()),
             Self::FilteredHistory {
                 asked,
                 limit,

@@ -6,6 +6,7 @@ use super::access::{Teams, assert_problem};
 use super::certificates::TestCertificate;
 use super::*;
 use crate::model::Timestamp;
+use crate::observe::kept::{KeptAttempt, KeptRequest};
 use crate::observe::{AccessEntry, Completed, RouteSeries};
 
 /// Counts requests as the proxy would.
@@ -188,4 +189,61 @@ async fn a_path_lists_policies_in_the_order_of_their_checks() {
     );
     assert_eq!(rule["policies"][2]["state"], "missing");
     assert_eq!(rule["backends"][0]["exists"], false);
+}
+
+#[tokio::test]
+async fn kept_requests_are_scoped_censored_and_audited() {
+    let (teams, shop) = two_teams().await;
+    let now = Timestamp::of(SystemTime::now());
+    let kept = teams.api.metrics.kept();
+    kept.set_budget(1 << 20, now);
+    let attempt = KeptAttempt {
+        service: "bank-db".to_owned(),
+        endpoint: "bank:80".to_owned(),
+        result: "bank".to_owned(),
+        ..KeptAttempt::default()
+    };
+    for (route, policy, service) in [
+        ("bank-web", "", ""),
+        ("", "", ""),
+        ("shop-web", "bank-guard", ""),
+        ("shop-web", "", "bank-db"),
+        ("shop-web", "", "shop-spare"),
+    ] {
+        kept.add(&KeptRequest {
+            millis: now.0,
+            route,
+            policy,
+            service,
+            refusal: "bank",
+            endpoint: "bank:80",
+            consumer: "bank-partner",
+            policies: vec!["bank-guard"],
+            attempts: vec![attempt.clone()],
+            ..KeptRequest::default()
+        });
+    }
+    let nothing = json!({});
+    let text = teams.call(&shop, "GET /v1/requests", &nothing).await.text;
+    assert!(
+        text.contains(r#""matches":3"#) && !text.contains("bank"),
+        "{text}"
+    );
+    teams
+        .api
+        .expect_audit(&json!({"call": "GET /v1/requests", "account": "shop"}))
+        .await;
+    for (query, status, part) in [
+        ("consumer=bank-partner", 403, "prefixes"),
+        ("client=x", 400, "an IP address"),
+        ("since=10", 400, "such as 10m"),
+    ] {
+        assert_problem(
+            &teams
+                .call(&shop, &format!("GET /v1/requests?{query}"), &nothing)
+                .await,
+            status,
+            part,
+        );
+    }
 }

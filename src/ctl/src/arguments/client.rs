@@ -11,7 +11,7 @@ use super::certificate::CertificateCommand;
 use super::entries::{ConsumerCommand, EndpointCommand};
 use super::gateway::{GatewayArgument, gateway};
 use super::middleware::{CacheCommand, LogoutArguments};
-use super::overview::{TailArguments, TopArguments};
+use super::overview::{RequestArguments, TopArguments};
 use super::reach::{HistoryFilter, RollbackOptions, SelectionArguments, message, resource};
 use super::values::{Kinds, header, kind, kind_names, kinds, revisions, timeout};
 use crate::model::{Kind, ResourceKey};
@@ -91,7 +91,18 @@ pub enum ClientCommand {
     /// Show the busiest routes of all nodes, until Ctrl-C
     Top(TopArguments),
     /// Print the requests that all nodes handle, for up to 10 minutes
-    Tail(TailArguments),
+    Tail(RequestArguments),
+    /// Show why requests have failed or were slow, on all nodes and for up to a day
+    ///
+    /// A request is slow if its response begins after 500 ms, and after three times the mean of its route.
+    Requests {
+        /// The filters
+        #[command(flatten)]
+        arguments: RequestArguments,
+        /// Show only the requests of this last period, such as 10m [default: 24h]
+        #[arg(long, value_name = "DURATION")]
+        since: Option<String>,
+    },
     /// Show the history of changes
     History {
         /// Revision to show, or two revisions to compare [default: the latest revisions]
@@ -223,6 +234,7 @@ impl ClientCommand {
                 | ClientCommand::Top(_)
                 | ClientCommand::Verify { .. }
                 | ClientCommand::Tail(_)
+                | ClientCommand::Requests { .. }
                 | ClientCommand::Watch { .. }
                 | ClientCommand::Trial(
                     super::TrialCommand::List { .. } | super::TrialCommand::Show { .. }

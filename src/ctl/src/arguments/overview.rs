@@ -38,7 +38,40 @@ pub struct TopArguments {
     pub output: Output,
 }
 
-/// Flags of `tail`.
+/// The arguments that select requests by their sender.
+#[derive(Debug, Default, Args)]
+pub struct RequesterArguments {
+    /// A request's ID (X-Request-Id), or its start; `requests` then shows all details
+    pub id: Option<String>,
+    /// Show only the requests of this consumer
+    #[arg(long, value_name = "NAME")]
+    pub consumer: Option<String>,
+    /// Show only the requests from this IP address or network
+    #[arg(long, value_name = "ADDRESS")]
+    pub client: Option<String>,
+}
+
+/// Arguments of `tail` and `requests`.
+#[derive(Debug, Args)]
+pub struct RequestArguments {
+    /// The sender
+    #[command(flatten)]
+    pub requester: RequesterArguments,
+    /// The other flags
+    #[command(flatten)]
+    pub flags: TailArguments,
+}
+
+impl From<TailArguments> for RequestArguments {
+    fn from(flags: TailArguments) -> RequestArguments {
+        RequestArguments {
+            requester: RequesterArguments::default(),
+            flags,
+        }
+    }
+}
+
+/// Flags of `tail` and `requests`.
 #[derive(Debug, Args)]
 pub struct TailArguments {
     /// The filters
@@ -53,13 +86,13 @@ pub struct TailArguments {
     /// Show only the requests that took at least this long
     #[arg(long, value_name = "DURATION")]
     pub min_duration: Option<String>,
-    /// Exit after this many requests
+    /// Show at most this many requests
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
-    /// Print all columns in full, instead of fitting 80 characters
+    /// Print all columns in full
     #[arg(long)]
     pub wide: bool,
-    /// Output format; `json` prints one request per line
+    /// Output format; for `tail`, `json` has one request per line
     #[arg(long, short, value_enum, default_value_t = Output::Table)]
     pub output: Output,
 }

@@ -1,6 +1,7 @@
-//! The commands that show all nodes together: `status`, `top`, `tail` and `describe KIND NAME`.
+//! The commands that show all nodes together: `status`, `requests`, `top`, `tail` and `describe KIND NAME`.
 
 pub(super) mod describe;
+pub(super) mod requests;
 pub(super) mod status;
 pub(super) mod tail;
 pub(super) mod top;
@@ -68,9 +69,13 @@ fn with_parameters(path: &str, parameters: &[(&str, Option<String>)]) -> String 
 
 /// Escapes control characters, so that a client of the proxy cannot send commands to the terminal.
 pub(super) fn printable(text: &str) -> String {
-    let escape = |c: char| match c.is_control() {
-        true => c.escape_default().collect(),
-        false => c.to_string(),
+    let reorders = |c| matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let escape = |c: char| {
+        if c.is_control() || reorders(c) {
+            c.escape_default().collect()
+        } else {
+            c.to_string()
+        }
     };
     text.chars().map(escape).collect()
 }

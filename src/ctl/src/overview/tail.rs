@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{milliseconds, printable, with_parameters};
 use crate::api::TailNotice;
-use crate::arguments::{Output, TailArguments};
+use crate::arguments::{Output, RequestArguments};
 use crate::client::Client;
 use crate::print::{STRONG, columns, ignore_broken_pipe, note, styled, write, write_event};
 
@@ -18,19 +18,27 @@ const HEADINGS: [&str; 8] = [
     "TIME", "NODE", "STATUS", "DURATION", "ROUTE", "ENDPOINT", "REQUEST", "ERROR",
 ];
 
+/// Returns the query parameters for the filters.
+pub(super) fn parameters(
+    RequestArguments { requester, flags }: &RequestArguments,
+) -> Vec<(&'static str, Option<String>)> {
+    vec![
+        ("id", requester.id.clone()),
+        ("consumer", requester.consumer.clone()),
+        ("client", requester.client.clone()),
+        ("route", flags.filter.route.clone()),
+        ("service", flags.filter.service.clone()),
+        ("host", flags.host.clone()),
+        ("status", flags.status.clone()),
+        ("minDuration", flags.min_duration.clone()),
+        ("limit", flags.limit.map(|limit| limit.to_string())),
+    ]
+}
+
 /// Runs `tail` until it is interrupted or the node ends the stream.
-pub(crate) async fn run(client: &Client, arguments: TailArguments) -> anyhow::Result<()> {
-    let path = with_parameters(
-        "/v1/tail",
-        &[
-            ("route", arguments.filter.route),
-            ("service", arguments.filter.service),
-            ("host", arguments.host),
-            ("status", arguments.status),
-            ("minDuration", arguments.min_duration),
-            ("limit", arguments.limit.map(|limit| limit.to_string())),
-        ],
-    );
+pub(crate) async fn run(client: &Client, arguments: RequestArguments) -> anyhow::Result<()> {
+    let path = with_parameters("/v1/tail", &parameters(&arguments));
+    let arguments = arguments.flags;
     let mut widths = [12, 4, 6, 8, 16, 15, 0, 0];
     let mut headings = Some(&HEADINGS[..]);
     let print = |line: &[u8]| -> io::Result<()> {
@@ -57,7 +65,7 @@ pub(crate) async fn run(client: &Client, arguments: TailArguments) -> anyhow::Re
 }
 
 /// Shortens a text to `width` characters.
-fn clipped(text: &str, width: usize) -> String {
+pub(super) fn clipped(text: &str, width: usize) -> String {
     match text.chars().count() > width {
         true => text.chars().take(width - 1).chain(['…']).collect(),
         false => text.to_owned(),

@@ -34,6 +34,7 @@ mod http2_uploads;
 mod http3;
 mod identity_headers;
 mod inputs;
+mod kept;
 mod limits;
 mod listeners;
 mod login;
