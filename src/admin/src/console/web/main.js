@@ -18,9 +18,11 @@ import { explainView } from './views/explain.js';
 import { historyView } from './views/history.js';
 import { listView, searchView } from './views/lists.js';
 import { liveView } from './views/live.js';
+import { newConsumerView } from './views/new-consumer.js';
 import { newRouteView } from './views/new-route.js';
 import { nodesView } from './views/nodes.js';
 import { overviewView } from './views/overview.js';
+import { requestsView } from './views/requests.js';
 import { resourceView } from './views/resource.js';
 import { closeMenu, shell } from './views/shell.js';
 import { signInView, splash } from './views/sign-in.js';
@@ -32,6 +34,7 @@ import { trialsView } from './views/trials.js';
 const VIEWS = new Map([
   ['', overviewView],
   ['live', liveView],
+  ['requests', requestsView],
   ['history', historyView],
   ['advice', adviceView],
   ['trials', trialsView],
@@ -51,7 +54,8 @@ function currentView() {
   if (!data) return error && failure(error);
   const kind = data.items.find((kind) => kind.plural === (section === 'new' ? name : section));
   if (!kind) return notFound();
-  if (section === 'new') return kind.name === 'Route' && mayWrite(kind) && !place().parameters.yaml ? newRouteView() : newResourceView(kind);
+  const form = mayWrite(kind) && !place().parameters.yaml && { Route: newRouteView, Consumer: newConsumerView }[kind.name];
+  if (section === 'new') return form ? form() : newResourceView(kind);
   return name ? resourceView(kind, name) : listView(kind);
 }
 

@@ -1,13 +1,11 @@
 // A text area for a resource, with line numbers, marks at errors, and help for the field at the cursor.
 
-import { call } from '../core/api.js';
 import { h } from '../core/dom.js';
 import { outline } from '../core/outline.js';
-import { query, redraw } from '../core/store.js';
+import { fieldOf } from '../core/schema.js';
+import { redraw } from '../core/store.js';
 
 /** @import { Attributes } from '../core/dom.js' */
-
-/** @typedef {{ description?: string, type?: string | string[], enum?: string[], items?: Schema, properties?: Record<string, Schema>, additionalProperties?: Schema | boolean }} Schema */
 
 const ROWS_MIN = 14;
 
@@ -40,17 +38,7 @@ export function goToLine(line) {
  * @param {string[]} path
  */
 function help(kind, [first, ...names]) {
-  /** @type {() => Promise<{ components: { schemas: Record<string, Schema> } }>} */
-  const load = () => call('../openapi.json');
-  let schema = query('openapi', load).data?.components.schemas[`${kind}Spec`];
-  let title = 'spec';
-  for (const name of first === 'spec' ? names : []) {
-    const { items, properties = {}, additionalProperties: other } = schema ?? {};
-    const child = items ?? (Object.hasOwn(properties, name) ? properties[name] : typeof other === 'object' && other);
-    if (!child) break;
-    schema = { description: schema?.description, ...child };
-    title += items ? '' : `.${name}`;
-  }
+  const { schema, title } = fieldOf(kind, first === 'spec' ? names : []);
   const inner = schema?.items ?? schema;
   const choices = inner?.enum ? ['Values: ', inner.enum] : inner?.properties && ['Fields: ', Object.keys(inner.properties)];
   const list = choices && h('p.small', choices[0], h('code', [choices[1] ?? []].flat().join(', ')));

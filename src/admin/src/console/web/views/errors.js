@@ -3,6 +3,7 @@
 import { recentErrors } from '../core/calls.js';
 import { h } from '../core/dom.js';
 import { capitalized, clock, count, duration, sentence } from '../core/format.js';
+import { href } from '../core/place.js';
 import { card, statusBadge, table } from '../parts/basics.js';
 import { resourceLink } from '../parts/kinds.js';
 import { loaded, partial } from '../parts/states.js';
@@ -44,5 +45,5 @@ export function errorCards(filter) {
   if (errors.data?.groups.length === 0 && !errors.data.missing.length) return null;
   const requests = errors.data?.requests ?? [];
   const codes = card({ title: 'Status codes', aside: '4xx and 5xx in the last 40 to 80 seconds' }, loaded(errors, ({ groups, missing }) => [partial(missing), groupTable(groups, 'route' in filter)]));
-  return requests.length ? h('div.columns.halves', codes, card({ title: 'Latest failing requests' }, requestTable(requests))) : codes;
+  return requests.length ? h('div.columns.halves', codes, card({ title: 'Latest failing requests', aside: h('a.action', { href: href(['requests'], filter) }, 'Show earlier ones') }, requestTable(requests))) : codes;
 }

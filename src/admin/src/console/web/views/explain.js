@@ -78,7 +78,7 @@ function steps({ request, outcome, candidates, unmatched, refused, redirect, tls
     outcome && step(outcome.unservable ? 'bad' : 'good', [ruleOf(outcome, ownRoute), ' handles it'], outcome.unservable ?? `${outcome.path || outcome.host} on listener ${request.listener}${outcome.managedBy ? `, from ${outcome.managedBy}` : ''}.`),
     preflight && step('good', 'The gateway responds to this CORS preflight itself'),
     policies.map(policyStep),
-    redirect ? step('good', `It is redirected with ${redirect.status}`, redirect.location) : backends.length > 0 && backendStep(backends),
+    redirect ? step('good', `It is redirected with ${redirect.status}`, redirect.location) : backends.length > 0 && !policies.some(({ verdict }) => verdict.startsWith('refuses')) && backendStep(backends),
     skipped,
   );
 }
@@ -89,20 +89,22 @@ function steps({ request, outcome, candidates, unmatched, refused, redirect, tls
  * @param {string} [ownRoute]
  */
 export function explainCard(example, ownRoute) {
-  const { url: shared, method = example.method ?? 'GET' } = place().parameters;
+  const { url: shared, method = example.method ?? 'GET', listener, peer, client, revision } = place().parameters;
   const url = shared === withoutSecrets(typedUrl) ? typedUrl : (shared ?? example.url ?? '');
   const headerText = typedHeaders ?? example.headers;
-  const lines = (headerText ?? '').split('\n').filter((line) => line.trim());
+  const forwarded = client ? [`X-Forwarded-For: ${client}`, `X-Forwarded-Proto: ${url.startsWith('https:') ? 'https' : 'http'}`] : [];
+  const lines = [...forwarded, ...(headerText ?? '').split('\n').filter((line) => line.trim())];
   const headers = Object.fromEntries(lines.map((line) => line.split(/:(.*)/, 2).map((part) => part.trim())).map(([name, value = '']) => [name, value]));
   // A browser does not send the fragment.
-  const json = { method, url: (url.includes('://') ? url : `http://${url}`).replace(/#.*/s, ''), headers };
+  const json = { method, url: (url.includes('://') ? url : `http://${url}`).replace(/#.*/s, ''), headers, listener, sourceAddress: peer, revision: revision ? Number(revision) : undefined };
   /** @type {() => Promise<Api['Explanation']>} */
   const load = () => call('explain', { method: 'POST', json });
   const result = url ? query(`explain ${JSON.stringify(json)}`, load, { version: latestRevision() }) : null;
   const onsubmit = withFields((fields) => {
     typedHeaders = fields.headers ?? null;
     typedUrl = fields.url ?? '';
-    setParameters({ url: withoutSecrets(typedUrl), method: fields.method });
+    const arrival = withoutSecrets(typedUrl) === shared ? {} : { listener: null, peer: null, client: null, revision: null };
+    setParameters({ url: withoutSecrets(typedUrl), method: fields.method, ...arrival });
   });
   function addHeader() {
     typedHeaders = '';
@@ -120,9 +122,12 @@ export function explainCard(example, ownRoute) {
     headerText !== undefined && h('textarea.code', { name: 'headers', 'aria-label': 'Headers', rows: 2, placeholder: 'Name: value', value: headerText, spellcheck: 'false' }),
     h('div.row.spread', headerText === undefined ? h('button.action', { type: 'button', onclick: addHeader }, 'Add a header') : h('span'), result?.data && h('span.small', `at revision ${result.data.revision}`)),
   );
-  const copy = !ownRoute && url && h('div.card-footer', copyButton('Copy as command', () => command(['explain', json.url, '-X', method, ...lines.flatMap((line) => ['-H', line])])));
+  const flags = Object.entries({ '--listener': listener, '--source-address': peer, '--revision': revision }).flatMap(([flag, value]) => (value ? [flag, value] : []));
+  const toLive = revision && h('button.action', { type: 'button', onclick: () => setParameters({ revision: null }) }, 'Use the live revision');
+  const origin = peer && h('p.card-note', `From ${client ?? peer}. Its query and headers are not kept, so add any credential. `, toLive);
+  const copy = !ownRoute && url && h('div.card-footer', copyButton('Copy as command', () => command(['explain', json.url, '-X', method, ...flags, ...lines.flatMap((line) => ['-H', line])])));
   const body = result ? loaded(result, (explanation) => steps(explanation, ownRoute)) : empty('route', 'Enter a URL to see which rule handles it');
-  return card({ title: 'Explain a request', aside: 'Nothing is sent to a backend' }, form, body, copy);
+  return card({ title: 'Explain a request', aside: 'Nothing is sent to a backend' }, form, origin, body, copy);
 }
 
 export const explainView = () => [pageHeader('Explain'), explainCard({})];

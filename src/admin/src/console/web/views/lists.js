@@ -14,6 +14,7 @@ import { problemsOf, toneOf } from '../parts/problems.js';
 import { empty, failure, loading } from '../parts/states.js';
 import { certificateList } from './certificates.js';
 import { explainUrl } from './explain.js';
+import { requestsWithId } from './requests.js';
 
 /** @import { Api, Parameters } from '../core/api.js' */
 /** @import { Kind } from '../core/calls.js' */
@@ -156,6 +157,7 @@ export function searchView() {
   const explain = /[./]/.test(q) && button('Explain it as a URL', { onclick: () => explainUrl(q.startsWith('/') ? `localhost${q}` : q) });
   return [
     pageHeader('Search', { actions: [filterField('Text to find'), explain] }),
+    requestsWithId(q),
     h('div.card', results({ q }, mixedTable, empty('search', 'No resource contains this text'))),
   ];
 }

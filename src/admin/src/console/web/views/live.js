@@ -1,12 +1,12 @@
 // Follows the requests of all nodes.
 
 import { asApiError, pathOf, send } from '../core/api.js';
-import { h, withFields } from '../core/dom.js';
+import { h } from '../core/dom.js';
 import { clock, command, count, duration, sentence } from '../core/format.js';
-import { href, place, setParameters } from '../core/place.js';
 import { redraw, task } from '../core/store.js';
-import { badge, button, copyButton, field, pageHeader, statusBadge, table } from '../parts/basics.js';
+import { badge, button, copyButton, pageHeader, statusBadge, table } from '../parts/basics.js';
 import { resourceLink } from '../parts/kinds.js';
+import { explainHref, requestFilters } from '../parts/request-filters.js';
 import { banner, empty, failure } from '../parts/states.js';
 
 /** @import { Api, ApiError } from '../core/api.js' */
@@ -15,14 +15,6 @@ import { banner, empty, failure } from '../parts/states.js';
 /** @typedef {{ id: number, path: string, requests: Request[], received: number, skipped: number, missing: Map<number, string>, isPaused: boolean, ended?: string, error?: ApiError }} Stream */
 
 const ROWS_MAX = 100;
-/** The label, parameter, flag and example of each filter. */
-const FILTERS = /** @type {const} */ ([
-  ['Route', 'route', '--route', 'any'],
-  ['Service', 'service', '--service', 'any'],
-  ['Host', 'host', '--host', 'any'],
-  ['Status', 'status', '--status', '404 or 5xx'],
-  ['Slower than', 'minDuration', '--min-duration', '250ms'],
-]);
 
 let streamCount = 0;
 /** @type {(path: string) => Stream} */
@@ -66,11 +58,12 @@ async function read(target, signal) {
 }
 
 /** @param {Request} request */
-function requestCell({ method, host, path, errorDetail, error, policy, refusal, cache, cacheDetail, trial }) {
+function requestCell(request) {
+  const { method, host, path, errorDetail, error, policy, refusal, cache, cacheDetail, trial } = request;
   const text = h('code', { title: host + path }, h('span.muted', `${method} ${host}`), path);
   const cause = policy ? `${policy}: ${refusal ?? 'refused'}` : (errorDetail ?? error ?? (cache && `cache ${cache}${cacheDetail ? `, not stored: ${cacheDetail}` : ''}`));
   const reason = [trial && `trial ${trial}`, cause].filter(Boolean).join(', ');
-  return [host ? h('a', { href: href(['explain'], { url: host + path, method }) }, text) : text, reason && h('span.small', { title: reason }, reason)];
+  return [host ? h('a', { href: explainHref(request) }, text) : text, reason && h('span.small', { title: reason }, reason)];
 }
 
 /** @param {Request[]} requests */
@@ -91,7 +84,7 @@ const requestTable = (requests) =>
  * @param {Record<string, string | undefined>} fixed The filters that the user cannot change.
  */
 export function livePanel(fixed) {
-  const filter = Object.fromEntries(FILTERS.map(([, name]) => [name, fixed[name] ?? place().parameters[name]]));
+  const { filter, flags, form } = requestFilters(fixed);
   const path = pathOf(['tail'], filter);
   if (stream.path !== path) stream = newStream(path);
   const isRunning = !stream.isPaused && !stream.ended && !stream.error;
@@ -102,13 +95,11 @@ export function livePanel(fixed) {
     redraw();
   }
   if (stream.error?.status === 403) return h('div.card', failure(stream.error));
-  const fields = FILTERS.map(([label, name, , placeholder]) => !fixed[name] && field(label, { name, placeholder, value: filter[name] ?? '' }));
-  const flags = FILTERS.flatMap(([, name, flag]) => (filter[name] ? [flag, filter[name]] : []));
   const state = isRunning ? badge('good', 'live') : badge('neutral', stream.isPaused ? 'paused' : 'stopped');
   const controls = [copyButton('Copy as command', () => command(['tail', ...flags])), button(isRunning ? 'Pause' : 'Resume', { icon: isRunning ? 'pause' : 'play', onclick: toggle })];
   const totals = `${count(stream.received)} received${stream.skipped ? `, ${count(stream.skipped)} skipped` : ''}`;
   return [
-    h('form.card.filters', { onsubmit: withFields(setParameters) }, fields, button('Filter', { type: 'submit' })),
+    form,
     h(
       'section.card.live-requests',
       h('div.card-header', h('div.row', h('h2', 'Requests'), state, h('span.small', totals)), h('div.row', controls)),

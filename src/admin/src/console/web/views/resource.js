@@ -25,6 +25,8 @@ import { usersCard } from './lists.js';
 import { usageCard } from './usage.js';
 import { livePanel } from './live.js';
 import { failuresByRule, pathCard, pathOfRoute } from './path.js';
+import { failuresCard } from './requests.js';
+import { healthCheckForm, rateLimitForm } from './settings.js';
 import { endpointsCard, registryCard } from './summaries.js';
 
 /** @import { Api } from '../core/api.js' */
@@ -65,9 +67,12 @@ export function resourceView(kind, name) {
   const share = (filter && traffic({ ...filter, range: range() }).data?.recent.errorShare) ?? 0;
   const text = stored?.data?.text;
   const owner = ownerOf(kind, name);
+  const hasForms = text && !tab && !owner && mayWrite(kind);
   const actions = [
     owner && badge('', `From ${owner}`),
     filter && !tab && rangeSwitch(),
+    hasForms && isRoute(kind.name) && button('Rate limit', { href: href([kind.plural, name, 'rate-limit']) }),
+    hasForms && kind.name === 'Service' && button('Health check', { href: href([kind.plural, name, 'health-check']) }),
     text && tab !== 'edit' && copyButton('Copy YAML', () => text),
     text && tab !== 'edit' && !owner && mayWrite(kind) && button('Edit', { icon: 'edit', class: 'primary', href: href([kind.plural, name, 'edit']) }),
   ];
@@ -118,6 +123,10 @@ function content(kind, name, tab) {
       return documentCard(kind, name, !ownerOf(kind, name) && mayWrite(kind) && button('Delete…', { class: 'danger', href: href([kind.plural, name, 'delete']) }));
     case 'edit':
       return editor(kind, name);
+    case 'rate-limit':
+      return rateLimitForm(kind, name);
+    case 'health-check':
+      return healthCheckForm(name);
     case 'delete':
       return deletion(kind, name);
     case 'live':
@@ -143,7 +152,7 @@ function summary(kind, name) {
   const users = !isGenerated(name) && usersCard(kind.name, name);
   if (kind.name === 'Service') return [endpointsCard(name), errorCards({ service: name }), trafficCard(kind, name), users];
   if (requestFilter(kind.name, name)) return [trafficCard(kind, name), documentCard(kind, name)];
-  if (kind.name === 'Consumer') return [keysCard(kind, name, !ownerOf(kind, name)), usageCard(name), documentCard(kind, name), users];
+  if (kind.name === 'Consumer') return [keysCard(kind, name, !ownerOf(kind, name)), failuresCard({ consumer: name }), usageCard(name), documentCard(kind, name), users];
   return [kind.name === 'Certificate' && validityCard(name), kind.name === 'Discovery' && registryCard(name), !isGenerated(name) && documentCard(kind, name), users];
 }
 

@@ -75,6 +75,7 @@ function sidebar(client) {
     { 'aria-label': 'Views' },
     item('', 'overview', 'Overview'),
     item('live', 'pulse', 'Live requests'),
+    item('requests', 'warning', 'Failed requests'),
     item('history', 'history', 'History'),
     item('advice', 'list', 'Advice'),
     h('p.small', 'Configuration'),
@@ -101,7 +102,7 @@ function searchField() {
     if (/^[^/\s]+\/|^[^/\s]+:\/\//.test(text)) explainUrl(text);
     else location.hash = href(['search'], { q: text });
   });
-  const label = 'Search names and hosts, or paste a URL';
+  const label = 'Search names, hosts, a URL or a request ID';
   const input = h('input', { id: 'search', name: 'text', 'aria-label': label, placeholder: label, autocomplete: 'off', spellcheck: 'false' });
   return h('form.search', { role: 'search', onsubmit }, icon('search'), input, h('kbd', '/'));
 }
