@@ -219,7 +219,7 @@ async fn kept_requests_are_scoped_censored_and_audited() {
             endpoint: "bank:80",
             consumer: "bank-partner",
             policies: vec!["bank-guard"],
-            attempts: vec![attempt.clone()],
+            attempts: std::slice::from_ref(&attempt),
             ..KeptRequest::default()
         });
     }

@@ -117,6 +117,8 @@ async fn a_certificate_or_token_identifies_the_client() {
     let served = Served::start(Callers::new([("ci".to_owned(), "s3cret".to_owned())], true)).await;
     let alice = served.client(Some("alice"));
     let anonymous = served.client(None);
+    let identity = alice.get(served.url("/v1/whoami")).send().await.unwrap();
+    assert!(identity.text().await.unwrap().contains(r#""expiresAt":"2"#));
     let put = |client: &reqwest::Client, token: Option<&str>| {
         let request = client.put(served.url("/v1/services/a"));
         let number = 9000 + u16::try_from(served.api.revision()).unwrap();

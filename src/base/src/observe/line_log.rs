@@ -293,6 +293,23 @@ mod tests {
     }
 
     #[test]
+    fn a_cost_is_logged_without_a_cache_or_a_trial() {
+        let options = AccessOptions {
+            cost: Some(7),
+            ..AccessOptions::default()
+        };
+        let mut line = Vec::new();
+        append(
+            &mut line,
+            &WithOptions {
+                entry: entry("/"),
+                options,
+            },
+        );
+        assert!(line.ends_with(b"\"cost\":7}\n"));
+    }
+
+    #[test]
     fn writes_one_object_per_line_and_flushes_on_drop() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("access.log");

@@ -166,7 +166,8 @@ fn describe(request: KeptRequest<'_>) -> api::KeptRequest {
     let address = |address: Option<IpAddr>| address.iter().join("");
     let tries = request
         .attempts
-        .into_iter()
+        .iter()
+        .cloned()
         .map(|attempt| api::KeptAttempt {
             service: attempt.service,
             endpoint: attempt.endpoint,
@@ -193,7 +194,7 @@ fn describe(request: KeptRequest<'_>) -> api::KeptRequest {
         service: request.service.to_owned(),
         endpoint: request.endpoint.to_owned(),
         revision: request.revision,
-        trial: request.trial.unwrap_or_default(),
+        trial: request.trial.iter().join(""),
         rule: match request.rule {
             None => String::new(),
             Some((index, "")) => index.to_string(),

@@ -3,6 +3,7 @@
 //! Requests with the same route, consumer, status and fault form a group. Room is made in the group
 //! with the most requests, so a flood displaces only itself. Each group counts what it has lost.
 
+mod packed;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -12,11 +13,11 @@ use std::collections::{BinaryHeap, HashMap, LinkedList};
 use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bincode::config::legacy;
 use foldhash::fast::RandomState;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
+use self::packed::Packed;
 pub use self::record::{Fault, KeptAttempt, KeptRequest};
 use super::{Metrics, RequesterFilter, RouteFilter, TailFilter};
 use crate::model::Timestamp;
@@ -25,8 +26,7 @@ use crate::model::Timestamp;
 pub const KEPT_BYTES_DEFAULT: u64 = 8 << 20;
 /// The age at which a request is forgotten.
 pub const KEPT_MILLIS: u64 = 24 * 3_600_000;
-/// The memory of a request's list node and reference counts.
-const RECORD_OVERHEAD: usize = 72;
+
 /// The memory of a group's share of a sparse map.
 const GROUP_OVERHEAD: usize = 384;
 /// The part of the budget that is freed at one time, because finding the largest group visits all.
@@ -82,8 +82,8 @@ struct Group {
     route: Box<str>,
     consumer: Box<str>,
     status: u16,
-    /// The times and encoded requests, oldest first. Unlike a vector, a list has no spare capacity.
-    records: LinkedList<(u64, Arc<[u8]>)>,
+    /// The requests, oldest first. Unlike a vector, a list has no spare capacity.
+    records: LinkedList<Arc<Packed>>,
     dropped: Dropped,
 }
 
@@ -93,7 +93,7 @@ impl Group {
     }
 
     fn oldest(&self) -> Option<u64> {
-        self.records.front().map(|(millis, _)| *millis)
+        self.records.front().map(|record| record.millis)
     }
 
     /// Returns a key that is highest for the group that should lose a request.
@@ -107,21 +107,16 @@ impl Group {
 
     /// Removes the oldest request, and returns the bytes that become free.
     fn pop(&mut self) -> usize {
-        let Some((_, record)) = self.records.pop_front() else {
+        let Some(record) = self.records.pop_front() else {
             return 0;
         };
-        cost(&record)
+        record.cost()
             + if self.records.is_empty() {
                 self.overhead()
             } else {
                 0
             }
     }
-}
-
-/// Returns the memory of a request. An allocator rounds a size up by at most a quarter.
-fn cost(record: &[u8]) -> usize {
-    record.len() * 5 / 4 + RECORD_OVERHEAD
 }
 
 #[derive(Debug, Default)]
@@ -133,7 +128,6 @@ struct Store {
     groups: HashMap<u64, Group, RandomState>,
     /// The losses of the groups that no longer exist.
     dropped: Dropped,
-    buffer: Vec<u8>,
 }
 
 impl Store {
@@ -186,11 +180,9 @@ impl KeptRequests {
 
     /// Keeps a request.
     pub fn add(&self, request: &KeptRequest<'_>) {
+        let record = Arc::new(Packed::of(request));
         let store = &mut *self.lock();
-        store.buffer.clear();
-        if store.budget == 0
-            || bincode::serde::encode_into_std_write(request, &mut store.buffer, legacy()).is_err()
-        {
+        if store.budget == 0 {
             return;
         }
         let KeptRequest {
@@ -214,10 +206,8 @@ impl KeptRequests {
             store.used += group.overhead();
             group
         });
-        group
-            .records
-            .push_back((request.millis, Arc::from(&*store.buffer)));
-        store.used += cost(&store.buffer);
+        store.used += record.cost();
+        group.records.push_back(record);
         if store.used > store.budget {
             store.make_room();
         }
@@ -277,12 +267,12 @@ impl KeptRequests {
                 .records
                 .iter()
                 .rev()
-                .filter(|(millis, _)| *millis >= since)
+                .filter(|record| record.millis >= since)
                 .cloned()
                 .collect_vec()
         };
         let groups = groups.map(recent).collect_vec();
-        // Workers must not wait for the decoding.
+        // Workers must not wait for the search.
         drop(store);
 
         let is_wanted = |request: KeptRequest<'_>| {
@@ -294,16 +284,18 @@ impl KeptRequests {
             .flat_map(|group| {
                 group
                     .iter()
-                    .filter(|(_, record)| decode(record).is_some_and(is_wanted))
+                    .filter(|record| is_wanted(record.unpack()))
                     .enumerate()
             })
             .collect_vec();
         let chosen = ranked
             .iter()
-            .k_smallest_by_key(query.limit, |(rank, (millis, _))| (*rank, Reverse(*millis)));
+            .k_smallest_by_key(query.limit, |(rank, record)| {
+                (*rank, Reverse(record.millis))
+            });
         Some(KeptReport {
             ranked: chosen
-                .filter_map(|(rank, (_, record))| Some((*rank, describe(decode(record)?))))
+                .map(|(rank, record)| (*rank, describe(record.unpack())))
                 .collect(),
             matches: ranked.len(),
             dropped,
@@ -318,12 +310,4 @@ impl Metrics {
     pub fn kept(&self) -> &KeptRequests {
         &self.kept
     }
-}
-
-fn decode(record: &[u8]) -> Option<KeptRequest<'_>> {
-    Some(
-        bincode::serde::borrow_decode_from_slice(record, legacy())
-            .ok()?
-            .0,
-    )
 }

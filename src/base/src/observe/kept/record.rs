@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::model::Timestamp;
+use crate::model::trial::TrialId;
 use crate::observe::{AccessEntry, Completed, Requester};
 
 /// The reason why a request is kept.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
 pub enum Fault<'a> {
     /// The gateway has refused it or broken it off, with this type of error.
     Gateway(&'a str),
@@ -26,7 +27,7 @@ pub enum Fault<'a> {
 }
 
 /// An attempt to get a response from an endpoint.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct KeptAttempt {
     /// The service's name.
     pub service: String,
@@ -41,7 +42,7 @@ pub struct KeptAttempt {
 }
 
 /// A request, or a connection without one. A text is empty if it does not apply.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 #[expect(missing_docs, reason = "`AccessEntry` describes the other fields")]
 pub struct KeptRequest<'a> {
     /// The end, in milliseconds since 1970.
@@ -56,7 +57,7 @@ pub struct KeptRequest<'a> {
     pub host: &'a str,
     pub path: &'a str,
     pub revision: u64,
-    pub trial: Option<String>,
+    pub trial: Option<TrialId>,
     pub kind: &'a str,
     pub route: &'a str,
     /// The rule's index and name.
@@ -72,7 +73,7 @@ pub struct KeptRequest<'a> {
     pub detail: &'a str,
     pub policy: &'a str,
     pub refusal: &'a str,
-    pub attempts: Vec<KeptAttempt>,
+    pub attempts: &'a [KeptAttempt],
     pub bytes: u64,
     pub seconds: f64,
 }

@@ -89,3 +89,35 @@ fn requests_are_forgotten_after_a_day_or_without_a_budget() {
     let fresh = find(&kept, None, KEPT_MILLIS).unwrap();
     assert_eq!((fresh.matches, fresh.started_at), (0, Some(NOW)));
 }
+
+#[test]
+fn packing_keeps_every_field() {
+    let request = KeptRequest {
+        id: "id",
+        listener: "listener",
+        scheme: "scheme",
+        protocol: "protocol",
+        method: "method",
+        host: "host",
+        path: "path",
+        kind: "kind",
+        route: "route",
+        service: "service",
+        endpoint: "endpoint",
+        consumer: "consumer",
+        detail: "detail",
+        policy: "policy",
+        refusal: "refusal",
+        rule: Some((3, "règle")),
+        policies: vec!["a", "b"],
+        fault: Fault::Gateway("error"),
+        attempts: &[KeptAttempt::default()],
+        revision: 7,
+        bytes: 9,
+        ..KeptRequest::default()
+    };
+    assert_eq!(
+        format!("{:?}", Packed::of(&request).unpack()),
+        format!("{request:?}")
+    );
+}

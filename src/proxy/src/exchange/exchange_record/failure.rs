@@ -196,11 +196,7 @@ impl ExchangeRecord {
             self.close_attempt();
         }
         let revision = self.revision().0;
-        let attempts = self
-            .failure
-            .setbacks
-            .as_mut()
-            .map(|setbacks| std::mem::take(&mut setbacks.attempts));
+
         let facts = &self.failure;
         let target = facts.target();
         let (host, path) = target
@@ -229,7 +225,7 @@ impl ExchangeRecord {
             host,
             path,
             revision,
-            trial: self.served_by().map(|id| id.to_string()),
+            trial: self.served_by(),
             kind: self.kind(),
             route: completed.route,
             rule: self.rule.as_ref().map(|rule| {
@@ -247,7 +243,10 @@ impl ExchangeRecord {
             detail: &facts.detail,
             policy,
             refusal: &cut(refusal),
-            attempts: attempts.unwrap_or_default(),
+            attempts: facts
+                .setbacks
+                .as_ref()
+                .map_or(&[], |setbacks| &setbacks.attempts),
             bytes: self.bytes,
             seconds,
         };
