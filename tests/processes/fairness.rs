@@ -80,7 +80,7 @@ async fn nothing_that_one_team_does_fails_a_request_a_write_or_an_undo_of_anothe
         as billing undo 4 --yes --strict; as billing undo "$(as billing history -o json | grep -m1 -oP '"revision": *\K[0-9]+')"
         as billing rollback 3 service/billing-new --yes
 
-        for _ in 1 2 3 4; do (while :; do as shop route set shop-busy --host shop.test --path /$RANDOM --service shared > /dev/null || true; done) & done
+        for _ in 1 2 3 4; do (while :; do as shop route set shop-busy --host shop.test --path /$RANDOM --to shared > /dev/null || true; done) & done
         for n in 1 2 3; do put billing "{kind: Service, name: billing-$n, spec: {}}"; done
         kill $(jobs -p); wait
 
