@@ -138,6 +138,7 @@ impl NodeConfig {
             ("backup", local.backup.is_some()),
             ("cluster.tls.ca_key", config.renewal.is_some()),
             ("requests.memory", local.request_memory.is_some()),
+            ("docker", local.docker.is_some()),
             ("cache.memory", local.cache_memory.is_some()),
         ];
         let mut all = of_listeners.chain(others.map(|(key, is_set)| (key.to_owned(), is_set)));

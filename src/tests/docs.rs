@@ -162,6 +162,7 @@ fn every_configuration_key_has_its_line() {
     for file in [
         "src/base/src/config/file.rs",
         "src/base/src/config/upkeep.rs",
+        "src/base/src/config/docker.rs",
         "src/base/src/config/listener_tls.rs",
     ] {
         let source = syn::parse_file(&read(file)).unwrap();

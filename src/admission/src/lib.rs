@@ -181,6 +181,9 @@ fn admit(
             }
             (Content::Other, parsed.warnings)
         }
+        Kind::Discovery if let Some(parsed) = spec::parse_docker(spec) => {
+            (Content::Other, parsed?.warnings)
+        }
         Kind::Discovery => {
             let mut parsed = parse_discovery(spec)?;
             let registry = parsed.spec.registry;

@@ -18,6 +18,7 @@ pub mod client_info;
 pub mod clock;
 mod command;
 mod digest;
+pub mod docker;
 mod endpoints;
 pub mod folding;
 mod history;

@@ -53,11 +53,15 @@ use std::time::Duration;
 /// | 42 | Eureka; `mergeSlashes`, `respond.hidesNothing` and `jwt.withoutIssuer` |
 /// | 43 | a goal for the number of voters; invitations; the rotation of the CA |
 /// | 44 | units of usage; `includeUsage`, `fallback.replacePrefix`, `credentials.forHealthCheck` and `useVipAddress` |
+/// | 45 | a `Discovery` of type Docker |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    45
+    46
 } else {
-    44
+    45
 };
+
+/// The feature level required for a `Discovery` of type Docker.
+pub const DOCKER_LEVEL: u32 = 45;
 
 /// The feature level required for the units of usage, and for the settings that models' providers need.
 pub const MODELS_LEVEL: u32 = 44;

@@ -17,6 +17,7 @@ pub use super::kinds::certificate::{parse_certificate, parse_certificate_resourc
 pub use super::kinds::consumer::expiry::{Expiries, expiries, parse as parse_expiry, with_colon};
 pub use super::kinds::consumer::parse_consumer;
 pub use super::kinds::consumer::spec::*;
+pub use super::kinds::discovery::docker::DockerSpec;
 pub use super::kinds::discovery::eureka::EurekaSpec;
 pub use super::kinds::discovery::ingress::{IngressSettings, StatusWrites};
 pub use super::kinds::discovery::instance::{Instance, InstanceStatus};
@@ -25,7 +26,7 @@ pub use super::kinds::discovery::kubernetes::{
 };
 pub use super::kinds::discovery::spec::*;
 pub use super::kinds::discovery::{
-    parse_discovery, parse_eureka, parse_kubernetes, route_template_of,
+    parse_discovery, parse_docker, parse_eureka, parse_kubernetes, route_template_of,
 };
 pub use super::kinds::grpc_route::{parse_grpc_route, read_grpc_route};
 pub use super::kinds::listener::parse_listener;

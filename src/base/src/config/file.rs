@@ -44,6 +44,7 @@ pub(super) struct NodeFile {
     pub(super) cache: MemoryFile,
     #[serde(default)]
     pub(super) requests: MemoryFile,
+    pub(super) docker: Option<super::docker::DockerFile>,
     pub(super) backup: Option<super::upkeep::BackupFile>,
     #[serde(default)]
     pub(super) kubernetes: BTreeMap<String, KubernetesFile>,

@@ -52,6 +52,8 @@ pub struct LocalConfig {
     pub cache_memory: Option<u64>,
     /// The key `requests.memory`, in bytes.
     pub request_memory: Option<u64>,
+    /// The key `docker.socket`.
+    pub docker: Option<super::DockerSocket>,
     /// The key `zone`.
     pub zone: Option<String>,
     /// The schedule of backups, if there is one.

@@ -17,6 +17,7 @@ mod acme;
 mod addresses;
 mod admin;
 mod differences;
+mod docker;
 mod file;
 mod kubernetes;
 mod listener_resources;
@@ -40,6 +41,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use thiserror::Error;
 
+pub use self::docker::DockerSocket;
 pub use acme::{AcmeConfig, AwsIdentity, OutboundProxy, ProviderCredentials, Route53Identity};
 pub use addresses::{TLS_OF_HTTP3, disagreement};
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};

@@ -64,6 +64,10 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
             kubernetes: kubernetes::resolve(file.kubernetes)?,
             console_login: console_login.map(ConsoleLogin::of),
             request_memory: local::request_memory(&file.requests)?,
+            docker: file
+                .docker
+                .map(|docker| docker.resolve(file.cluster.ephemeral))
+                .transpose()?,
             cache_memory: local::cache_memory(&file.cache)?,
             zone: file.zone.filter(|zone| !zone.is_empty()),
             backup: file

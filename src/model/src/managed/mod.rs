@@ -1,4 +1,4 @@
-//! Resources that a controller derives from Kubernetes objects, and the resources that those
+//! Resources that a controller derives from Kubernetes objects or Docker labels, and the resources that those
 //! objects may refer to.
 
 mod budget;
@@ -101,6 +101,7 @@ impl ManagedBy {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Spec {
+            r#type: Option<String>,
             gateway: Option<IgnoredAny>,
             ingress: Option<IgnoredAny>,
             #[serde(default)]
@@ -108,7 +109,11 @@ impl ManagedBy {
         }
         let discovery = state.get(&ResourceKey::new(Kind::Discovery, self.discovery.clone()))?;
         let spec: Spec = serde_json::from_slice(&discovery.spec).ok()?;
-        let has_controller = spec.gateway.is_some() || spec.ingress.is_some() || self.is_file();
+        let has_controller = if self.is_of_docker() {
+            spec.r#type.as_deref() == Some("Docker")
+        } else {
+            spec.gateway.is_some() || spec.ingress.is_some() || self.is_file()
+        };
         has_controller.then_some(if spec.paused {
             Control::Paused
         } else {
@@ -120,6 +125,11 @@ impl ManagedBy {
     pub fn confinement(&self) -> Option<Arc<str>> {
         ObjectType::named(&self.kind)
             .map(|_| namespace_prefix(&self.discovery, &self.namespace).into())
+    }
+
+    /// Returns true for a resource that is derived from the labels of containers.
+    pub fn is_of_docker(&self) -> bool {
+        self.kind == crate::docker::OWNER_KIND
     }
 
     /// Returns true for a `Discovery` that the leader reads from a file.
@@ -179,7 +189,11 @@ pub fn is_controlled(spec: &[u8], state: &State) -> bool {
 /// on the order in which the objects were read.
 pub fn age(route: &Resource) -> Revision {
     let seconds = || {
-        let created = humantime::parse_rfc3339(&ManagedBy::of(&route.spec)?.created_at?).ok()?;
+        let owner = ManagedBy::of(&route.spec)?;
+        if owner.is_of_docker() {
+            return Some(0);
+        }
+        let created = humantime::parse_rfc3339(&owner.created_at?).ok()?;
         Some(created.duration_since(UNIX_EPOCH).ok()?.as_secs())
     };
     seconds().map_or(route.created_revision, |it| Revision(AGES + it))

@@ -6,7 +6,9 @@ use super::parse::{CONSISTENCIES, FORMATS, RECORDS, TYPES};
 use super::spec::DropGuard;
 use crate::Kind;
 use crate::kinds::{route, service};
-use crate::limits::{DEPLOY_OPTIONS_LEVEL, KUBERNETES_LEVEL, MIGRATION_LEVEL, SECURED_DNS_LEVEL};
+use crate::limits::{
+    DEPLOY_OPTIONS_LEVEL, DOCKER_LEVEL, KUBERNETES_LEVEL, MIGRATION_LEVEL, SECURED_DNS_LEVEL,
+};
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Protection, Type};
 
@@ -31,18 +33,13 @@ fn up_to_a_day() -> Type {
 
 pub(super) fn spec() -> Type {
     let [key_name, key_secret, key_algorithm] = dns_key();
-    let types = TYPES.map(|(name, _)| {
-        (
-            name,
-            if KUBERNETES.contains(&name) {
-                KUBERNETES_LEVEL
-            } else if name == "Eureka" {
-                MIGRATION_LEVEL
-            } else {
-                0
-            },
-        )
-    });
+    let level_of = |name| match name {
+        "Kubernetes" => KUBERNETES_LEVEL,
+        "Eureka" => MIGRATION_LEVEL,
+        "Docker" => DOCKER_LEVEL,
+        _ => 0,
+    };
+    let types = TYPES.map(|(name, _)| (name, level_of(name)));
     let fields = [
         Field::required("type", Type::choice_since(types), "The kind of registry."),
         Field::new("guard", guard(), "The protection against a registry that has lost its data.")
@@ -144,7 +141,8 @@ pub(super) fn spec() -> Type {
         .only_for(&["Eureka"]), Field::new("useVipAddress", Type::Bool, "Whether services are named by `vipAddress`, as in Spring's `lb://NAME`.").since(crate::limits::MODELS_LEVEL).only_for(&["Eureka"]),
     ];
     let of_kubernetes = super::kubernetes::fields().map(|it| it.only_for(KUBERNETES));
-    Type::object(fields.into_iter().chain(of_kubernetes))
+    let of_docker = super::docker::fields().map(|field| field.only_for(&["Docker"]));
+    Type::object(fields.into_iter().chain(of_kubernetes).chain(of_docker))
 }
 
 /// Returns the fields of a key that signs DNS messages.

@@ -1,6 +1,7 @@
 //! The `Discovery` kind: a service registry. The `discovery` field of a service, which selects
 //! instances from a registry, is declared here too.
 
+pub(crate) mod docker;
 pub(crate) mod eureka;
 pub(super) mod fields;
 pub(crate) mod ingress;
@@ -11,6 +12,7 @@ pub(crate) mod spec;
 
 use serde_json::Value;
 
+use self::docker::DockerSpec;
 use self::eureka::EurekaSpec;
 use self::kubernetes::KubernetesSpec;
 use self::spec::{DiscoverySpec, RouteTemplate};
@@ -48,6 +50,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     validate: |spec| match parse_kubernetes(spec) {
         Some(parsed) => parsed.map(|it| it.warnings),
         None if let Some(parsed) = parse_eureka(spec) => parsed.map(|parsed| parsed.warnings),
+        None if let Some(parsed) = parse_docker(spec) => parsed.map(|parsed| parsed.warnings),
         None => parse_discovery(spec).map(|it| it.warnings),
     },
     role: Role::Setting,
@@ -68,6 +71,12 @@ pub fn parse_eureka(document: &Value) -> Option<Result<Parsed<EurekaSpec>, Vec<F
         .then(|| cursor::parse(KIND.spec(), &document.into(), eureka::parse))
 }
 
+/// Parses a `Discovery` of type Docker. Returns `None` for the other types.
+pub fn parse_docker(document: &Value) -> Option<Result<Parsed<DockerSpec>, Vec<FieldError>>> {
+    (document["type"] == "Docker")
+        .then(|| cursor::parse(KIND.spec(), &document.into(), docker::parse))
+}
+
 /// Returns the `routes` of a stored `Discovery` of any type.
 pub fn route_template_of(spec: &[u8]) -> Option<RouteTemplate> {
     let document: Value = serde_json::from_slice(spec).ok()?;
@@ -81,7 +90,7 @@ pub fn route_template_of(spec: &[u8]) -> Option<RouteTemplate> {
     Some(template)
 }
 
-/// Parses a `Discovery` of any type but Kubernetes and Eureka, or returns up to 64 errors.
+/// Parses a `Discovery` of any type but Kubernetes, Eureka and Docker, or returns up to 64 errors.
 pub fn parse_discovery(document: &Value) -> Result<Parsed<DiscoverySpec>, Vec<FieldError>> {
     let mut parsed = cursor::parse(KIND.spec(), &document.into(), parse::discovery)?;
     if let Some(template) = &mut parsed.spec.routes

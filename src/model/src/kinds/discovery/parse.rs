@@ -36,15 +36,17 @@ pub(super) enum Type {
     Dns,
     Kubernetes,
     Eureka,
+    Docker,
 }
 
-pub(super) const TYPES: [(&str, Type); 6] = [
+pub(super) const TYPES: [(&str, Type); 7] = [
     ("Consul", Type::Consul),
     ("Etcd", Type::Etcd),
     ("Nacos", Type::Nacos),
     ("DNS", Type::Dns),
     ("Kubernetes", Type::Kubernetes),
     ("Eureka", Type::Eureka),
+    ("Docker", Type::Docker),
 ];
 
 /// The consistency modes, each with whether it allows stale responses.
@@ -67,10 +69,10 @@ pub(crate) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
         Type::Etcd => etcd(&object, report).map(Registry::Etcd),
         Type::Nacos => nacos(&object, report).map(Registry::Nacos),
         Type::Dns => dns(&object, report).map(Registry::Dns),
-        Type::Kubernetes | Type::Eureka => {
+        Type::Kubernetes | Type::Eureka | Type::Docker => {
             report.error(
                 "/type",
-                "a `DiscoverySpec` cannot describe Kubernetes or Eureka",
+                "a `DiscoverySpec` cannot describe Kubernetes, Eureka or Docker",
             );
             None
         }
