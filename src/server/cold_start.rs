@@ -14,14 +14,22 @@ use std::time::Duration;
 use raftgate_model::NodeId;
 use raftgate_raft::Node;
 use raftgate_raft::store::AppliedState;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// The pause before a failed read is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The longest wait for the addresses of containers, which change if Docker restarts.
+const CONTAINERS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Waits until the table may be published.
-pub(super) async fn wait(node: &Node, cold_start_wait: Duration) {
+pub(super) async fn wait(
+    node: &Node,
+    cold_start_wait: Duration,
+    containers_settled: CancellationToken,
+) {
     if node.is_ephemeral() {
         // A voter sends the keys for secrets before it shows a leader.
         while !node.has_leader() {
@@ -34,6 +42,13 @@ pub(super) async fn wait(node: &Node, cold_start_wait: Duration) {
     tokio::select! {
         () = up_to_date(node) => info!("recovered: the table is up to date"),
         () = from_disk(node, deadline) => warn!("no quorum yet: serving the committed state from disk"),
+    }
+    if node.has_leader()
+        && timeout(CONTAINERS_TIMEOUT, containers_settled.cancelled())
+            .await
+            .is_err()
+    {
+        warn!("serving before the addresses of this machine's containers are confirmed");
     }
 }
 

@@ -186,6 +186,8 @@ struct Server {
     callers: Callers,
     member: Option<Member>,
     gate: Option<oneshot::Sender<()>>,
+    /// Cancelled once no endpoint has the former address of a container on this machine.
+    containers_settled: CancellationToken,
     /// The bound sockets, which reserve their ports but refuse clients until the proxy starts.
     listeners: Vec<BoundListener>,
     sites: Vec<Site>,
@@ -211,7 +213,11 @@ impl Server {
         let mut storage_failed = self.node.storage_failed();
         self.open_resources().await;
         let node = self.node.clone();
-        let mut has_table = pin!(cold_start::wait(&node, self.config.cold_start_wait));
+        let mut has_table = pin!(cold_start::wait(
+            &node,
+            self.config.cold_start_wait,
+            self.containers_settled.clone()
+        ));
         let notifies = self.process.is_some() && self.predecessor.is_none();
         let mut lacks_cluster = pin!(announce_wait(self.config.cold_start_wait));
         loop {

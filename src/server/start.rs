@@ -188,6 +188,11 @@ impl Server {
             metrics: metrics.clone(),
             settings: settings.clone(),
         };
+        let containers_settled = CancellationToken::new();
+        tasks.spawn(discovery::docker::report(
+            options.clone(),
+            containers_settled.clone(),
+        ));
         let discovery = Discovery::start(options, Some(raftgate_kubernetes::EXTENSION))
             .map_err(system("the registry watcher thread"))?;
         let acme = watch::Sender::new(config.acme.clone());
@@ -270,6 +275,7 @@ impl Server {
             process,
             predecessor,
             alone,
+            containers_settled,
             own_sockets,
             configured_keys,
             acme,

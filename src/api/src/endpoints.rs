@@ -200,6 +200,9 @@ pub struct Registry {
     pub held: usize,
     /// Descriptions of current problems.
     pub problems: Vec<String>,
+    /// Facts that need no action, such as the containers that have only Traefik's labels.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// The number of generated routes.
     pub route_count: usize,
     /// The names of the first 1,000 generated routes.

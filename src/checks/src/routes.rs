@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::change::{Change, Check};
 use crate::findings::Findings;
+use crate::model::managed::ManagedBy;
 use crate::model::spec::{Filter, LimitKey, PathMatch, PathMatchType, RouteSpec, Rule};
 use crate::model::template::Template;
 use crate::model::{Kind, Name, ResourceKey};
 use crate::table::{Conflict, Others};
 use crate::{Fact, Finding, codes};
 
-pub(crate) const CHECKS: &[Check] = &[precedence, captures, backends, tcp_services];
+pub(crate) const CHECKS: &[Check] = &[precedence, captures, backends, tcp_services, containers];
 
 /// The maximum number of routes named in the warning about a shadowed route.
 const WINNERS_MAX: usize = 3;
@@ -169,6 +170,52 @@ fn tcp_services(change: &Change, found: &mut Findings) -> Option<()> {
         found.add(
             refusing.map(|backend| codes::requests_to_tcp(key, (Kind::Service, &backend.name))),
         );
+    }
+    Some(())
+}
+
+/// Finds the hosts that a route takes from the labels of containers. Their routes go in a later revision.
+fn containers(change: &Change, found: &mut Findings) -> Option<()> {
+    let state = &change.state;
+    let routes = change.written.routes().filter(|(key, _)| {
+        state
+            .get(key)
+            .is_none_or(|stored| ManagedBy::of(&stored.spec).is_none())
+    });
+    for (key, host) in routes.flat_map(|(key, route)| {
+        route
+            .spec
+            .hostnames
+            .iter()
+            .map(move |host| (key, host.as_str()))
+    }) {
+        for discovery in state.resources_after(Kind::Discovery, None) {
+            let Ok(name) = Name::new(&format!("{}_{host}", discovery.key.name)) else {
+                continue;
+            };
+            let later = state
+                .resources_after(Kind::Route, Some(&name))
+                .map_while(|route| {
+                    Some((route, route.key.name.as_str().strip_prefix(name.as_str())?))
+                });
+            let of_paths = later
+                .filter(|(_, rest)| rest.starts_with('_'))
+                .map(|(route, _)| route);
+            let all = state
+                .get(&ResourceKey::new(Kind::Route, name.clone()))
+                .into_iter()
+                .chain(of_paths);
+            let derived = Vec::from_iter(
+                all.filter(|route| {
+                    ManagedBy::of(&route.spec).is_some_and(|owner| owner.is_of_docker())
+                })
+                .map(|route| &route.key),
+            );
+            found.add(
+                (!derived.is_empty())
+                    .then(|| codes::host_of_containers(key, host, Fact::some_of(derived))),
+            );
+        }
     }
     Some(())
 }

@@ -1,6 +1,7 @@
 //! Prints the status of the service registries, below the output of `get discovery`.
 
 use super::client::Client;
+use super::overview::printable;
 use super::print::{WARN, out, styled, table};
 use super::stored::find_at;
 use crate::api::{Registries, Registry};
@@ -46,7 +47,11 @@ pub(super) async fn print_registries(client: &Client, wanted: Option<&str>) -> a
             let routes = joined(&registry.routes);
             out(format!("{name}: {} routes: {routes}", registry.route_count));
         }
+        for note in &registry.notes {
+            out(format!("{name}: {}", printable(note)));
+        }
         for problem in &registry.problems {
+            let problem = printable(problem);
             out(format!("{} {problem}", styled(WARN, format!("{name}:"))));
         }
     }

@@ -8,6 +8,7 @@ pub(super) mod certificates;
 pub(super) mod config_document;
 pub(super) mod config_reader;
 pub(super) mod config_upload;
+mod containers;
 pub(super) mod endpoints;
 pub(super) mod explain;
 pub(super) mod health;

@@ -39,10 +39,15 @@ pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
 /// Describes a registry, with the routes that `table` generates from it.
 fn registry(status: RegistryStatus, table: &Snapshot, state: &Resources) -> api::Registry {
     let name = Name::new(&status.name).ok();
-    let (routes, invalid): (Vec<_>, Vec<_>) = name
+    let (mut routes, invalid): (Vec<_>, Vec<_>) = name
         .iter()
         .flat_map(|name| table.generated_routes(name))
         .partition(|(_, reason)| reason.is_none());
+    let (derived, notes) = name
+        .as_ref()
+        .and_then(|name| super::containers::of_discovery(name, state))
+        .unwrap_or_default();
+    routes.extend(derived.into_iter().map(|route| (route, None)));
     let invalid = invalid
         .iter()
         .take(PROBLEMS_MAX)
@@ -61,6 +66,7 @@ fn registry(status: RegistryStatus, table: &Snapshot, state: &Resources) -> api:
         instances: status.instances,
         ready: status.ready,
         held: status.held,
+        notes,
         problems: status
             .problems
             .into_iter()

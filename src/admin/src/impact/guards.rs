@@ -10,6 +10,7 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::checks::guards::describe;
 use crate::checks::judge::dismissals::is_wholly_dismissed;
+use crate::checks::judge::suspect::is_managed;
 use crate::checks::{Finding, codes};
 use crate::model::{Kind, Name, State};
 use crate::protocol::render::{now, time};
@@ -202,7 +203,7 @@ fn notice(finding: &witness::Finding, count: usize, state: &State, client: &Prin
         since: entry.map(|entry| time(entry.at)),
         // The controller would revert an undo.
         revision: entry
-            .filter(|entry| !entry.actor.starts_with("kubernetes:"))
+            .filter(|entry| !is_managed(entry))
             .map(|entry| entry.revision),
         dismissal: Some(revision),
         ..code(revision, (Kind::Policy, &finding.policy), example)

@@ -112,7 +112,7 @@ pub(crate) fn advice(harm: &Harm, state: &State, client: &Principal) -> (Option<
         };
         return (
             None,
-            format!("The change came from {objects}; correct it in Kubernetes. "),
+            format!("The change came from {objects}; correct it there.  "),
         );
     }
     let risk = risk(state, harm.revision, client).map(|risk| format!("An undo would {risk}. "));

@@ -1,9 +1,10 @@
-//! Refuses writes of the resources that a controller derives from Kubernetes objects.
+//! Refuses writes of the resources that a controller derives from Kubernetes objects or Docker labels.
 
 use serde_json::Value;
 
+use crate::model::docker::Container;
 use crate::model::managed::{Control, ManagedBy, is_unread};
-use crate::model::{CommandBody, Operation, State};
+use crate::model::{CommandBody, Operation, State, Stored as _};
 use crate::protocol::problem::Problem;
 
 pub(super) fn check(state: &State, body: &CommandBody) -> Result<(), Problem> {
@@ -29,6 +30,17 @@ fn refusal(state: &State, operation: &Operation) -> Option<String> {
     if owner.is_file() {
         let changes_settings = without_pause(stored?) != without_pause(written?);
         return changes_settings.then(|| format!("{key} is applied from the file {} of the leader; change that file, or only `paused`", owner.name));
+    }
+    if owner.is_of_docker() {
+        // A deletion releases the claim of a stopped service. A running one would only lose requests.
+        let is_running = Container::all(state.status()).any(|(_, container)| {
+            container.service == owner.name && container.project == owner.namespace
+        });
+        return (is_running || written.is_some()).then(|| {
+            format!(
+                "{key} is derived from {owner}; change the labels of its containers, or stop them"
+            )
+        });
     }
     match control {
         // This is the explicit release of such a guard.

@@ -56,6 +56,8 @@ codes! {
     grpc_behind_catch_all(route, reason): Warning, "{route}: is stored but does not serve requests: {reason}"
         fix "give the two routes different `hostnames` or `listeners`, or write this route as a Route with the path prefix /PACKAGE.SERVICE";
     route_shadowed(route, winners): Warning, "{route}: gets no request: {winners} has the same match and is older or sorts first by name";
+    host_of_containers(route, host, derived): Warning, "{route}: takes {host} from containers, so all paths and policies of {derived} will be removed"
+        fix "give it rules for those paths";
     route_covered(route, winners): Warning,
         "{route}: gets no request: {winners} matches all its paths with a regular expression or a template, which precedes every prefix";
     host_not_accepted(route): Warning,
@@ -133,8 +135,8 @@ codes! {
         "createdRevision is not restored, because the cluster is at feature level {level}: {resources}; if several routes match a request equally, the \
         oldest one wins, which may not be the same route as before. Raise the level (raftgate cluster raise-feature-level {needed}) and roll back \
         again";
-    managed_skipped(resources): Warning, "resources from Kubernetes were skipped: {resources}"
-        fix "change their objects, or set `paused: true` in their Discovery";
+    managed_skipped(resources): Warning, "resources from Kubernetes or Docker were skipped: {resources}"
+        fix "change their objects or labels, or set `paused: true` in a Discovery of Kubernetes";
     trial_exists(trial): Remark, "trial {trial} already tries this change, so no other was started";
     trial_aborted(resource, trial, tense): Note, "trial {trial} {tense} aborted, because this write keeps {resource} as it is";
 
@@ -305,6 +307,8 @@ codes! {
         fix "Run `raftgate status` again in a minute.";
     too_many_overlaps(): Notice("GuardSkipped"), "Some guards were not checked"
         detail "Too many rules overlap. A policy with `appliesTo` guards its paths whichever rule wins.";
+    container_exposed(policy, containers): Notice("GuardSkipped"), "Clients may bypass {policy:plain}"
+        detail "Docker publishes the port of {containers} on all addresses." fix "Publish it only on the nodes' private network, as in 10.0.0.1::80.";
     untrusted_balancer(policy, address): Notice("GuardSkipped"), "{policy:plain} may admit every client"
         detail "{address} is in its list, and forwards clients that are not."
         fix "If it is a load balancer, add it to the listener's `trusted_proxies`.";

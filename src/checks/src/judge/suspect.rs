@@ -45,9 +45,9 @@ const GRADUAL: [&str; 6] = [
 /// The time by which the ports of a busy node may lag behind its table.
 const LISTENER_SECONDS: f64 = 4.0;
 
-/// Returns true if the controller of Kubernetes has written a revision, and would revert its undo.
+/// Returns true if a controller has written a revision, and would revert its undo.
 pub fn is_managed(entry: &HistoryEntry) -> bool {
-    entry.actor.starts_with("kubernetes:")
+    entry.actor.starts_with("kubernetes:") || entry.actor.starts_with("docker:")
 }
 
 /// The two versions of a resource. One that does not exist is null.

@@ -15,6 +15,7 @@
 //! ([`instances`]).
 
 mod controller;
+pub mod docker;
 mod extension;
 mod instances;
 mod registries;

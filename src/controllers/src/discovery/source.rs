@@ -393,7 +393,7 @@ fn by_status(counts: Counts) -> [(&'static str, usize); 4] {
     ]
 }
 
-fn show_counts(metrics: &Metrics, name: &str, counts: Counts) {
+pub(super) fn show_counts(metrics: &Metrics, name: &str, counts: Counts) {
     for (status, count) in by_status(counts) {
         metrics
             .discovery_instances
@@ -455,7 +455,7 @@ fn remove_backups(instances: &mut InstanceSet) {
 
 /// Builds the change that turns the endpoints of `source` in `state` into `used`. The size of the
 /// change is limited to about `bytes_max`.
-fn difference(
+pub(super) fn difference(
     source: EndpointSource,
     used: InstanceSet,
     state: &State,
@@ -496,7 +496,7 @@ fn difference(
 }
 
 /// Extends `change` so that it adds or keeps the entry that marks an empty list.
-fn mark_empty_list(change: &mut EndpointChange, state: &State) {
+pub(super) fn mark_empty_list(change: &mut EndpointChange, state: &State) {
     change.remove.retain(|id| id != Instance::EMPTY_LIST_ID);
     let key = (change.source.clone(), Instance::EMPTY_LIST_ID.to_owned());
     if state.endpoints().get(&key).is_none() {

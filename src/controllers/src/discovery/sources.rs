@@ -11,7 +11,7 @@ use tokio::time::MissedTickBehavior;
 use super::registries::{NAMES, Settings};
 use super::source::{Source, remove_metrics};
 use super::target::Target;
-use super::{Extension, Following, Options};
+use super::{Extension, Following, Options, docker};
 use crate::model::spec::{parse_service, route_template_of};
 use crate::model::{
     EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
@@ -182,6 +182,12 @@ impl Sources {
             name: name.as_str().to_owned(),
             ..RegistryStatus::default()
         }));
+        let following = Following {
+            resource: resource.clone(),
+            target: self.target.clone(),
+            options: self.options.clone(),
+            status: Arc::clone(&status),
+        };
         let (services, task) = match Settings::read(&serde_json::from_slice(&resource.spec).ok()?) {
             Some(settings) => {
                 let services = watch::Sender::new(services);
@@ -196,18 +202,15 @@ impl Sources {
                 );
                 (Some(services), tokio::spawn(source.run()))
             }
-            None => {
-                let following = Following {
-                    resource: resource.clone(),
-                    target: self.target.clone(),
-                    options: self.options.clone(),
-                    status: Arc::clone(&status),
-                };
-                (
-                    None,
-                    tokio::task::spawn_local((self.extension?.follow)(following)?),
-                )
+            None if let Some(spec) = docker::spec_of(resource) => {
+                let services = watch::Sender::new(services);
+                let work = docker::follow(following, spec, services.subscribe());
+                (Some(services), tokio::task::spawn_local(work))
             }
+            None => (
+                None,
+                tokio::task::spawn_local((self.extension?.follow)(following)?),
+            ),
         };
         Some(Running {
             revision: resource.revision,
@@ -266,7 +269,7 @@ impl Sources {
 }
 
 /// Returns the registry that a service uses, and the service's name in that registry.
-fn wanted(service: &Resource) -> Option<(Name, String)> {
+pub(super) fn wanted(service: &Resource) -> Option<(Name, String)> {
     // Skip parsing if possible: most services use no registry, and there may be 100,000.
     memchr::memmem::find(&service.spec, b"\"discovery\"")?;
     let spec = parse_service(&serde_json::from_slice(&service.spec).ok()?)

@@ -7,7 +7,7 @@ use crate::model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
 use crate::model::{EPHEMERAL_IDS, NodeId};
 
 /// The main feature of each level that has one. `docs/operate/upgrades.md` has the full list.
-const FEATURES: [(u32, &str); 22] = [
+const FEATURES: [(u32, &str); 23] = [
     (7, "registration"),
     (8, "registries"),
     (9, "policies"),
@@ -30,6 +30,7 @@ const FEATURES: [(u32, &str); 22] = [
     (40, "failover and zones"),
     (41, "quotas"),
     (42, "Eureka"),
+    (45, "Docker"),
 ];
 
 /// Returns a warning if `level` is not the highest. It says what a raise enables, and what prevents

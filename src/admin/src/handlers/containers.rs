@@ -1,0 +1,68 @@
+//! Describes the containers that the nodes have reported.
+
+use itertools::Itertools as _;
+
+use crate::checks::{Fact, Finding, codes};
+use crate::model::docker::{Container, Engine};
+use crate::model::managed::ManagedBy;
+use crate::model::spec::parse_docker;
+use crate::model::{Kind, Name, ResourceKey, State, Stored as _};
+use crate::table::Snapshot;
+
+/// Returns the routes and the notes of a `Discovery`, if it has the type Docker.
+pub(super) fn of_discovery<'a>(
+    name: &Name,
+    state: &'a State,
+) -> Option<(Vec<&'a Name>, Vec<String>)> {
+    let stored = state.get(&ResourceKey::new(Kind::Discovery, name.clone()))?;
+    parse_docker(&serde_json::from_slice(&stored.spec).ok()?)?.ok()?;
+    let named = state
+        .resources_after(Kind::Route, Some(name))
+        .take_while(|route| route.key.name.as_str().starts_with(name.as_str()));
+    let routes = named
+        .filter(|route| ManagedBy::of(&route.spec).is_some_and(|owner| owner.discovery == *name));
+    let engines = Engine::all(state.status()).filter(|(_, engine)| !engine.foreign.is_empty());
+    let notes = engines.map(|(node, engine)| {
+        format!(
+            "on node {node}, these containers have only Traefik's labels, and get no route: {}",
+            engine.foreign.join(", ")
+        )
+    });
+    Some((
+        routes.map(|route| &route.key.name).collect(),
+        notes.collect(),
+    ))
+}
+
+/// Returns a notice for each guard that a published port bypasses.
+pub(super) fn exposed(state: &State, table: &Snapshot) -> impl Iterator<Item = Finding> {
+    let exposed = Container::all(state.status()).filter(|(_, container)| container.is_exposed);
+    let guarded = exposed.filter_map(
+        |(
+            _,
+            Container {
+                name,
+                node,
+                policies,
+                ..
+            },
+        )| {
+            let guard = policies.into_iter().find(|policy| {
+                table
+                    .sections(policy)
+                    .is_some_and(|sections| sections.has_guard())
+            })?;
+            Some((guard, format!("{name} on node {node}")))
+        },
+    );
+    guarded
+        .into_group_map()
+        .into_iter()
+        .sorted()
+        .map(|(guard, containers)| {
+            codes::container_exposed(
+                (Kind::Policy, guard),
+                Fact::unscoped(Fact::some_of(containers)),
+            )
+        })
+}

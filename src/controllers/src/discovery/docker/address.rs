@@ -1,0 +1,168 @@
+//! Chooses the address at which every node reaches a container. It never guesses.
+
+use std::net::IpAddr;
+
+use itertools::Itertools as _;
+
+use super::engine::Listed;
+use super::labels::of_compose;
+use crate::model::NodeId;
+
+/// The reason why a container has no address.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unreachable {
+    #[error("it exposes no port; set raftgate.port")]
+    NoPort,
+    #[error("it exposes the ports {0}; choose one with raftgate.port")]
+    Ports(String),
+    #[error("it is in the networks {0}; choose one with raftgate.network")]
+    Networks(String),
+    #[error("it is not in the network {0:?}; correct raftgate.network")]
+    WrongNetwork(String),
+    #[error("the gateway is not in its network; add both to one network")]
+    Isolated,
+    #[error(
+        "other nodes cannot reach it; publish its port on {0}, or list its network in `sharedNetworks`"
+    )]
+    Unpublished(String),
+}
+
+/// The labels that affect the address.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Choice<'a> {
+    pub(super) port: Option<u16>,
+    pub(super) network: Option<&'a str>,
+    /// Whether it has a route. Otherwise a Service can supply the port.
+    pub(super) needs_port: bool,
+}
+
+/// A node and its engine.
+#[derive(Debug, Default)]
+pub(super) struct Machine<'a> {
+    pub(super) node: NodeId,
+    /// The host at which other nodes reach it, or `None` if it is alone.
+    pub(super) host: Option<&'a str>,
+    pub(super) shared_networks: &'a [String],
+    pub(super) containers: &'a [Listed],
+    /// The container in which the node runs.
+    pub(super) own: Option<&'a Listed>,
+}
+
+fn is_any(address: &str) -> bool {
+    matches!(address, "" | "0.0.0.0" | "::")
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost"
+        || host
+            .parse()
+            .is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+impl<'a> Machine<'a> {
+    /// Returns the container whose networks and ports `listed` uses.
+    fn carrier_of(&self, listed: &'a Listed) -> &'a Listed {
+        let find = |id| {
+            self.containers
+                .iter()
+                .find(|other| other.id == id || other.name == id)
+        };
+        listed
+            .network_mode
+            .strip_prefix("container:")
+            .and_then(find)
+            .unwrap_or(listed)
+    }
+
+    pub(super) fn is_exposed(&self, listed: &'a Listed, choice: Choice<'_>) -> bool {
+        let ports = self
+            .carrier_of(listed)
+            .ports
+            .iter()
+            .filter(|port| choice.port.is_none_or(|chosen| chosen == port.private));
+        ports
+            .flat_map(|port| &port.public)
+            .any(|(address, _)| is_any(address))
+    }
+
+    pub(super) fn address_of(
+        &self,
+        listed: &'a Listed,
+        choice: Choice<'_>,
+    ) -> Result<(String, Option<u16>), Unreachable> {
+        let exposed = listed
+            .ports
+            .iter()
+            .map(|port| port.private)
+            .dedup()
+            .collect_vec();
+        let port = match (choice.port, &exposed[..]) {
+            (Some(port), _) | (None, &[port]) => Some(port),
+            _ if !choice.needs_port => None,
+            (None, []) => return Err(Unreachable::NoPort),
+            (None, ports) => return Err(Unreachable::Ports(ports.iter().take(8).join(", "))),
+        };
+        let carrier = self.carrier_of(listed);
+        let project = of_compose(listed, "project").unwrap_or_default();
+        let is_named = |name: &str, label: &str| {
+            name.eq_ignore_ascii_case(label)
+                || name.eq_ignore_ascii_case(&format!("{project}_{label}"))
+        };
+        let networks = carrier
+            .networks
+            .iter()
+            .filter(|(name, _)| choice.network.is_none_or(|label| is_named(name, label)))
+            .collect_vec();
+        let is_on_host = carrier.network_mode == "host";
+        if let Some(label) = choice
+            .network
+            .filter(|label| networks.is_empty() && !(is_on_host && *label == "host"))
+        {
+            return Err(Unreachable::WrongNetwork(label.to_owned()));
+        }
+        let own = self
+            .own
+            .map(|own| self.carrier_of(own))
+            .filter(|own| own.network_mode != "host");
+        let is_known = |name| {
+            self.shared_networks.contains(name)
+                || (self.host.is_none() && own.is_some_and(|own| own.networks.contains_key(name)))
+        };
+        if let Some((_, address)) = networks.iter().find(|(name, _)| is_known(*name)) {
+            return Ok(((*address).clone(), port));
+        }
+        match (self.host, &networks[..]) {
+            (Some(host), _) if is_on_host => Ok((host.to_owned(), port)),
+            (Some(host), _) => published(carrier, port, host)
+                .ok_or_else(|| Unreachable::Unpublished(host.to_owned())),
+            (None, _) if own.is_some() => Err(Unreachable::Isolated),
+            (None, _) if is_on_host => Ok(("127.0.0.1".to_owned(), port)),
+            (None, []) => Err(Unreachable::Isolated),
+            (None, [(_, address)]) => Ok(((*address).clone(), port)),
+            (None, several) => Err(Unreachable::Networks(
+                several.iter().map(|(name, _)| name).join(", "),
+            )),
+        }
+    }
+}
+
+/// Returns the address on `host` that leads to a container's port, or to any if `private` is `None`.
+fn published(listed: &Listed, private: Option<u16>, host: &str) -> Option<(String, Option<u16>)> {
+    let ports = listed
+        .ports
+        .iter()
+        .filter(|port| private.is_none_or(|private| private == port.private));
+    // The two families can have different ports.
+    let any = if host.contains(':') { "::" } else { "0.0.0.0" };
+    let usable = ports
+        .flat_map(|port| &port.public)
+        .filter_map(|(address, port)| {
+            if address == any || address.is_empty() {
+                return Some((host, *port));
+            }
+            (!is_any(address) && (is_loopback(host) || !is_loopback(address)))
+                .then_some((address.as_str(), *port))
+        });
+    let (address, port) = usable.min_by_key(|(address, _)| *address != host)?;
+    Some((address.to_owned(), private.and(Some(port))))
+}

@@ -1,0 +1,364 @@
+//! Derives the resources and endpoints from the reported containers. It has no clock and no network.
+//!
+//! Each Docker service gets a Service, and each pair of a host and a path gets a Route. Their names
+//! depend on nothing else, so the stored resource shows who has claimed them first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use itertools::Itertools as _;
+use serde_json::{Value, json};
+
+use crate::discovery::instances::InstanceSet;
+use crate::model::docker::{Container, OWNER_KIND};
+use crate::model::managed::{ManagedBy, digest, validated};
+use crate::model::spec::{DockerSpec, Instance, canonical};
+use crate::model::spelling::suggested_resource;
+use crate::model::{Kind, Name, Resource, ResourceKey, State};
+
+/// The desired state.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The specs. `None` stands for a resource that must be deleted.
+    pub(super) resources: BTreeMap<ResourceKey, Option<Bytes>>,
+    /// The resources whose service has no containers. They stay for a while.
+    pub(super) idle: BTreeSet<ResourceKey>,
+    /// The instances of each Docker service.
+    pub(super) instances: BTreeMap<String, InstanceSet>,
+    pub(super) problems: Vec<String>,
+}
+
+impl Plan {
+    fn report(&mut self, container: &Container, problem: &str) {
+        self.problems.push(format!(
+            "container {} on node {}: {problem}",
+            container.name, container.node
+        ));
+    }
+}
+
+/// The containers of one service, oldest first.
+struct Replicas<'a> {
+    owner: ManagedBy,
+    service: Name,
+    containers: Vec<&'a Container>,
+    is_faulty: bool,
+}
+
+/// The settings, and an index of the stored resources.
+pub(super) struct Planner {
+    discovery: Name,
+    spec: DockerSpec,
+    state: State,
+    /// The derived resources, including those of a deleted `Discovery`.
+    owners: BTreeMap<ResourceKey, ManagedBy>,
+    /// The routes that name each allowed host.
+    routes: BTreeMap<String, BTreeSet<ResourceKey>>,
+}
+
+fn document(resource: &Resource) -> Value {
+    serde_json::from_slice(&resource.spec).unwrap_or_default()
+}
+
+impl Planner {
+    pub(super) fn new(discovery: Name, spec: DockerSpec) -> Planner {
+        Planner {
+            discovery,
+            spec,
+            state: State::default(),
+            owners: BTreeMap::new(),
+            routes: BTreeMap::new(),
+        }
+    }
+
+    fn hosts_of(&self, resource: &Resource) -> Vec<String> {
+        if !Kind::routes().contains(&resource.key.kind) {
+            return Vec::new();
+        }
+        let hosts: Vec<String> =
+            serde_json::from_value(document(resource)["hostnames"].take()).unwrap_or_default();
+        hosts
+            .into_iter()
+            .filter(|host| self.spec.allows_host(host))
+            .collect()
+    }
+
+    /// Updates the index, in a time that depends only on the changes.
+    fn follow(&mut self, state: &State) {
+        let old = std::mem::replace(&mut self.state, state.clone());
+        for (before, after) in state.changes_since(&old) {
+            if let Some(resource) = before {
+                self.owners.remove(&resource.key);
+                for host in self.hosts_of(resource) {
+                    let routes = self.routes.entry(host.clone()).or_default();
+                    routes.remove(&resource.key);
+                    if routes.is_empty() {
+                        self.routes.remove(&host);
+                    }
+                }
+            }
+            if let Some(resource) = after {
+                let owner = ManagedBy::of(&resource.spec).filter(ManagedBy::is_of_docker);
+                self.owners
+                    .extend(owner.map(|owner| (resource.key.clone(), owner)));
+                for host in self.hosts_of(resource) {
+                    self.routes
+                        .entry(host)
+                        .or_default()
+                        .insert(resource.key.clone());
+                }
+            }
+        }
+    }
+
+    /// Returns a user's route that names a host.
+    fn rival(&self, host: &str) -> Option<&ResourceKey> {
+        self.routes
+            .get(host)?
+            .iter()
+            .find(|key| !self.owners.contains_key(key))
+    }
+
+    /// Returns the key of a derived resource, or the reason why it cannot be used.
+    fn key(&self, kind: Kind, name: &str) -> Result<ResourceKey, String> {
+        let name =
+            Name::new(&format!("{}_{name}", self.discovery)).map_err(|error| error.to_string())?;
+        let key = ResourceKey::new(kind, name);
+        if self.state.get(&key).is_some() && !self.owners.contains_key(&key) {
+            return Err(format!("{key} already exists; rename or delete it"));
+        }
+        Ok(key)
+    }
+
+    pub(super) fn plan(&mut self, state: &State, containers: &[Container]) -> Plan {
+        self.follow(state);
+        let mut plan = Plan::default();
+        let services = self.services(containers, &mut plan);
+        self.add_routes(&services, &mut plan);
+        for (key, owner) in &self.owners {
+            let Some(stored) = state.get(key).filter(|_| !plan.resources.contains_key(key)) else {
+                continue;
+            };
+            let has_host = |host: &String| self.rival(host).is_none();
+            let is_allowed =
+                key.kind == Kind::Service || self.hosts_of(stored).iter().any(has_host);
+            let replicas = services.get(owner.name.as_str());
+            if is_allowed && replicas.is_none() {
+                plan.idle.insert(key.clone());
+                continue;
+            }
+            // The fault may be in the label that used to claim this route.
+            let has_wrong_host = |container: &&Container| {
+                container
+                    .hosts
+                    .iter()
+                    .any(|host| !self.spec.allows_host(host))
+            };
+            let is_kept = is_allowed
+                && replicas.is_some_and(|replicas| {
+                    replicas.owner == *owner
+                        && (replicas.is_faulty || replicas.containers.iter().any(has_wrong_host))
+                });
+            plan.resources.insert(
+                key.clone(),
+                is_kept
+                    .then(|| self.refusing(key, document(stored)))
+                    .flatten(),
+            );
+        }
+        plan
+    }
+
+    /// Adds the Services and their instances, and returns the containers of their owners.
+    fn services<'a>(
+        &self,
+        containers: &'a [Container],
+        plan: &mut Plan,
+    ) -> BTreeMap<&'a str, Replicas<'a>> {
+        let mut services = BTreeMap::new();
+        for container in containers
+            .iter()
+            .sorted_by_key(|container| (container.created, &container.name))
+        {
+            let Container {
+                service, project, ..
+            } = container;
+            let Ok(key) = self
+                .key(Kind::Service, service)
+                .inspect_err(|problem| plan.report(container, problem))
+            else {
+                continue;
+            };
+            let own = ManagedBy::new(&self.discovery, OWNER_KIND, project, service);
+            let first = services
+                .get(service.as_str())
+                .map(|replicas: &Replicas<'_>| &replicas.owner);
+            if let Some(owner) = self
+                .owners
+                .get(&key)
+                .or(first)
+                .filter(|owner| **owner != own)
+            {
+                plan.report(
+                    container,
+                    &taken(&format!("the service {service}"), owner, &key),
+                );
+                continue;
+            }
+            let replicas = services.entry(service.as_str()).or_insert_with(|| {
+let spec = json!({"discovery": {"source": self.discovery, "service": service}, "managedBy": own});
+plan.resources.insert(key.clone(), canonical(&spec).ok());
+Replicas { owner: own, service: key.name, containers: Vec::new(), is_faulty: false }
+});
+            replicas.containers.push(container);
+            let instances = plan.instances.entry(service.clone()).or_default();
+            if let Some(fault) = container
+                .fault
+                .clone()
+                .or_else(|| self.fault_of_policies(container))
+            {
+                replicas.is_faulty = true;
+                plan.report(container, &fault);
+            } else if let Some((host, port)) = &container.address {
+                let instance = Instance::new(host, *port);
+                instances.insert(instance.id(), instance);
+            }
+        }
+        services
+    }
+
+    fn fault_of_policies(&self, container: &Container) -> Option<String> {
+        container.policies.iter().find_map(|name| {
+            if self
+                .spec
+                .allowed_policies
+                .as_ref()
+                .is_some_and(|allowed| !allowed.contains(name))
+            {
+                return Some(format!(
+                    "policy {name} is not allowed; add it to the Discovery's `allowedPolicies`"
+                ));
+            }
+            let is_missing = self
+                .state
+                .get(&ResourceKey::new(Kind::Policy, name.clone()))
+                .is_none();
+            is_missing.then(|| {
+                format!(
+                    "policy {name} does not exist, so create it or correct the label{}",
+                    suggested_resource(name, Kind::Policy, &self.state)
+                )
+            })
+        })
+    }
+
+    /// Returns the key of the route that a container may claim for a host and a path.
+    fn route_key(&self, host: &str, path: &str) -> Result<ResourceKey, String> {
+        if !self.spec.allows_host(host) {
+            return Err(format!(
+                "{host} is not allowed; add it to the Discovery's `hostnames`"
+            ));
+        }
+        if let Some(route) = self.rival(host) {
+            return Err(format!(
+                "{route} names {host}, and wins; remove the host from that route or from the label"
+            ));
+        }
+        if path == "/" {
+            return self.key(Kind::Route, host);
+        }
+        let words = path
+            .to_lowercase()
+            .replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        self.key(
+            Kind::Route,
+            &format!("{host}{words:.32}-{}", digest(&[host, path].concat())),
+        )
+    }
+
+    fn add_routes(&self, services: &BTreeMap<&str, Replicas<'_>>, plan: &mut Plan) {
+        let mut claims: BTreeMap<ResourceKey, Vec<_>> = BTreeMap::new();
+        for replicas in services.values() {
+            for container in &replicas.containers {
+                for (host, path) in container.hosts.iter().cartesian_product(&container.path) {
+                    match self.route_key(host, path) {
+                        Ok(key) => claims
+                            .entry(key)
+                            .or_default()
+                            .push((replicas, *container, host, path)),
+                        Err(problem) => plan.report(container, &problem),
+                    }
+                }
+            }
+        }
+        for (key, claims) in claims {
+            let stored = self.owners.get(&key);
+            // A project can pass its route on to another of its services.
+            let eligible = claims.iter().filter(|(replicas, ..)| {
+                stored.is_none_or(|stored| stored.namespace == replicas.owner.namespace)
+            });
+            let winner = eligible.min_by_key(|(replicas, container, ..)| {
+                (
+                    stored != Some(&replicas.owner),
+                    replicas.is_faulty,
+                    container.created,
+                )
+            });
+            let Some(owner) = winner.map(|(replicas, ..)| &replicas.owner).or(stored) else {
+                continue;
+            };
+            for (_, container, host, path) in claims
+                .iter()
+                .filter(|(replicas, ..)| replicas.owner != *owner)
+            {
+                plan.report(container, &taken(&format!("{host}{path}"), owner, &key));
+            }
+            let Some((replicas, container, host, path)) = winner else {
+                continue;
+            };
+            let route = route_spec(replicas, host, path, container.strips_prefix);
+            let valid = validated(Kind::Route, route.clone())
+                .inspect_err(|error| plan.report(container, &error.to_string()));
+            let spec = match valid {
+                Ok(route) if !replicas.is_faulty => canonical(&route).ok(),
+                _ => self.refusing(&key, route),
+            };
+            plan.resources.insert(key, spec);
+        }
+    }
+
+    /// Returns a route without its backend, which responds with 500. It keeps its stored policies, so
+    /// that their loss is still noticed after the repair.
+    fn refusing(&self, key: &ResourceKey, route: Value) -> Option<Bytes> {
+        let policies = self
+            .state
+            .get(key)
+            .map_or(json!([]), |stored| document(stored)["policies"].take());
+        let rule = json!({"matches": route["rules"][0]["matches"]});
+        canonical(&json!({"hostnames": route["hostnames"], "managedBy": route["managedBy"], "policies": policies, "rules": [rule]})).ok()
+    }
+}
+
+fn taken(claim: &str, owner: &ManagedBy, key: &ResourceKey) -> String {
+    let command = format!(
+        "raftgate delete {} {}",
+        key.kind.as_str().to_lowercase(),
+        key.name
+    );
+    format!("{claim} belongs to {owner}; change the label, or stop the owner and run `{command}`")
+}
+
+fn route_spec(replicas: &Replicas<'_>, host: &str, path: &str, strips_prefix: bool) -> Value {
+    let policies = replicas
+        .containers
+        .iter()
+        .flat_map(|container| &container.policies)
+        .unique()
+        .collect_vec();
+    let mut rule = json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": replicas.service}]});
+    if strips_prefix && path != "/" {
+        let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"});
+        rule["filters"] = json!([{"type": "URLRewrite", "urlRewrite": {"path": path}}]);
+    }
+    json!({"hostnames": [host], "managedBy": replicas.owner, "policies": policies, "rules": [rule]})
+}

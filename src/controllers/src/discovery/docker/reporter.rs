@@ -1,0 +1,366 @@
+//! Keeps this node's status documents equal to its engine's list.
+//!
+//! An unreachable engine keeps its last list. It may be restarting, and then gives its containers
+//! other addresses, so an address is withdrawn once it accepts no connection. For the same reason,
+//! a node that starts trusts no address from an earlier process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use itertools::Itertools as _;
+use raftgate_base::clock;
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::active;
+use super::address::Machine;
+use super::engine::{self, EngineError, Listed};
+use super::labels::{describe, has_labels_of, of_compose};
+use super::withdrawal::Withdrawal;
+use crate::config::DockerSocket;
+use crate::discovery::Options;
+use crate::discovery::sources::wanted;
+use crate::model::docker::{Container, Engine};
+use crate::model::managed::ManagedBy;
+use crate::model::spec::{DockerSpec, Instance};
+use crate::model::{
+    Command, CommandBody, EndpointSource, Kind, Name, State, StatusChanges, Stored as _, hostname,
+};
+
+/// The time between two lists. Events make the next one earlier, but a proxy may forbid them.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two comparisons with the state, and between two probes.
+const STEP: Duration = Duration::from_millis(250);
+/// The time without a list after which addresses are probed.
+const DOUBT_AFTER: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+const DOCUMENTS_PER_WRITE: usize = 250;
+const FOREIGN_MAX: usize = 20;
+
+/// This process's knowledge of its engine.
+#[derive(Debug, Default)]
+struct Seen {
+    list: Option<Vec<Listed>>,
+    error: Option<String>,
+    listed_at: Option<Instant>,
+}
+
+/// Reports this node's containers until the future is dropped. Cancels `settled` once the state has no
+/// address that this process has not confirmed.
+pub async fn report(options: Options, settled: CancellationToken) {
+    while options.settings.get().docker.is_none() {
+        settled.cancel();
+        write(&options, BTreeMap::new()).await;
+        sleep(POLL_INTERVAL).await;
+    }
+    // Parsing a long list must not delay Raft, so it gets a thread.
+    let stopped = CancellationToken::new();
+    let _on_drop = stopped.clone().drop_guard();
+    let runtime = tokio::runtime::Handle::current();
+    let work = move || runtime.block_on(stopped.run_until_cancelled(run(options, settled)));
+    if let Err(error) = tokio::task::spawn_blocking(work).await {
+        tracing::error!(%error, "this node no longer reports its containers");
+    }
+}
+
+async fn run(options: Options, settled: CancellationToken) {
+    let current = || {
+        options
+            .settings
+            .get()
+            .docker
+            .clone()
+            .filter(|_| active(&options.node.state()).is_some())
+    };
+
+    loop {
+        let Some(socket) = current() else {
+            if !settled.is_cancelled() && is_up_to_date(&options).await && current().is_none() {
+                settled.cancel();
+            }
+            write(&options, BTreeMap::new()).await;
+            sleep(STEP).await;
+            continue;
+        };
+        let seen = watch::Sender::new(Seen::default());
+        let replaced = async {
+            while current().as_ref() == Some(&socket) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+        () = read(&socket, &seen) => {}
+        () = publish(&options, seen.subscribe(), &settled) => {}
+        () = replaced => {}
+        }
+    }
+}
+
+/// Returns true if this node's state has all changes. That on its disk may lack some.
+async fn is_up_to_date(options: &Options) -> bool {
+    options
+        .node
+        .read(Instant::now() + options.node.stretched(POLL_INTERVAL))
+        .await
+        .is_ok()
+}
+
+async fn read(socket: &DockerSocket, seen: &watch::Sender<Seen>) {
+    let changed = Notify::new();
+    let on_event = |stopped: Option<&str>| {
+        // The next list may be slow, or hang.
+        seen.send_if_modified(|seen| {
+            let found = seen
+                .list
+                .iter_mut()
+                .flatten()
+                .find(|listed| Some(listed.id.as_str()) == stopped);
+            found.is_some_and(|listed| std::mem::take(&mut listed.is_ready))
+        });
+        changed.notify_one();
+    };
+    let watching = async {
+        loop {
+            if let Err(error) = engine::watch(socket, on_event).await {
+                tracing::debug!(%error, "cannot follow Docker's events");
+                sleep(4 * POLL_INTERVAL).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let listing = async {
+        loop {
+            let result = engine::list(socket).await;
+            seen.send_modify(|seen| {
+                seen.error = result.as_ref().err().map(ToString::to_string);
+                if let Ok(list) = result {
+                    seen.list = Some(list);
+                    seen.listed_at = Some(Instant::now());
+                }
+            });
+            // The list can lag behind its event.
+            if timeout(POLL_INTERVAL, changed.notified()).await.is_ok() {
+                sleep(STEP / 5).await;
+            }
+        }
+    };
+    tokio::join!(watching, listing);
+}
+
+async fn publish(options: &Options, mut seen: watch::Receiver<Seen>, settled: &CancellationToken) {
+    // Docker mounts this file from a directory with the container's ID.
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let own_mount = mounts
+        .lines()
+        .find(|line| line.contains(" /etc/hostname "))
+        .unwrap_or_default();
+    let mut listed_at = Instant::now();
+    let mut stopped = BTreeSet::new();
+    let mut withdrawal = Withdrawal::new(options);
+    let mut services = (None, BTreeSet::new());
+    loop {
+        let is_new = timeout(STEP, seen.changed()).await.is_ok();
+        let has_failed = seen.borrow().error.is_some();
+        if let Some(time) = seen.borrow().listed_at.filter(|time| *time > listed_at) {
+            listed_at = time;
+            stopped.clear();
+        }
+        let is_doubtful = has_failed || listed_at.elapsed() >= DOUBT_AFTER;
+        let may_settle =
+            !settled.is_cancelled() && options.node.has_leader() && is_up_to_date(options).await;
+        let state = options.node.state();
+        let is_due =
+            seen.borrow().list.is_some() && (may_settle || services.0 != Some(state.revision()));
+        let Some((discovery, spec)) = active(&state).filter(|_| is_new || is_doubtful || is_due)
+        else {
+            continue;
+        };
+        if services.0 != Some(state.revision()) {
+            services = (
+                Some(state.revision()),
+                selected(&discovery.key.name, &state),
+            );
+        }
+        let (engine, mut containers) =
+            documents(options, &services.1, &spec, &seen.borrow(), own_mount);
+        if is_doubtful {
+            probe(&containers, &mut stopped).await;
+        }
+        for (id, container) in &mut containers {
+            container.address.take_if(|_| stopped.contains(id));
+        }
+        let all = containers
+            .iter()
+            .map(|(id, container)| container.put(id))
+            .chain([engine.put(&options.node.node_id().to_string())]);
+        if !options.node.has_leader() {
+            withdrawal.update(discovery, &containers);
+        } else if write(options, all.collect()).await
+            && (may_settle || withdrawal.is_active())
+            && has_only_reported(&options.node.state(), &discovery.key.name)
+        {
+            withdrawal.end();
+            if may_settle {
+                settled.cancel();
+            }
+        }
+    }
+}
+
+/// Describes the engine, and its containers by the IDs of their documents.
+fn documents(
+    options: &Options,
+    selected: &BTreeSet<String>,
+    spec: &DockerSpec,
+    seen: &Seen,
+    own_mount: &str,
+) -> (Engine, BTreeMap<String, Container>) {
+    let state = options.node.state();
+    let node = options.node.node_id();
+    let Some(list) = &seen.list else {
+        let own = Container::all(state.status()).filter(|(_, container)| container.node == node);
+        let withdrawn = own.map(|(id, container)| {
+            (
+                id.to_owned(),
+                Container {
+                    address: None,
+                    ..container
+                },
+            )
+        });
+        let error = seen.error.clone().or(Some(EngineError::Silent.to_string()));
+        return (
+            Engine {
+                error,
+                ..Engine::default()
+            },
+            withdrawn.collect(),
+        );
+    };
+    let members = options.node.status().members;
+    let member = members.iter().find(|member| member.id == node);
+    let host = member
+        .and_then(|member| hostname::host_of(&member.peer_address))
+        .unwrap_or_default();
+    let machine = Machine {
+        node,
+        host: (members.len() > 1).then(|| host.trim_matches(['[', ']'])),
+        shared_networks: &spec.shared_networks,
+        containers: list,
+        own: list
+            .iter()
+            .find(|listed| own_mount.contains(&format!("/{}/", listed.id))),
+    };
+
+    // A container of `compose run` has its service's labels, but runs another command.
+    let lasting = list
+        .iter()
+        .filter(|listed| of_compose(listed, "oneoff") != Some("True"));
+    let containers = lasting.filter_map(|listed| {
+        let container = describe(listed, &machine);
+        let is_wanted = has_labels_of(listed, "raftgate") || selected.contains(&container.service);
+        is_wanted.then(|| (format!("{node}/{:.12}", listed.id), container))
+    });
+    let foreign = list
+        .iter()
+        .filter(|listed| has_labels_of(listed, "traefik.") && !has_labels_of(listed, "raftgate"));
+    let foreign = foreign
+        .map(|listed| listed.name.clone())
+        .k_smallest(FOREIGN_MAX)
+        .collect();
+    (
+        Engine {
+            error: seen.error.clone(),
+            foreign,
+        },
+        containers.collect(),
+    )
+}
+
+/// Returns the Docker services that ordinary Services name.
+fn selected(discovery: &Name, state: &State) -> BTreeSet<String> {
+    let ordinary = state
+        .resources_after(Kind::Service, None)
+        .filter(|service| ManagedBy::of(&service.spec).is_none());
+    let all = ordinary.filter_map(|service| wanted(service));
+    all.filter_map(|(source, name)| (source == *discovery).then_some(name))
+        .collect()
+}
+
+/// Adds the containers that accept no connection to `stopped`.
+async fn probe(containers: &BTreeMap<String, Container>, stopped: &mut BTreeSet<String>) {
+    let mut probes = JoinSet::new();
+    for (id, container) in containers.iter().filter(|(id, _)| !stopped.contains(*id)) {
+        if let Some((host, Some(port))) = container.address.clone() {
+            let id = id.clone();
+            probes.spawn(async move {
+                let result = timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await;
+                (!matches!(result, Ok(Ok(_)))).then_some(id)
+            });
+        }
+    }
+    stopped.extend(probes.join_all().await.into_iter().flatten());
+}
+
+/// Makes this node's documents equal to `wanted`. Returns true if they already are.
+async fn write(options: &Options, mut wanted: BTreeMap<String, Option<Bytes>>) -> bool {
+    let Options { node, .. } = options;
+    let state = node.state();
+    let prefix = Container::key(&format!("{}/", node.node_id()));
+    let present = state
+        .status()
+        .under(&prefix)
+        .map(|(rest, _)| [&prefix, rest].concat());
+    for key in present.chain([Engine::key(&node.node_id().to_string())]) {
+        wanted.entry(key).or_default();
+    }
+    let changes = wanted
+        .into_iter()
+        .filter(|(key, document)| state.status().get(key) != document.as_ref());
+    // Removals come first, because a new container may have the address of an old one.
+    let changes = changes
+        .sorted_by_key(|(_, document)| document.is_some())
+        .collect_vec();
+    for part in changes.chunks(DOCUMENTS_PER_WRITE) {
+        let body = CommandBody::ChangeStatus(StatusChanges {
+            term: None,
+            documents: part.to_vec(),
+        });
+        let command = Command {
+            proposed_at: clock::now(),
+            actor: "docker".to_owned(),
+            body,
+        };
+        if let Err(error) = node
+            .propose(command, Instant::now() + node.stretched(WRITE_TIMEOUT))
+            .await
+        {
+            tracing::debug!(%error, "the containers could not be reported yet");
+            break;
+        }
+    }
+    changes.is_empty()
+}
+
+/// Returns true if the leader has removed every endpoint that no document has.
+fn has_only_reported(state: &State, name: &Name) -> bool {
+    let reported = Container::all(state.status())
+        .filter_map(|(_, container)| Some((container.service, container.address?)));
+    let reported = BTreeSet::from_iter(reported);
+    state
+        .endpoints()
+        .iter()
+        .all(|((source, _), document)| match source {
+            EndpointSource::Discovery {
+                discovery, service, ..
+            } if discovery == name => Instance::read(document).is_none_or(|instance| {
+                reported.contains(&(service.clone(), (instance.host, instance.port)))
+            }),
+            _ => true,
+        })
+}

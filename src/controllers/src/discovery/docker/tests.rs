@@ -1,0 +1,215 @@
+//! Tests labels and addresses. `tests/processes/docker.rs` has the whole way to a response.
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::address::Machine;
+use super::engine::Listed;
+use super::labels::describe;
+use crate::model::docker::Container;
+
+/// Returns the recorded container `site-shop-1` with further labels, and with replaced fields.
+fn listed(labels: Value, fields: Value) -> Listed {
+    let mut entry: Value = serde_json::from_str(include_str!(
+        "../../../../../tests/fixtures/docker-container.json"
+    ))
+    .unwrap();
+    entry["Labels"]
+        .as_object_mut()
+        .unwrap()
+        .extend(labels.as_object().unwrap().clone());
+    entry
+        .as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
+    Listed::read(&entry)
+}
+
+fn labelled(labels: Value) -> Container {
+    describe(&listed(labels, json!({})), &Machine::default())
+}
+
+#[test]
+fn labels_work_as_people_type_them() {
+    let clean = labelled(
+        json!({"raftgate.host": "a.test,b.test", "raftgate.policies": "x,y", "raftgate.path": "/api", "raftgate.strip-prefix": "true"}),
+    );
+    assert_eq!(
+        (clean.hosts.len(), clean.service.as_str(), &clean.fault),
+        (2, "site-shop", &None)
+    );
+    for hosts in [
+        "A.Test, b.test.",
+        "\"a.test, b.test\"",
+        "['a.test', `b.test`]",
+        "a.test\nb.test,\r\n",
+    ] {
+        let typed = json!({"raftgate.host": hosts, "RAFTGATE.Policies ": " X, y", "raftgate.path": "'%61pi/'", "raftgate.strip-prefix": "True"});
+        assert_eq!(labelled(typed), clean, "{hosts}");
+    }
+}
+
+#[test]
+fn a_mistake_in_a_label_withholds_the_address() {
+    for (key, value, part) in [
+        (
+            "raftgate.polices",
+            "x",
+            "did you mean \"raftgate.policies\"",
+        ),
+        ("raftgate_policies", "x", "is unknown"),
+        ("raftgate.policies: x", "", "is unknown"),
+        ("raftgate.policies", "", "needs a value"),
+        ("RAFTGATE.HOST", "other.test", "two spellings"),
+        ("raftgate.host", "https://a.test", "names such as"),
+        ("raftgate.host", "*.a.test", "names such as"),
+        ("raftgate.path", "/api/*", "one prefix"),
+        ("raftgate.port", "8080:80", "own port"),
+        ("raftgate.network", "other", "not in the network"),
+    ] {
+        let container = labelled(json!({key: value}));
+        assert!(
+            container.address.is_none()
+                && container
+                    .fault
+                    .as_ref()
+                    .is_some_and(|fault| fault.contains(part)),
+            "{container:?}"
+        );
+    }
+}
+
+#[test]
+fn only_a_running_and_healthy_container_is_ready() {
+    for (fields, is_ready) in [
+        (json!({"Status": "Up 3 seconds (healthy)"}), true),
+        (
+            json!({"Health": {"Status": "none"}, "Ports": null, "Labels": null}),
+            true,
+        ),
+        (json!({"Status": "Up 1 second (health: starting)"}), false),
+        (json!({"Status": "Up 3 minutes (unhealthy)"}), false),
+        (json!({"Health": {"Status": "starting"}}), false),
+        (json!({"State": "paused"}), false),
+        (json!({"State": {"new": 1}, "NetworkSettings": 7}), false),
+    ] {
+        assert_eq!(
+            listed(json!({}), fields.clone()).is_ready,
+            is_ready,
+            "{fields}"
+        );
+    }
+}
+
+#[test]
+fn an_address_is_never_guessed() {
+    let networks = json!({"NetworkSettings": {"Networks": {"site_back": {"IPAddress": "172.20.0.2"}, "web": {"IPAddress": "172.21.0.2"}}}});
+    let port = |address, private, public| json!({"IP": address, "PrivatePort": private, "PublicPort": public, "Type": "tcp"});
+    let gateway = Listed {
+        networks: [("web".to_owned(), "172.21.0.9".to_owned())].into(),
+        ..Listed::default()
+    };
+    let web = ["web".to_owned()];
+    let alone = Machine::default();
+    let inside = Machine {
+        own: Some(&gateway),
+        ..alone
+    };
+    let member = Machine {
+        host: Some("10.0.0.1"),
+        ..inside
+    };
+    let shared = Machine {
+        shared_networks: &web,
+        ..member
+    };
+    for (machine, labels, fields, part) in [
+        (
+            &alone,
+            json!({}),
+            networks.clone(),
+            "networks site_back, web",
+        ),
+        (
+            &alone,
+            json!({"raftgate.network": "back"}),
+            networks.clone(),
+            "172.20.0.2",
+        ),
+        (&inside, json!({}), networks.clone(), "172.21.0.2"),
+        (&inside, json!({}), json!({}), "not in its network"),
+        (&shared, json!({}), networks.clone(), "172.21.0.2"),
+        (&member, json!({}), networks, "publish its port on 10.0.0.1"),
+        (
+            &member,
+            json!({}),
+            json!({"Ports": [port("127.0.0.1", 80, 81)]}),
+            "publish its port",
+        ),
+        (
+            &member,
+            json!({}),
+            json!({"Ports": [port("::", 80, 82), port("0.0.0.0", 80, 81)]}),
+            "\"10.0.0.1\", Some(81)",
+        ),
+        (
+            &alone,
+            json!({}),
+            json!({"Ports": [port("", 80, 0), port("", 22, 0)]}),
+            "ports 22, 80",
+        ),
+        (
+            &alone,
+            json!({}),
+            json!({"Ports": [{"PrivatePort": 53, "Type": "udp"}]}),
+            "no port",
+        ),
+        (
+            &alone,
+            json!({"raftgate.port": "81"}),
+            json!({"NetworkSettings": null, "HostConfig": {"NetworkMode": "host"}}),
+            "127.0.0.1",
+        ),
+    ] {
+        let Container { address, fault, .. } = describe(&listed(labels, fields), machine);
+        let text = format!("{address:?} {fault:?}");
+        assert!(
+            text.contains(part) && address.is_some() != fault.is_some(),
+            "{text} lacks {part}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_event_names_a_stopped_container() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("socket");
+    let listener = tokio::net::UnixListener::bind(&path).unwrap();
+    let events = ["start", "die"]
+        .map(|action| format!("{}\n", json!({"Action": action, "Actor": {"ID": action}})));
+    let engine = async {
+        for (request, body) in [
+            ("GET /_ping ", String::new()),
+            ("GET /v1.52/events?", events.concat()),
+        ] {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut received = Vec::new();
+            while !received.ends_with(b"\r\n\r\n") {
+                received.push(stream.read_u8().await.unwrap());
+            }
+            assert!(received.starts_with(request.as_bytes()));
+            stream
+                .write_all(format!("HTTP/1.0 200 OK\r\nApi-Version: 1.52\r\n\r\n{body}").as_bytes())
+                .await
+                .unwrap();
+        }
+    };
+    let stopped = std::cell::RefCell::new(String::new());
+    let socket = crate::config::DockerSocket::Unix(path);
+    let (result, ()) = tokio::join!(
+        super::engine::watch(&socket, |id| stopped.borrow_mut().extend(id)),
+        engine
+    );
+    result.unwrap();
+    assert_eq!(stopped.into_inner(), "die");
+}
