@@ -228,6 +228,7 @@ step_containers() {
     after build
     needs guest qemu-system-x86
     check tests/packages/containers.sh "$PROGRAM" target/guest
+    check tests/packages/containers.sh "$PROGRAM" target/guest labels.sh
 }
 
 # ---- Kubernetes

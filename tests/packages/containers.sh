@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the image and runs compose.yaml, with Docker in an emulated machine that has no network. Needs root, qemu and e2fsprogs.
-# Usage: tests/packages/containers.sh PROGRAM GUEST    build-guest.sh creates the directory GUEST.
+# Builds the image and runs a script from guest/, with Docker in an emulated machine that has no network. Needs root, qemu and e2fsprogs.
+# Usage: tests/packages/containers.sh PROGRAM GUEST [SCRIPT]    build-guest.sh creates the directory GUEST. SCRIPT is compose.sh, or labels.sh.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/../.." && pwd)
 work=$(mktemp -d)
@@ -8,6 +8,8 @@ trap 'rm -r "$work"' EXIT
 cp -a "$2" "$work/root"
 install -D --strip "$1" "$work/root/builder/program"
 install "$top/tests/packages/in-guest.sh" "$work/root/test"
+cp "$top/tests/packages/guest/${3:-compose.sh}" "$work/root/scenario.sh"
+cp "$top/docs/guides/docker.md" "$work/root"
 cp /etc/ssl/certs/ca-certificates.crt "$work/root/builder"
 mkdir "$work/root/source"
 cp -R "$top"/{cluster,Cargo.toml,.dockerignore} "$work/root/source"

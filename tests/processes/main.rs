@@ -19,6 +19,7 @@ mod counterparts;
 mod crashes;
 mod disk;
 mod dns_server;
+mod docker;
 mod ephemeral;
 mod eureka;
 mod external_auth;

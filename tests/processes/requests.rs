@@ -13,7 +13,12 @@ use crate::harness::{Cluster, eventually, route};
 const KEY: &str = "rg_0123456789abcdef0123456789abcdef";
 
 /// Waits until the output of a command has all `parts`.
-async fn shows(cluster: &Cluster, index: usize, command: &str, parts: &[&str]) -> String {
+pub(crate) async fn shows(
+    cluster: &Cluster,
+    index: usize,
+    command: &str,
+    parts: &[&str],
+) -> String {
     let last = RefCell::new(String::new());
     let found = within(TIMEOUT, || async {
         let (_, output) = cluster.command(index, command).await;
