@@ -202,6 +202,9 @@ vrrp_instance raftgate_{id} {{
     state BACKUP
     nopreempt
     advert_int 1
+    # Two nodes can take over together. The winner must be the last to announce the address.
+    higher_prio_send_advert true
+    garp_master_delay 1
     garp_master_refresh 10
     virtual_ipaddress {{
         {network}
