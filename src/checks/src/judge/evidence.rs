@@ -64,7 +64,12 @@ impl Counts {
         } else {
             self.difference.max(other.difference)
         };
-        self.nodes.push((node, other.all_after()));
+        let after = other.all_after();
+        // A node without earlier requests cannot tell which endpoints are new.
+        if other.endpoints.is_none() && other.before.requests() == 0.0 {
+            self.since_endpoints += &after;
+        }
+        self.nodes.push((node, after));
         self.endpoints = self.endpoints.take().or(other.endpoints);
         self.since_endpoints += &other.since_endpoints;
         self.is_shared |= other.is_shared;

@@ -419,8 +419,14 @@ impl<'e> Group<'e> {
         let can_cause = suspect.can_cause(&example, symptom, worst.counts.difference);
         let is_of_endpoint = example.sender == Sender::Backend
             || (example.sender == Sender::Gateway && example.response.0 > 500);
+        let has_worked = until_endpoints.all > until_endpoints.part;
+        let explains_endpoints = if has_worked {
+            suspect.may_hold_endpoints()
+        } else {
+            suspect.changes_registry()
+        };
         let endpoints = worst.counts.endpoints.clone().filter(|_| {
-            is_of_endpoint && (is_low(until_endpoints) || !can_cause) && !suspect.changes_registry()
+            is_of_endpoint && (is_low(until_endpoints) || !can_cause) && !explains_endpoints
         });
         let is_possible =
             !began_earlier && can_cause && endpoints.is_none() && !worst.counts.is_shared;

@@ -293,6 +293,16 @@ impl<'s> Suspect<'s> {
         self.edits.is_empty() || self.edits.iter().any(can_cause)
     }
 
+    /// Returns true if the changes can still take endpoints away after requests have succeeded. A new
+    /// resource has no earlier list to hold, and Docker's lists are never held.
+    pub(super) fn may_hold_endpoints(&self) -> bool {
+        self.edits.iter().any(|edit| {
+            let is_of_registry =
+                edit.change.key.kind == Kind::Discovery || edit.fields().contains(&"discovery");
+            is_of_registry && !edit.before.is_null() && edit.after["type"] != "Docker"
+        })
+    }
+
     /// Returns true if the changes can make a registry report other endpoints.
     pub(super) fn changes_registry(&self) -> bool {
         self.changes_any(&["discovery"]) || self.keys().any(|key| key.kind == Kind::Discovery)

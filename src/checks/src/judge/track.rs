@@ -173,7 +173,8 @@ impl Track {
         self.way.clone_from(way);
         let later = self.cases.iter().filter(|case| case.revision > revision);
         let era = self.era.wrapping_sub(later.count() as u8);
-        self.note_handlers(observation, era);
+        self.note_rule(observation, era);
+        self.note_endpoints(observation);
         if let Some(first) = self
             .first
             .take()
@@ -192,14 +193,23 @@ impl Track {
         });
     }
 
-    fn note_handlers(&mut self, observation: &Observation, era: u8) {
-        let service = observation.service.as_ref();
-        let change = service.and_then(|service| {
-            Some((
-                service.id.name.to_string(),
-                self.handlers.note_service(service)?,
-            ))
-        });
+    fn note_endpoints(&mut self, observation: &Observation) {
+        let Some(service) = &observation.service else {
+            return;
+        };
+        let Some(change) = self.handlers.note_service(service) else {
+            return;
+        };
+        let change = (service.id.name.to_string(), change);
+        for case in &mut self.cases {
+            if case.revision <= observation.revision {
+                case.counts.endpoints.get_or_insert_with(|| change.clone());
+            }
+        }
+        self.endpoints = Some((observation.at, change));
+    }
+
+    fn note_rule(&mut self, observation: &Observation, era: u8) {
         for case in self
             .cases
             .iter_mut()
@@ -215,11 +225,7 @@ impl Track {
                     .difference
                     .max(differences.min().unwrap_or(Difference::Unknown));
             }
-            counts.endpoints = counts.endpoints.take().or_else(|| change.clone());
         }
-        self.endpoints = change
-            .map(|change| (observation.at, change))
-            .or(self.endpoints.take());
         if era == self.era {
             self.handlers.note_rule(
                 &observation.rule,
@@ -294,12 +300,13 @@ impl Track {
 
     /// Replaces the outcome of an earlier request. Returns false if it is not known.
     pub(super) fn amend(&mut self, observation: &Observation) -> bool {
-        let is_same = |seen: &&mut Seen| {
-            seen.at == observation.at && Some(seen.outcome) == observation.replaces
-        };
-        let Some(seen) = self.seen.iter_mut().rfind(is_same) else {
+        let is_same =
+            |seen: &Seen| seen.at == observation.at && Some(seen.outcome) == observation.replaces;
+        let Some(index) = self.seen.iter().rposition(is_same) else {
             return false;
         };
+        self.note_endpoints(observation);
+        let seen = &mut self.seen[index];
         let new = Seen {
             outcome: observation.outcome,
             target: target_of(&observation.way),

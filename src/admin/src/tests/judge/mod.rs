@@ -453,3 +453,38 @@ async fn a_single_earlier_visit_does_not_hide_an_outage() {
     world.run(2.0, "", FAILS, 1.0);
     assert_eq!(world.blamed(), [revision]);
 }
+
+#[tokio::test]
+async fn a_node_without_earlier_requests_does_not_blame_a_revision_for_a_new_endpoint() {
+    let mut world = shop(2, 0.0).await;
+    world.nodes.push(Default::default());
+    world.tick();
+    world.change(&edit(1)).await;
+    world.register().await;
+    world.run(10.0, "", FAILS, 0.5);
+    assert!(world.all_harms()[0].endpoints.is_some());
+    assert_eq!(world.blamed(), []);
+}
+
+#[tokio::test]
+async fn the_slow_failures_of_a_new_endpoint_are_not_blamed_on_a_revision() {
+    let mut world = shop(1, 0.0).await;
+    world.change(&edit(1)).await;
+    world.register().await;
+    for _ in 0..20 {
+        world.now += std::time::Duration::from_millis(100);
+        let mut waiting = world.request("");
+        waiting.outcome.response = crate::model::trial::Response::MISSING;
+        let failed = Observation {
+            outcome: outcome(FAILS),
+            replaces: Some(waiting.outcome),
+            endpoint: Some("127.0.0.1:7".to_owned()),
+            service: waiting.service.take(),
+            ..waiting.clone()
+        };
+        world.nodes[0].1.extend([waiting, failed]);
+    }
+    world.tick();
+    assert!(world.all_harms()[0].endpoints.is_some());
+    assert_eq!(world.blamed(), []);
+}
