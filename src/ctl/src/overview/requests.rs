@@ -267,3 +267,28 @@ fn explain_command(request: &KeptRequest) -> Option<String> {
     }
     Some(command)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clients_text_stays_text_in_the_terminal_and_in_a_shell() {
+        let request = KeptRequest {
+            scheme: "http".to_owned(),
+            host: "a.test".to_owned(),
+            path: r"/it's/$(true)`true`\';true".to_owned(),
+            request_id: "\x1b[2J\nstatus".to_owned(),
+            ..KeptRequest::default()
+        };
+        let text = details(&request);
+        assert!(text.contains(r"\u{1b}[2J\nstatus") && !text.contains('\x1b'));
+        let (_, command) = text.split_once("see also").unwrap();
+        let script = format!("raftgate() {{ printf %s \"$2\"; }}; {command}");
+        let output = std::process::Command::new("sh")
+            .args(["-c", &script])
+            .output()
+            .unwrap();
+        assert_eq!(output.stdout, b"http://a.test/it's/$(true)`true`%5C';true");
+    }
+}
