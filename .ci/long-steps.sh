@@ -120,7 +120,7 @@ step_acme-seeds() { seeds ACME_SEEDS=0..200 controllers acme; }
 
 step_processes() {
     after build-tests
-    check "${slow_processes[@]}" balancer:: impact:: overview::
+    check "${slow_processes[@]}" balancer:: docker:: impact:: overview::
     check "${slow_processes[@]}" trials::bad_changes_harm_few upkeep::
     check env RAFTGATE_FLOOD_ROUNDS=5 "${slow_processes[@]}" floods::
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the image and runs a script from guest/, with Docker in an emulated machine that has no network. Needs root, qemu and e2fsprogs.
-# Usage: tests/packages/containers.sh PROGRAM GUEST [SCRIPT]    build-guest.sh creates the directory GUEST. SCRIPT is compose.sh, or labels.sh.
+# Usage: tests/packages/containers.sh PROGRAM GUEST [SCRIPT]    build-guest.sh creates the directory GUEST. SCRIPT is compose.sh, labels.sh or record.sh.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/../.." && pwd)
 work=$(mktemp -d)

@@ -121,16 +121,18 @@ async fn becomes(cluster: &Cluster, index: usize, name: &str, expected: &str) {
     .await;
 }
 
-async fn discover(cluster: &Cluster) {
-    cluster
-        .put(
-            0,
+/// Returns the paths and the specs of a policy and the Discovery.
+fn resources() -> [(&'static str, Value); 2] {
+    [
+        (
             "/v1/policies/staff",
-            &json!({"authentication": {"apiKey": {}}}),
-        )
-        .await;
-    let spec = json!({"type": "Docker", "hostnames": ["*.example.com"], "allowedPolicies": ["staff", "gone"]});
-    cluster.put(0, "/v1/discoveries/docker", &spec).await;
+            json!({"authentication": {"apiKey": {}}}),
+        ),
+        (
+            "/v1/discoveries/docker",
+            json!({"type": "Docker", "hostnames": ["*.example.com"], "allowedPolicies": ["staff", "gone"]}),
+        ),
+    ]
 }
 
 /// Starts a node that serves the returned container.
@@ -140,7 +142,11 @@ async fn shop() -> (Cluster, Engine, Backend, Value) {
     let backend = Backend::start("shop").await;
     let shop = container("site", &backend.address, json!({}));
     engine.list(&[&shop]);
-    discover(&cluster).await;
+    for (path, spec) in resources() {
+        // An idempotency key would start a clock whose ticks add to the log.
+        let request = cluster.client.put(cluster.nodes[0].admin(path)).json(&spec);
+        request.send().await.unwrap().error_for_status().unwrap();
+    }
     becomes(&cluster, 0, "shop", "shop").await;
     (cluster, engine, backend, shop)
 }
@@ -168,6 +174,13 @@ async fn a_wrong_label_fails_closed_and_a_removed_guard_is_a_loss() {
         .await;
         becomes(&cluster, 0, "shop", "500").await;
     }
+    shows(
+        &cluster,
+        0,
+        "requests",
+        &["the faults of Docker service site/site-shop"],
+    )
+    .await;
     engine.list(&[
         &open,
         &container(
@@ -400,7 +413,9 @@ async fn every_node_serves_every_machine_until_that_is_lost() {
         engine.list(&[&entry]);
         machines.push((engine, backend));
     }
-    discover(&cluster).await;
+    for (path, spec) in resources() {
+        cluster.put(0, path, &spec).await;
+    }
     for index in 0..3 {
         for name in NAMES {
             becomes(&cluster, index, name, name).await;
@@ -430,4 +445,73 @@ async fn every_node_serves_every_machine_until_that_is_lost() {
         .iter()
         .for_each(|index| cluster.nodes[*index].start());
     becomes(&cluster, lost, "shop", NAMES[lost]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_for_an_unlabelled_container_serves_once_it_is_live() {
+    let (cluster, engine, _backend, shop) = shop().await;
+    let backend = Backend::start("plain").await;
+    let mut plain = container("plain", &backend.address, json!({}));
+    plain["Labels"] = json!({});
+    engine.list(&[&shop, &plain]);
+    engine.is_read().await;
+    let operations = json!([
+        {"op": "put", "kind": "Service", "name": "plain-shop-1", "spec": {"discovery": "docker"}},
+        {"op": "put", "kind": "Route", "name": "own", "spec": route("/", "plain-shop-1")},
+    ]);
+    cluster
+        .call(
+            0,
+            Method::POST,
+            "/v1/transactions?wait=live",
+            &json!({"operations": operations}),
+        )
+        .await
+        .unwrap();
+    assert_eq!(page(&cluster, 0, "own").await, "plain");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: reports 10,001 containers"]
+async fn containers_beyond_the_limit_of_a_service_are_reported() {
+    let (cluster, engine, _backend, shop) = shop().await;
+    let all = Vec::from_iter((0..=10_000).map(|number| {
+        let address = std::net::Ipv4Addr::from(0x7f09_0001 + number);
+        json!({"Id": number.to_string(), "Names": ["/many"], "State": "running", "NetworkSettings": {"Networks": {"a": {"IPAddress": address}}}})
+    }));
+    cluster
+        .put(
+            0,
+            "/v1/services/many",
+            &json!({"discovery": {"source": "docker", "port": 1}}),
+        )
+        .await;
+    engine.list(&Vec::from_iter(all.iter().chain([&shop])));
+    shows(
+        &cluster,
+        0,
+        "get discovery",
+        &["its changes are not applied"],
+    )
+    .await;
+    engine.list(&[]);
+    becomes(&cluster, 0, "shop", "503").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_container_is_not_blamed_on_the_revision_that_has_added_it() {
+    let (cluster, engine, _backend, _) = shop().await;
+    for _ in 0..3 {
+        assert_eq!(page(&cluster, 0, "shop").await, "shop");
+    }
+    engine.list(&[]);
+    let status = eventually("a cause", || async {
+        for _ in 0..10 {
+            page(&cluster, 0, "shop").await;
+        }
+        Some(cluster.command(0, "status -o json").await.1)
+            .filter(|text| text.contains("Began after"))
+    })
+    .await;
+    assert!(!status.contains("Began after revision"), "{status}");
 }

@@ -9,8 +9,9 @@ use itertools::Itertools as _;
 use super::filters::{filters, parsed};
 use crate::access::Principal;
 use crate::members::Query;
+use crate::model::managed::ManagedBy;
 use crate::model::secret_text::HIDDEN;
-use crate::model::{Kind, Timestamp, units};
+use crate::model::{Kind, Name, ResourceKey, State, Timestamp, units};
 use crate::observe::kept::{Fault, KEPT_MILLIS, KeptQuery, KeptReport, KeptRequest};
 use crate::protocol::call::Admitted;
 use crate::protocol::query::PAGE_ITEMS_MAX;
@@ -73,9 +74,10 @@ pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
             id: *id,
             started_at: report.started_at.map(time),
         });
+    let state = shared.admin.cluster.state();
     let body = api::KeptRequests {
         items: items
-            .map(|request| censored(request.clone(), &call.principal))
+            .map(|request| censored(with_origin(request.clone(), &state), &call.principal))
             .collect(),
         matches: all.clone().map(|report| report.matches).sum(),
         dropped: all.clone().map(|report| report.dropped.count).sum(),
@@ -208,6 +210,19 @@ fn describe(request: KeptRequest<'_>) -> api::KeptRequest {
         bytes: request.bytes,
         duration: request.seconds,
     }
+}
+
+/// Explains why a route from labels has no backend.
+fn with_origin(mut request: api::KeptRequest, state: &State) -> api::KeptRequest {
+    let lacks_backend =
+        request.status == 500 && request.service.is_empty() && request.policy.is_empty();
+    let name = Name::new(&request.route).ok().filter(|_| lacks_backend);
+    let owner =
+        name.and_then(|name| ManagedBy::of(&state.get(&ResourceKey::new(Kind::Route, name))?.spec));
+    if let Some(owner) = owner.filter(ManagedBy::is_of_docker) {
+        request.cause += &format!("; `raftgate get discovery` shows the faults of {owner}");
+    }
+    request
 }
 
 /// Hides what the client could not read in the resources themselves.

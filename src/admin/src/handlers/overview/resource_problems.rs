@@ -289,7 +289,7 @@ pub(super) fn of_registries(shared: &Shared) -> impl Iterator<Item = Finding> {
             .take(REGISTRY_PROBLEMS_MAX)
             .join("; ");
         if status.problems.len() > REGISTRY_PROBLEMS_MAX {
-            detail += "; and more in `GET /v1/registries`";
+            detail += "; and more in `raftgate get discovery`";
         }
 
         (!status.problems.is_empty()).then(|| {

@@ -74,6 +74,17 @@ impl<'a> Machine<'a> {
             .unwrap_or(listed)
     }
 
+    /// Returns true if the engine has not yet attached a container to its network, or has just detached it.
+    pub(super) fn is_detached(&self, listed: &'a Listed) -> bool {
+        let carrier = self.carrier_of(listed);
+        // Without root, Podman's containers have only published ports.
+        let has_network = !matches!(
+            &*carrier.network_mode,
+            "host" | "none" | "pasta" | "slirp4netns"
+        );
+        has_network && carrier.networks.is_empty()
+    }
+
     pub(super) fn is_exposed(&self, listed: &'a Listed, choice: Choice<'_>) -> bool {
         let ports = self
             .carrier_of(listed)

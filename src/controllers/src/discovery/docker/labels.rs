@@ -205,7 +205,8 @@ pub(super) fn describe(listed: &Listed, machine: &Machine<'_>) -> Container {
             "raftgate.{name} applies only to the routes of raftgate.host; add that label"
         ));
     }
-    let address = listed.is_ready.then(|| machine.address_of(listed, choice));
+    let address = (listed.is_ready && !machine.is_detached(listed))
+        .then(|| machine.address_of(listed, choice));
     let address =
         address.and_then(|found| found.map_err(|fault| labels.fail(fault.to_string())).ok());
     Container {

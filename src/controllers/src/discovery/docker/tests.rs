@@ -185,12 +185,15 @@ async fn an_event_names_a_stopped_container() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("socket");
     let listener = tokio::net::UnixListener::bind(&path).unwrap();
-    let events = ["start", "die"]
-        .map(|action| format!("{}\n", json!({"Action": action, "Actor": {"ID": action}})));
+    let ping = include_str!("../../../../../tests/fixtures/docker-ping.txt");
+    let events = include_str!("../../../../../tests/fixtures/docker-events.jsonl");
     let engine = async {
-        for (request, body) in [
-            ("GET /_ping ", String::new()),
-            ("GET /v1.52/events?", events.concat()),
+        for (request, response) in [
+            ("GET /_ping ", ping.trim().replace('\n', "\r\n")),
+            (
+                "GET /v1.45/events?",
+                format!("HTTP/1.0 200 OK\r\n\r\n{events}"),
+            ),
         ] {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut received = Vec::new();
@@ -198,10 +201,7 @@ async fn an_event_names_a_stopped_container() {
                 received.push(stream.read_u8().await.unwrap());
             }
             assert!(received.starts_with(request.as_bytes()));
-            stream
-                .write_all(format!("HTTP/1.0 200 OK\r\nApi-Version: 1.52\r\n\r\n{body}").as_bytes())
-                .await
-                .unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
         }
     };
     let stopped = std::cell::RefCell::new(String::new());
@@ -211,5 +211,20 @@ async fn an_event_names_a_stopped_container() {
         engine
     );
     result.unwrap();
-    assert_eq!(stopped.into_inner(), "die");
+    assert_eq!(
+        stopped.into_inner(),
+        "deefbd838299a1d5a27212ba196f30f9c7a48cbd52f4918a29ef1958444a5f83"
+    );
+}
+
+#[test]
+fn a_container_without_an_address_yet_is_skipped() {
+    for (mode, is_faulty) in [("site_default", false), ("none", true)] {
+        let fields = json!({"NetworkSettings": {"Networks": {mode: {"IPAddress": ""}}}, "HostConfig": {"NetworkMode": mode}});
+        let container = describe(&listed(json!({}), fields), &Machine::default());
+        assert_eq!(
+            (container.address, container.fault.is_some()),
+            (None, is_faulty)
+        );
+    }
 }
