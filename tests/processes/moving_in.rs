@@ -116,3 +116,104 @@ async fn compare_finds_an_opened_path_and_sends_nothing_unsafe() {
     let (_, text) = cluster.command(0, "explain http://a/api/HEALTH").await;
     assert!(text.contains("`respond.hidesNothing`"), "{text}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compare_passes_only_after_it_has_compared_and_the_differences_are_accepted() {
+    let cluster = Cluster::start_single("").await;
+    let backend = Backend::serve("127.0.0.1:0", Router::new().fallback(async || "page")).await;
+    let page = async |request: Request| match (
+        request.headers()["host"].to_str().unwrap(),
+        request.uri().path(),
+    ) {
+        ("a.test", "/a/secret") => (StatusCode::UNAUTHORIZED, ""),
+        ("a.test", "/a" | "/a/" | "/a/x" | "/%61")
+        | ("b.test", "/b" | "/b/" | "/b/x" | "/%62" | "/forgotten" | "/later") => {
+            (StatusCode::OK, "page")
+        }
+        _ => (StatusCode::NOT_FOUND, ""),
+    };
+    let old = Backend::serve("127.0.0.1:0", Router::new().fallback(page)).await;
+    for name in ["a", "b"] {
+        cluster
+            .command(
+                0,
+                &format!(
+                    "route set {name} --host {name}.test --path /{name} --wait --to {}",
+                    backend.address
+                ),
+            )
+            .await;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let [log, accepted] = ["log", "accepted"].map(|name| directory.path().join(name));
+    let run = async |paths: &str, flags: &str, status, part: &str| {
+        let lines = paths
+            .split(' ')
+            .map(|path| format!("::1 - - [] \"GET {path} HTTP/1.1\" 200 4\n"));
+        fs::write(&log, String::from_iter(lines)).unwrap();
+        let flags = flags.replace("FILE", accepted.to_str().unwrap());
+        let words = format!(
+            "compare --rate 999 --log {} --old {} --new {} {flags}",
+            log.display(),
+            old.address,
+            cluster.nodes[0].proxy("")
+        );
+        let (code, text) = cluster.command(0, &words).await;
+        assert!(
+            code == Some(status) && text.contains(part),
+            "{paths} {flags}: {code:?} {text}"
+        );
+        assert_eq!(text.contains("no differences"), part == "no differences");
+    };
+    run("/a /b", "", 0, "no differences").await;
+    run("/a /b /forgotten", "", 4, "200 -> 404  no route").await;
+    run("/a /b /c", "", 0, "does not repeat: GET /c").await;
+    run("/a /b", "--no-probes", 1, "only 0 of 2 logged successes").await;
+    run(
+        "/a/secret",
+        "--accepted FILE --accept",
+        1,
+        "pass a credential",
+    )
+    .await;
+    run("/a", "--accepted FILE", 1, "--accept creates it").await;
+    run(
+        "/forgotten",
+        "--accepted FILE --accept",
+        0,
+        "no new differences",
+    )
+    .await;
+    run(
+        "/forgotten",
+        "--accepted FILE",
+        0,
+        "the headers that backends get",
+    )
+    .await;
+    run("/forgotten /later", "--accepted FILE", 4, "BROKEN     1").await;
+    run("/a /b /a/secret", "--accepted FILE --accept", 4, "OPENED").await;
+    run(
+        "/a /b /a/secret",
+        "--accepted FILE",
+        4,
+        "did not occur: BROKEN",
+    )
+    .await;
+    fs::write(
+        &accepted,
+        fs::read_to_string(&accepted)
+            .unwrap()
+            .replace("# OPENED", "OPENED"),
+    )
+    .unwrap();
+    run("/a /b /a/secret", "--accepted FILE", 0, "1 with accepted").await;
+    fs::write(&accepted, "server {").unwrap();
+    run(
+        "/a",
+        "--accepted FILE --accept",
+        1,
+        "line 1 is not a difference",
+    )
+    .await;
+}

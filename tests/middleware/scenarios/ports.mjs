@@ -52,12 +52,11 @@ const gateways = {
   },
 };
 
-const compare = (old, other, name) =>
-  new Promise((resolve, reject) => {
-    const words = `compare -s ${admin(1)} --old ${old} --new ${other} --log ${name}.saved --host ${name}.test --rate 1000 -o json`;
-    execFile(process.env.PROGRAM, words.split(' '), (error, text) => (text ? resolve(JSON.parse(text).differences) : reject(error)));
+const compare = (old, other, name, flags = '') =>
+  new Promise((resolve) => {
+    const words = `compare -s ${admin(1)} --old ${old} --new ${other} --log ${name}.saved --host ${name}.test --rate 1000 ${flags}`;
+    execFile(process.env.PROGRAM, words.trim().split(' '), (error, text, notes) => resolve({ status: error?.code ?? 0, text: notes + text }));
   });
-const identity = ({ count, summary, example, details }) => `${count}: ${summary} ${example} ${details}`;
 
 for (const [name, port] of [['web', 9001], ['api', 9002]]) {
   http.createServer(({ url }, response) => response.end(`<p>${new Date().toISOString()}</p> ${name} ${url} <input value="${randomUUID()}">`)).listen(port);
@@ -75,21 +74,23 @@ for (const [index, [name, { words, rules }]] of Object.entries(gateways).entries
   await until(`${name} is ready`, async () => (await visit('/')).status === 200);
   for (const path of ['/cart', '/api/orders/17', '/admin/users', '/static/app.js', '/health', '/']) await visit(path);
   execFileSync('cp', [`${name}.access`, `${name}.saved`]);
-  const differences = (chosen) => {
+  const port = (chosen, flags) => {
     succeeds('apply --wait --yes -f -', { input: JSON.stringify({ kind: 'Route', name, spec: { hostnames: [`${name}.test`], rules: chosen.filter(Boolean) } }) });
-    return compare(old, proxy(1), name);
+    return compare(old, proxy(1), name, flags);
   };
   const correct = rules.map(([first]) => first);
-  const known = (await differences(correct)).map(identity);
-  for (const same of [old, proxy(1)]) assert.deepEqual(await compare(same, same, name), []);
-  assert.deepEqual((await differences(correct)).map(identity), known);
+  const { status, text } = await port(correct);
+  assert.ok(status === 3 && text.split('\n').length < 30, text);
+  for (const same of [old, proxy(1)]) assert.match((await compare(same, same, name)).text, /no differences/);
+  const accepted = `--accepted ${name}.accepted`;
+  for (const flags of [`${accepted} --accept`, accepted]) assert.match((await port(correct, flags)).text, /no new differences/);
   for (const [place, [, ...mistakes]] of rules.entries()) {
     for (const mistake of mistakes) {
-      const found = await differences(correct.map((own, other) => (other === place ? mistake : own)));
-      assert.ok(found.some((group) => !known.includes(identity(group))), `${name}: ${JSON.stringify(mistake)}`);
+      const found = await port(correct.map((own, other) => (other === place ? mistake : own)), accepted);
+      assert.ok([3, 4].includes(found.status), `${name}: ${JSON.stringify(mistake)}: ${found.text}`);
     }
   }
-  console.log(`${name}: all ${rules.flat().length - rules.length} mistakes found; the careful port differs in\n  ${known.join('\n  ')}`);
+  console.log(`${name}: all ${rules.flat().length - rules.length} mistakes found; the careful port gives\n${text}`);
 }
 
 const lines = process.env.LOG_LINES ?? 100_000;

@@ -48,6 +48,12 @@ pub struct CompareArguments {
     /// CA certificates of the two gateways (PEM) [default: the system trust store]
     #[arg(long, value_name = "FILE")]
     pub gateway_ca: Option<PathBuf>,
+    /// File of intended differences, which do not fail the comparison
+    #[arg(long, value_name = "FILE")]
+    pub accepted: Option<PathBuf>,
+    /// Add the present differences to that file, except those that are OPENED
+    #[arg(long, requires = "accepted", conflicts_with = "dry_run")]
+    pub accept: bool,
     /// List the requests, and send none
     #[arg(long, conflicts_with = "output")]
     pub dry_run: bool,

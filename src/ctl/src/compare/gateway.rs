@@ -87,7 +87,7 @@ impl<'a> Gateway<'a> {
         let result = timeout(TIMEOUT, exchange)
             .await
             .unwrap_or_else(|_| Err(anyhow!("timed out")));
-        Ok(result.unwrap_or_else(|error| Response::failed(error.root_cause().to_string())))
+        Ok(result.unwrap_or_else(|error| Response::failed(&error)))
     }
 
     async fn exchange(
@@ -110,6 +110,15 @@ impl<'a> Gateway<'a> {
         if request.has_secrets {
             headers.extend(self.secrets.clone());
         }
+        // Browsers need no permission for a host's own origin.
+        let is_cross_origin = headers
+            .get(http::header::ORIGIN)
+            .is_some_and(|origin| *origin != format!("https://{}", request.host));
+        let sent = if is_cross_origin {
+            headers.clone()
+        } else {
+            HeaderMap::new()
+        };
         let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
         let mut task = JoinSet::new();
         task.spawn(connection);
@@ -137,6 +146,7 @@ impl<'a> Gateway<'a> {
             &bytes,
             is_endless,
             &request.origin(self.address),
+            &sent,
         ))
     }
 }

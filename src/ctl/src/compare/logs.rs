@@ -16,28 +16,33 @@ use crate::overview::printable;
 const LINE_BYTES_MAX: u64 = 256 * 1024;
 const SHOWN_CHARS_MAX: usize = 100;
 
-// The fields of Caddy, Traefik, nginx and raftgate, in that order.
+// The fields of Caddy, Traefik, Envoy Gateway, Istio, nginx and raftgate, in that order.
 const METHODS: [&str; 4] = [
     "/request/method",
     "/RequestMethod",
     "/request_method",
     "/method",
 ];
-const HOSTS: [&str; 5] = [
+const HOSTS: [&str; 7] = [
     "/request/host",
     "/RequestHost",
+    "/:authority",
+    "/authority",
     "/http_host",
     "/vhost",
     "/host",
 ];
-const TARGETS: [&str; 6] = [
+const TARGETS: [&str; 7] = [
     "/request/uri",
     "/RequestPath",
+    "/x-envoy-origin-path",
     "/request_uri",
     "/uri",
     "/url",
     "/path",
 ];
+const QUERIES: [&str; 3] = ["/request_query", "/query_string", "/args"];
+const STATUSES: [&str; 3] = ["/status", "/DownstreamStatus", "/response_code"];
 
 #[derive(Deserialize)]
 struct Har {
@@ -52,6 +57,13 @@ struct HarLog {
 #[derive(Deserialize)]
 struct HarEntry {
     request: HarRequest,
+    response: Option<HarResponse>,
+}
+
+#[derive(Deserialize)]
+struct HarResponse {
+    #[serde(default)]
+    status: Value,
 }
 
 #[derive(Deserialize)]
@@ -95,8 +107,12 @@ pub(super) fn read(input: impl Read, plan: &mut Plan<'_>) -> anyhow::Result<()> 
         return read_lines(input, plan);
     }
     let har: Har = serde_json::from_reader(input).context("the HAR file is not valid")?;
-    for HarEntry { request } in har.log.entries {
-        if plan.add_logged(&request.method, "", &request.url).is_none() {
+    for HarEntry { request, response } in har.log.entries {
+        let status = response.and_then(|response| status_of(&response.status));
+        if plan
+            .add_logged(&request.method, "", &request.url, status)
+            .is_none()
+        {
             plan.skip("not HTTP");
         }
     }
@@ -160,32 +176,60 @@ fn read_line(line: &str, plan: &mut Plan<'_>) -> Option<()> {
         let (method, target) = text(&["/request"])
             .and_then(request_line)
             .or(text(&METHODS).zip(text(&TARGETS)))?;
-        return plan.add_logged(method, text(&HOSTS).unwrap_or_default(), target);
+        let query = text(&QUERIES).filter(|query| *query != "-" && !target.contains('?'));
+        let target = query.map_or_else(|| target.to_owned(), |query| format!("{target}?{query}"));
+        let status = STATUSES
+            .iter()
+            .find_map(|key| status_of(entry.pointer(key)?));
+        return plan.add_logged(method, text(&HOSTS).unwrap_or_default(), &target, status);
     }
-    let quoted = line
-        .split_once(" \"")
-        .and_then(|(_, rest)| request_line(rest));
-    if let Some((method, target)) = quoted {
-        // `vhost_combined` has the host and its port before the client, the identity and the user.
-        let before = line
-            .split_once(" [")
-            .and_then(|(start, _)| start.rsplit(' ').nth(3)?.split_once(':'));
-        let host = before
-            .filter(|(_, port)| port.parse::<u16>().is_ok())
-            .map_or("", |(host, _)| host);
+    if let Some((start, rest)) = line.split_once(" \"")
+        && let Some((method, target)) = request_line(rest)
+    {
+        let host = host_in(start, rest).unwrap_or_default();
+        let status = rest
+            .split_once(" HTTP/")
+            .and_then(|(_, end)| end.split(' ').nth(1)?.parse().ok());
         // nginx and Apache escape these bytes.
         return plan.add_logged(
             method,
             host,
             &target.replace("\\x", "%").replace("\\\"", "%22"),
+            status,
         );
     }
     let line = line.split_once(" | ").map_or(line, |(_, rest)| rest);
     match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
-        [target] => plan.add_logged("GET", "", target.trim_matches('"')),
-        [method, target] | [method, target, "HTTP/1.1"] => plan.add_logged(method, "", target),
+        [target] => plan.add_logged("GET", "", target.trim_matches('"'), None),
+        [method, target] | [method, target, "HTTP/1.1"] => {
+            plan.add_logged(method, "", target, None)
+        }
         _ => None,
     }
+}
+
+/// Returns the host of a line that is split before its request.
+fn host_in<'l>(start: &'l str, rest: &'l str) -> Option<&'l str> {
+    // Envoy and Istio write only the time before the request. Their last two quoted fields are the host and the backend.
+    if start.ends_with("Z]") && !start.contains(" - ") {
+        return rest.rsplit('"').nth(3);
+    }
+    // `vhost_combined` has the host and its port before the client, the identity and the user.
+    let (host, port) = start
+        .split_once(" [")?
+        .0
+        .rsplit(' ')
+        .nth(3)?
+        .split_once(':')?;
+    port.parse::<u16>().is_ok().then_some(host)
+}
+
+fn status_of(value: &Value) -> Option<u16> {
+    value
+        .as_u64()
+        .or_else(|| value.as_str()?.parse().ok())?
+        .try_into()
+        .ok()
 }
 
 fn request_line(text: &str) -> Option<(&str, &str)> {

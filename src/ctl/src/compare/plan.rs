@@ -1,11 +1,13 @@
 //! Chooses the requests, and removes the parts that must not be sent.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use http::Method;
 use itertools::Itertools as _;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
+use super::edges::{self, Edge};
 use super::report::Report;
 use crate::api::{Probe, Probes};
 use crate::arguments::CompareArguments;
@@ -17,9 +19,9 @@ use crate::overview::printable;
 const SIMILAR_MAX: u8 = 3;
 const TARGET_BYTES_MAX: usize = 2048;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
-pub(super) const UNKNOWN_HOST: &str = "unknown.invalid";
+const UNKNOWN_HOST: &str = "unknown.invalid";
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Request {
     pub(super) method: Method,
     pub(super) host: String,
@@ -30,7 +32,22 @@ pub(super) struct Request {
     pub(super) has_secrets: bool,
 }
 
+/// The reason for sending a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Source {
+    pub(super) edge: Option<Edge>,
+    /// Whether it is logged, for a host that the new gateway should serve.
+    pub(super) is_in_use: bool,
+    /// Whether the log shows a success.
+    pub(super) has_succeeded: bool,
+    pub(super) is_host_guessed: bool,
+}
+
 impl Request {
+    pub(super) fn url(&self) -> String {
+        format!("{}{}", self.host, self.target)
+    }
+
     /// Returns the request's host with the scheme and the port of `gateway`.
     pub(super) fn origin(&self, gateway: &ServerAddress) -> String {
         let host = self.host.trim_matches(['[', ']']).to_owned();
@@ -54,11 +71,16 @@ impl Request {
         let own = self
             .headers
             .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()));
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .filter(|(name, _)| {
+                !hidden
+                    .clone()
+                    .any(|(other, _)| other.eq_ignore_ascii_case(name))
+            });
         for (name, value) in [("Host", self.host.as_str())]
             .into_iter()
             .chain(own)
-            .chain(hidden)
+            .chain(hidden.clone())
         {
             words.push(format!("-H {}", quoted(format!("{name}: {value}"))));
         }
@@ -86,17 +108,22 @@ pub(super) struct Plan<'a> {
     probes: &'a [Probe],
     kept_parameters: BTreeSet<&'a str>,
     excluded: Vec<String>,
-    /// The host for requests that name none.
+    /// The host for rules that name none.
     default_host: String,
-    requests: HashSet<Request>,
+    /// The hosts for logged requests that name none.
+    known_hosts: Arc<[String]>,
+    has_dropped_query: bool,
+    requests: HashMap<Request, Source>,
     similar: HashMap<String, u8>,
     pub(super) report: Report,
 }
 
 impl<'a> Plan<'a> {
     pub(super) fn new(arguments: &'a CompareArguments, probes: Option<&'a Probes>) -> Plan<'a> {
-        let mut report = Report::default();
-        report.lacks_probes = probes.is_some_and(|probes| probes.incomplete);
+        let report = Report {
+            lacks_probes: probes.is_some_and(|probes| probes.incomplete),
+            ..Report::default()
+        };
         let probes = probes.map_or(&[][..], |probes| &probes.items);
         let only_host = probes
             .iter()
@@ -106,6 +133,26 @@ impl<'a> Plan<'a> {
             .ok();
         let address = arguments.old.authority();
         let of_address = || host_of(&address).unwrap_or_default().to_owned();
+        let default_host = arguments
+            .host
+            .as_ref()
+            .or(only_host)
+            .cloned()
+            .unwrap_or_else(of_address);
+        let hosts = probes
+            .iter()
+            .filter(|_| arguments.host.is_none())
+            .map(|probe| {
+                if probe.host == "*" {
+                    of_address()
+                } else {
+                    probe.host.replace('*', "x")
+                }
+            });
+        let mut known_hosts = BTreeSet::from_iter(hosts);
+        if known_hosts.is_empty() {
+            known_hosts.insert(default_host.clone());
+        }
         let matched = probes.iter().flat_map(|probe| &probe.parameters);
         Plan {
             arguments,
@@ -119,13 +166,10 @@ impl<'a> Plan<'a> {
                 .iter()
                 .map(|pattern| folded(pattern))
                 .collect(),
-            default_host: arguments
-                .host
-                .as_ref()
-                .or(only_host)
-                .cloned()
-                .unwrap_or_else(of_address),
-            requests: HashSet::new(),
+            default_host,
+            known_hosts: known_hosts.into_iter().collect(),
+            has_dropped_query: false,
+            requests: HashMap::new(),
             similar: HashMap::new(),
             report,
         }
@@ -136,33 +180,33 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds a request, unless it has enough similar ones. Returns `None` if it is malformed.
-    pub(super) fn add_logged(&mut self, method: &str, host: &str, url: &str) -> Option<()> {
+    pub(super) fn add_logged(
+        &mut self,
+        method: &str,
+        host: &str,
+        url: &str,
+        status: Option<u16>,
+    ) -> Option<()> {
         method
             .bytes()
             .all(|byte| byte.is_ascii_uppercase())
             .then_some(())?;
         let (authority, target) = split_url(url.split('#').next()?, host)?;
-        let host = match authority.rsplit('@').next()? {
-            "" | "-" | "_" => {
-                if self.arguments.host.is_none() {
-                    self.report
-                        .assumed_host
-                        .get_or_insert_with(|| self.default_host.clone());
-                }
-                self.default_host.clone()
-            }
-            named => host_of(named)
-                .filter(|host| host.len() < 256)?
-                .to_ascii_lowercase(),
+        let named = match authority.rsplit('@').next()? {
+            "" | "-" | "_" => self.arguments.host.clone(),
+            named => Some(
+                host_of(named)
+                    .filter(|host| host.len() < 256)?
+                    .to_ascii_lowercase(),
+            ),
         };
-        if self
-            .arguments
-            .host
-            .as_ref()
-            .is_some_and(|only| *only != host)
-        {
+        if self.arguments.host.is_some() && self.arguments.host != named {
             self.skip("other hosts than --host");
             return Some(());
+        }
+        if named.is_none() && self.report.tried_hosts.is_empty() {
+            self.report.tried_hosts = self.known_hosts.to_vec();
+            self.report.assumed_host = self.known_hosts.first().cloned();
         }
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         // Java servers can have the session's cookie in the path.
@@ -174,32 +218,55 @@ impl<'a> Plan<'a> {
             let name = percent_decode_str(pair.split('=').next().unwrap_or_default());
             self.kept_parameters.contains(&*name.decode_utf8_lossy())
         };
-        let target = with_query(
-            if path.is_empty() { "/" } else { path },
-            &query.split(['&', ';']).filter(is_kept).join("&"),
-        );
-        let group = [method, " ", &host, &masked(&target)].concat();
+        let kept = query.split(['&', ';']).filter(is_kept).join("&");
+        self.has_dropped_query |= kept.len() < query.len();
+        let target = with_query(if path.is_empty() { "/" } else { path }, &kept);
+        let group = [
+            method,
+            " ",
+            named.as_deref().unwrap_or_default(),
+            &masked(&target),
+        ]
+        .concat();
         if self.similar.get(&group) == Some(&SIMILAR_MAX) {
             return Some(());
         }
-        let request = Request {
-            method: method.parse().ok()?,
-            host,
-            target,
-            ..Request::default()
+        let known_hosts = Arc::clone(&self.known_hosts);
+        let hosts = named
+            .as_ref()
+            .map_or(&known_hosts[..], std::slice::from_ref);
+        let source = Source {
+            edge: path.contains("//").then_some(Edge::DoubleSlash),
+            is_in_use: hosts.len() == 1,
+            has_succeeded: matches!(status, Some(200..300 | 304)),
+            is_host_guessed: named.is_none(),
         };
-        if self.add(request, self.report.from_logs) {
-            self.report.from_logs += 1;
+        let earlier = self.report.from_logs;
+        for host in hosts {
+            let request = Request {
+                method: method.parse().ok()?,
+                host: host.clone(),
+                target: target.clone(),
+                ..Request::default()
+            };
+            let Some(is_new) = self.add(request, source, self.report.from_logs) else {
+                break;
+            };
+            self.report.from_logs += usize::from(is_new);
+        }
+        if self.report.from_logs > earlier {
             *self.similar.entry(group).or_default() += 1;
         }
         Some(())
     }
 
-    /// Returns true if the request is new, and allowed after `count` others from its source.
-    fn add(&mut self, mut request: Request, count: usize) -> bool {
+    /// Returns whether the request is new, or `None` if it is not allowed after `count` others from its source.
+    fn add(&mut self, mut request: Request, source: Source, count: usize) -> Option<bool> {
         request.target = utf8_percent_encode(&request.target, ESCAPED).to_string();
-        let reason = if self.requests.contains(&request) {
-            return false;
+        let reason = if let Some(known) = self.requests.get_mut(&request) {
+            known.has_succeeded |= source.has_succeeded;
+            known.edge = known.edge.min(source.edge);
+            return Some(false);
         } else if !self.arguments.methods.contains(&request.method) {
             "methods outside --methods"
         } else if self
@@ -213,14 +280,15 @@ impl<'a> Plan<'a> {
         } else if count >= self.arguments.limit as usize {
             "over --limit"
         } else {
-            return self.requests.insert(request);
+            self.requests.insert(request, source);
+            return Some(true);
         };
         self.skip(reason);
-        false
+        None
     }
 
     /// Returns a rule's own request, followed by those at its edges.
-    fn around(&self, probe: &Probe) -> Option<Vec<Request>> {
+    fn around(&self, probe: &Probe) -> Option<Vec<(Request, Option<Edge>)>> {
         let host = match &self.arguments.host {
             _ if probe.host == "*" => self.default_host.clone(),
             Some(only) => intersect(&probe.host, only).then(|| only.clone())?,
@@ -250,45 +318,135 @@ impl<'a> Plan<'a> {
             ),
         ];
         let mut all = vec![
-            own,
-            Request {
-                target: probe.path.clone(),
-                headers: Vec::new(),
-                ..get.clone()
-            },
-            Request {
-                method: Method::OPTIONS,
-                headers: preflight,
-                ..get.clone()
-            },
-            Request {
-                host: UNKNOWN_HOST.to_owned(),
-                ..get.clone()
-            },
+            (own, None),
+            (
+                Request {
+                    target: probe.path.clone(),
+                    headers: Vec::new(),
+                    ..get.clone()
+                },
+                None,
+            ),
+            (
+                Request {
+                    host: UNKNOWN_HOST.to_owned(),
+                    ..get.clone()
+                },
+                Some(Edge::UnknownHost),
+            ),
         ];
-        all.extend(edges(&probe.path).map(|path| Request {
-            target: with_query(&path, &probe.query),
-            ..get.clone()
+        // The old gateway may redirect the path itself.
+        for path in [
+            probe.path.clone(),
+            format!("{}/x", probe.path.trim_end_matches('/')),
+        ] {
+            let mut foreign = Request {
+                target: with_query(&path, &probe.query),
+                ..get.clone()
+            };
+            all.push((
+                Request {
+                    method: Method::OPTIONS,
+                    headers: preflight.clone(),
+                    ..foreign.clone()
+                },
+                Some(Edge::Preflight),
+            ));
+            foreign
+                .headers
+                .push(("origin".to_owned(), format!("https://{UNKNOWN_HOST}")));
+            all.push((foreign, Some(Edge::UnknownOrigin)));
+        }
+        all.extend(edges::around(&probe.path).map(|(path, edge)| {
+            (
+                Request {
+                    target: with_query(&path, &probe.query),
+                    ..get.clone()
+                },
+                edge,
+            )
         }));
         Some(all)
     }
 
+    /// Returns the aspects of the gateways that these requests cannot show.
+    fn not_seen(&self) -> Vec<&'static str> {
+        let CompareArguments {
+            headers,
+            logs,
+            methods,
+            old,
+            ..
+        } = self.arguments;
+        let are_origins = headers
+            .iter()
+            .map(|header| {
+                header
+                    .trim_start()
+                    .to_ascii_lowercase()
+                    .starts_with("origin:")
+            })
+            .collect_vec();
+        let all = [
+            (
+                true,
+                "the headers that backends get; request bodies; timeouts; rate limits; WebSockets; other clients' addresses",
+            ),
+            (
+                !self.report.tried_hosts.is_empty(),
+                "hosts without any route (--host)",
+            ),
+            (logs.is_empty(), "forgotten routes (--log)"),
+            (
+                !are_origins.contains(&false),
+                "pages behind a login (--header)",
+            ),
+            (
+                !are_origins.contains(&true),
+                "CORS (--header 'Origin: ...')",
+            ),
+            (self.has_dropped_query, "logged queries (--keep-query)"),
+            (methods.iter().all(Method::is_safe), "writes (--methods)"),
+            (!old.is_tls, "HTTPS"),
+        ];
+        all.into_iter()
+            .filter_map(|(applies, text)| applies.then_some(text))
+            .collect()
+    }
+
     /// Adds the probes, and returns all requests.
-    pub(super) fn finish(mut self) -> (Vec<Request>, Report) {
+    pub(super) fn finish(mut self) -> (Vec<(Request, Source)>, Report) {
+        let patterns = BTreeSet::from_iter(self.probes.iter().map(|probe| &probe.host));
+        for (request, source) in &mut self.requests {
+            source.is_in_use &= patterns.is_empty()
+                || patterns
+                    .iter()
+                    .any(|pattern| *pattern == "*" || intersect(pattern, &request.host));
+        }
         for probe in self.probes {
-            for request in self.around(probe).into_iter().flatten() {
-                let is_added = self.add(request, self.report.from_routes);
-                self.report.from_routes += usize::from(is_added);
+            for (request, edge) in self.around(probe).into_iter().flatten() {
+                let is_new = self.add(
+                    request,
+                    Source {
+                        edge,
+                        ..Source::default()
+                    },
+                    self.report.from_routes,
+                );
+                self.report.from_routes += usize::from(is_new == Some(true));
             }
         }
+        self.report.not_seen = self.not_seen();
         let mut requests = Vec::from_iter(self.requests);
-        requests.sort_by_cached_key(|request| (request.target.len(), request.curl(self.arguments)));
+        requests.sort_by_cached_key(|(request, _)| {
+            (request.target.len(), request.curl(self.arguments))
+        });
         if !self.arguments.headers.is_empty() {
             requests.extend(
                 requests
                     .clone()
                     .into_iter()
-                    .update(|request| request.has_secrets = true),
+                    .update(|(request, _)| request.has_secrets = true),
             );
             self.report.from_logs *= 2;
             self.report.from_routes *= 2;
@@ -313,40 +471,19 @@ fn with_query(path: &str, query: &str) -> String {
     [path, if query.is_empty() { "" } else { "?" }, query].concat()
 }
 
-/// Returns the paths near `path` on which gateways often disagree.
-fn edges(path: &str) -> impl Iterator<Item = String> {
-    let path = path.trim_end_matches('/');
-    let letter = path
-        .as_bytes()
-        .get(1)
-        .copied()
-        .filter(u8::is_ascii_alphanumeric);
-    let escaped = letter.and_then(|letter| Some(format!("/%{letter:02X}{}", path.get(2..)?)));
-    let all = [
-        path.to_owned(),
-        format!("{path}/"),
-        format!("{path}/x"),
-        format!("{path}-x"),
-        format!("/{path}"),
-        format!("/{path}/x"),
-        path.to_ascii_uppercase(),
-    ];
-    all.into_iter()
-        .chain(escaped)
-        .filter(|path| path.starts_with('/'))
-}
-
 /// Replaces the words that look like IDs.
-fn masked(target: &str) -> String {
-    let words = target
-        .split_inclusive(['/', '.', '?', '=', '&'])
-        .map(|word| {
-            let digits = word.bytes().filter(u8::is_ascii_digit).count();
-            let is_id = word.len() > 24
-                || digits > 2
-                || word.starts_with(|first: char| first.is_ascii_digit());
-            if is_id { "*" } else { word }
-        });
+pub(super) fn masked(target: &str) -> String {
+    const SEPARATORS: [char; 5] = ['/', '.', '?', '=', '&'];
+    let words = target.split_inclusive(SEPARATORS).flat_map(|word| {
+        let digits = word.bytes().filter(u8::is_ascii_digit).count();
+        let is_id =
+            word.len() > 24 || digits > 2 || word.starts_with(|first: char| first.is_ascii_digit());
+        if is_id {
+            ["*", &word[word.trim_end_matches(SEPARATORS).len()..]]
+        } else {
+            [word, ""]
+        }
+    });
     words.collect()
 }
 

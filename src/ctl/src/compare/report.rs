@@ -1,6 +1,5 @@
-//! Groups the differences, and prints them.
+//! Prints the differences, and everything that the comparison has not covered.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
@@ -8,15 +7,15 @@ use itertools::Itertools as _;
 use serde::Serialize;
 use serde::de::IgnoredAny;
 
-use super::plan::{Request, UNKNOWN_HOST};
-use super::response::{Difference, Severity};
-use crate::api::Explanation;
-use crate::arguments::{CompareArguments, Output};
+use super::causes::Group;
+use super::response::Severity;
+use crate::arguments::Output;
 use crate::overview::printable;
 use crate::print::{BAD, DIM, GOOD, WARN, note, out, print_or_parse, styled, warning};
 use crate::{DIFFERS, TOO_HARMFUL};
 
-const SHOWN_CHARS_MAX: usize = 100;
+/// The number of a list's items that are printed.
+const SHOWN_MAX: usize = 3;
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -27,113 +26,63 @@ pub(super) struct Report {
     pub(super) skipped: BTreeMap<&'static str, u64>,
     pub(super) unreadable: u64,
     pub(super) first_unreadable: Option<String>,
+    /// The first of `tried_hosts`.
     pub(super) assumed_host: Option<String>,
+    /// The hosts for logged requests that name none.
+    pub(super) tried_hosts: Vec<String>,
     pub(super) lacks_probes: bool,
-    differences: Vec<Group>,
+    /// The logged successes that the old gateway has not repeated.
+    pub(super) not_repeated: Vec<String>,
+    pub(super) not_seen: Vec<&'static str>,
+    /// The number of requests with accepted differences.
+    pub(super) accepted: usize,
+    pub(super) unused_accepted: Vec<String>,
+    /// The reason why the comparison proves nothing.
+    pub(super) error: Option<String>,
+    pub(super) differences: Vec<Group>,
 }
 
-#[derive(Serialize)]
-struct Group {
-    severity: Severity,
-    count: usize,
-    summary: String,
-    route: Option<String>,
-    details: Vec<String>,
-    example: String,
-    hint: Option<&'static str>,
-    /// The reason for which the new gateway refuses the example.
-    refusal: Option<String>,
+fn some_of(items: &[String]) -> String {
+    let shown = items
+        .iter()
+        .take(SHOWN_MAX)
+        .map(|item| printable(&format!("{item:.60}")));
+    let rest = (items.len() > SHOWN_MAX).then(|| format!("and {} more", items.len() - SHOWN_MAX));
+    shown.chain(rest).join(", ")
 }
 
-/// Returns the usual cause of a difference at the edge of a rule.
-fn hint(request: &Request, difference: &Difference) -> Option<&'static str> {
-    let path = request.target.split('?').next()?;
-    let causes = [
-        (
-            difference.summary.contains("UnknownIssuer"),
-            "Set --gateway-ca.",
-        ),
-        (
-            request.host == UNKNOWN_HOST,
-            "Only routes without `hostnames` serve unknown hosts.",
-        ),
-        (
-            path.contains("//"),
-            "If the old gateway merges slashes, set the listener's `mergeSlashes` (`merge_slashes` in a node's file).",
-        ),
-        (
-            path.ends_with("-x"),
-            "A `PathPrefix` matches whole segments. For a part of one, use a `RegularExpression`.",
-        ),
-        (
-            difference.summary.contains("access-control"),
-            "See a policy's `cors`.",
-        ),
-    ];
-    causes
+fn print_group(group: &Group) {
+    let style = match group.severity {
+        Severity::Opened | Severity::Broken => BAD,
+        Severity::Changed => WARN,
+        Severity::NotCompared => DIM,
+    };
+    let label = styled(style, format!("{:7}", group.severity.label()));
+    let others = group
+        .urls
+        .get(1..)
+        .filter(|urls| !urls.is_empty())
+        .map(|urls| format!("(also {})", some_of(urls)));
+    let milder = (group.milder > 0).then(|| format!("({} of them only changed)", group.milder));
+    let title = [&group.summary]
         .into_iter()
-        .find_map(|(applies, text)| applies.then_some(text))
+        .chain(&group.route)
+        .chain(&milder)
+        .chain(&others)
+        .join("  ");
+    out(format!("{label} {:4}  {}", group.count, printable(&title)));
+    let lines = group
+        .details
+        .iter()
+        .take(SHOWN_MAX)
+        .chain([&group.example])
+        .chain(&group.refusal);
+    for line in lines.map(String::as_str).chain(group.hint) {
+        out(format!("    {}", printable(line)));
+    }
 }
 
 impl Report {
-    pub(super) fn add(
-        &mut self,
-        arguments: &CompareArguments,
-        request: &Request,
-        difference: Difference,
-        explanation: Option<Explanation>,
-    ) {
-        let hint = hint(request, &difference);
-        let Difference {
-            severity,
-            summary,
-            details,
-        } = difference;
-        let route = explanation
-            .as_ref()
-            .map(|explanation| match &explanation.outcome {
-                Some(rule) => format!("{} {}, rule {}", rule.kind, rule.route, rule.rule),
-                None => "no route".to_owned(),
-            });
-        let is_same = |group: &&mut Group| {
-            (group.severity, &group.summary, &group.route, group.hint)
-                == (severity, &summary, &route, hint)
-        };
-        if let Some(group) = self.differences.iter_mut().find(is_same) {
-            group.count += 1;
-            return;
-        }
-        let shown = |text: &String| {
-            if text.is_empty() {
-                "(none)".to_owned()
-            } else {
-                text.chars().take(SHOWN_CHARS_MAX).collect()
-            }
-        };
-        // A response can repeat the value of a header, in any encoding.
-        let details = details.iter().filter(|_| !request.has_secrets);
-        self.differences.push(Group {
-            severity,
-            count: 1,
-            summary,
-            route,
-            hint,
-            details: details
-                .map(|(name, [old, new])| format!("{name}: {} -> {}", shown(old), shown(new)))
-                .collect(),
-            example: request.curl(arguments),
-            refusal: explanation.and_then(|explanation| Some(explanation.refused?.detail)),
-        });
-    }
-
-    pub(super) fn has_compared(&self) -> bool {
-        let others = self
-            .differences
-            .iter()
-            .filter(|group| group.severity == Severity::NotCompared);
-        others.map(|group| group.count).sum::<usize>() < self.from_logs + self.from_routes
-    }
-
     pub(super) fn exit_code(&self) -> ExitCode {
         match self.differences.iter().map(|group| group.severity).min() {
             Some(Severity::Opened | Severity::Broken) => TOO_HARMFUL.into(),
@@ -149,64 +98,69 @@ impl Report {
                 self.unreadable
             ));
         }
-        if let Some(host) = &self.assumed_host {
+        if !self.tried_hosts.is_empty() {
             warning(&format!(
-                "the log names no host, so {host} is assumed; set --host"
+                "the log names no host, so its requests go to {}; for another, set --host",
+                some_of(&self.tried_hosts)
             ));
         }
         if self.lacks_probes {
             warning("some rules have no probes, because there are too many");
         }
-        if !self.skipped.is_empty() {
+        if !self.unused_accepted.is_empty() {
             note(format!(
-                "not sent: {}",
-                self.skipped
-                    .iter()
-                    .map(|(reason, count)| format!("{count} ({reason})"))
-                    .join(", ")
+                "accepted differences that did not occur: {}",
+                some_of(&self.unused_accepted)
             ));
+        }
+        if !self.skipped.is_empty() {
+            let mut reasons = self
+                .skipped
+                .iter()
+                .map(|(reason, count)| format!("{count} ({reason})"));
+            note(format!("not sent: {}", reasons.join(", ")));
         }
     }
 
-    pub(super) fn print(&mut self, output: Output) -> anyhow::Result<()> {
-        self.differences
-            .sort_by_key(|group| (group.severity, Reverse(group.count)));
-        if print_or_parse::<IgnoredAny>(serde_json::to_value(&self)?, output)?.is_none() {
+    pub(super) fn print(&self, output: Output) -> anyhow::Result<()> {
+        if print_or_parse::<IgnoredAny>(serde_json::to_value(self)?, output)?.is_none() {
             return Ok(());
         }
         self.warn_of_gaps();
+        self.differences.iter().for_each(print_group);
+        if !self.not_repeated.is_empty() {
+            let label = styled(WARN, Severity::NotCompared.label());
+            out(format!(
+                "{label} {:4}  logged successes that the old gateway does not repeat: {}",
+                self.not_repeated.len(),
+                some_of(&self.not_repeated)
+            ));
+        }
         out(format!(
-            "{} requests: {} from the log, {} from the routes; {} with unstable parts",
+            "{} requests: {} from the log, {} from the routes; {} with unstable parts, {} with accepted differences",
             self.from_logs + self.from_routes,
             self.from_logs,
             self.from_routes,
-            self.unstable.len()
+            self.unstable.len(),
+            self.accepted
         ));
-        for group in &self.differences {
-            let label = match group.severity {
-                Severity::Opened => styled(BAD, "OPENED "),
-                Severity::Broken => styled(BAD, "BROKEN "),
-                Severity::Changed => styled(WARN, "CHANGED"),
-                Severity::NotCompared => styled(DIM, "NOT COMPARED"),
-            };
-            let title = [&group.summary].into_iter().chain(&group.route).join("  ");
-            out(format!("{label} {:4}  {}", group.count, printable(&title)));
-            let lines = group
-                .details
-                .iter()
-                .chain([&group.example])
-                .chain(&group.refusal);
-            for line in lines.map(String::as_str).chain(group.hint) {
-                out(format!("    {}", printable(line)));
-            }
-        }
-        if self.differences.is_empty() && self.has_compared() {
+        out(styled(
+            DIM,
+            format!("not seen: {}", self.not_seen.join("; ")),
+        ));
+        if self.differences.is_empty() && self.not_repeated.is_empty() && self.error.is_none() {
+            let kind = if self.accepted > 0 { "new " } else { "" };
             let extent = if self.unstable.is_empty() {
                 ""
             } else {
                 " in the stable parts"
             };
-            out(styled(GOOD, format!("no differences{extent}")));
+            let hosts = if self.tried_hosts.is_empty() {
+                String::new()
+            } else {
+                format!(" for {}", some_of(&self.tried_hosts))
+            };
+            out(styled(GOOD, format!("no {kind}differences{extent}{hosts}")));
         }
         Ok(())
     }

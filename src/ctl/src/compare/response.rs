@@ -4,15 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 
 use flate2::read::{GzDecoder, ZlibDecoder};
+use http::HeaderMap;
 use http::response::Parts;
 use itertools::Itertools as _;
 use serde::Serialize;
+use tokio_rustls::rustls::{self, CertificateError};
+
+use super::edges::Edge;
+use super::plan::Source;
+use super::words::{Change, change, is_separator};
+use crate::model::managed::digest;
 
 /// The length of the start of a body that is compared.
 pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
 /// The same limit for the first line of an endless body.
 const LINE_BYTES_MAX: usize = 64;
 const BODY: &str = "body";
+const SHOWN_CHARS_MAX: usize = 100;
+const CORS_HINT: &str = "See a policy's `cors`.";
 /// The starts of the names of the compared headers, in whose values the order does not matter.
 const LISTS: [&str; 11] = [
     "content-disposition",
@@ -33,10 +42,61 @@ pub(super) struct Response {
     status: Result<u16, String>,
     parts: BTreeMap<String, Vec<u8>>,
     is_endless: bool,
+    sharing: Sharing,
+    has_unknown_issuer: bool,
+}
+
+/// The extent to which a page of the request's origin may read a response.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Sharing {
+    Forbidden,
+    Anonymous,
+    WithCredentials,
+}
+
+impl Sharing {
+    fn of(request: &HeaderMap, response: &Parts) -> Sharing {
+        let only = |name: &str| response.headers.get_all(name).iter().exactly_one().ok();
+        let allows_method = request
+            .get("access-control-request-method")
+            .is_none_or(|method| {
+                let lists = response
+                    .headers
+                    .get_all("access-control-allow-methods")
+                    .iter()
+                    .filter_map(|list| list.to_str().ok());
+                let mut allowed = lists
+                    .flat_map(|list| list.split(','))
+                    .map(str::trim)
+                    .chain(["GET", "HEAD", "POST"]);
+                allowed.any(|own| own == "*" || method == own)
+            });
+        let has_credentials =
+            only("access-control-allow-credentials").is_some_and(|value| value == "true");
+        match request
+            .get("origin")
+            .zip(only("access-control-allow-origin"))
+            .filter(|_| allows_method)
+        {
+            Some((origin, allowed)) if allowed == origin && has_credentials => {
+                Sharing::WithCredentials
+            }
+            Some((origin, allowed)) if allowed == origin || allowed == "*" => Sharing::Anonymous,
+            _ => Sharing::Forbidden,
+        }
+    }
+
+    fn label(self) -> &'static str {
+        match self {
+            Sharing::Forbidden => "forbidden",
+            Sharing::Anonymous => "allowed",
+            Sharing::WithCredentials => "allowed with credentials",
+        }
+    }
 }
 
 /// The kinds of differences, worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Severity {
     Opened,
@@ -45,38 +105,89 @@ pub(super) enum Severity {
     NotCompared,
 }
 
+impl Severity {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Severity::Opened => "OPENED",
+            Severity::Broken => "BROKEN",
+            Severity::Changed => "CHANGED",
+            Severity::NotCompared => "NOT COMPARED",
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Status,
+    Sharing,
+    /// The body or the location, which depend on the path.
+    Content,
+    Header,
+}
+
 pub(super) struct Difference {
     pub(super) severity: Severity,
-    /// The statuses, or the names of the parts that differ.
+    pub(super) part: Part,
+    /// The statuses, or the name of the part.
     pub(super) summary: String,
-    /// The name of each such part, with its old and its new text.
-    pub(super) details: Vec<(String, [String; 2])>,
+    /// The old and the new text.
+    pub(super) detail: Option<String>,
+    /// A digest of the values that the summary lacks, if there are any.
+    pub(super) fingerprint: String,
+    pub(super) hint: Option<&'static str>,
+}
+
+impl Difference {
+    fn new(severity: Severity, part: Part, summary: &str) -> Difference {
+        Difference {
+            severity,
+            part,
+            summary: summary.to_owned(),
+            detail: None,
+            fingerprint: String::new(),
+            hint: None,
+        }
+    }
 }
 
 pub(super) enum Verdict {
     Same,
     /// The stable parts are the same.
     Noisy,
-    Differs(Difference),
+    Differs(Vec<Difference>),
 }
 
 impl Verdict {
-    pub(super) fn may_be_noise(&self) -> bool {
-        matches!(self, Verdict::Differs(difference) if difference.severity != Severity::NotCompared)
+    pub(super) fn has_differences(&self) -> bool {
+        matches!(self, Verdict::Differs(all) if all.iter().any(|one| one.severity != Severity::NotCompared))
     }
 }
 
 impl Response {
-    pub(super) fn failed(reason: String) -> Response {
+    pub(super) fn failed(error: &anyhow::Error) -> Response {
+        let of_tls = error
+            .downcast_ref()
+            .and_then(|error: &std::io::Error| error.get_ref()?.downcast_ref());
         Response {
-            status: Err(reason),
+            status: Err(error.root_cause().to_string()),
             parts: BTreeMap::new(),
             is_endless: false,
+            sharing: Sharing::Forbidden,
+            has_unknown_issuer: of_tls
+                == Some(&rustls::Error::InvalidCertificate(
+                    CertificateError::UnknownIssuer,
+                )),
         }
     }
 
-    /// Reduces a response. `origin` has the gateway's own port.
-    pub(super) fn new(head: &Parts, body: &[u8], is_endless: bool, origin: &str) -> Response {
+    /// Reduces a response. `origin` has the gateway's own port, and `sent` the headers of a cross-origin request.
+    pub(super) fn new(
+        head: &Parts,
+        body: &[u8],
+        is_endless: bool,
+        origin: &str,
+        sent: &HeaderMap,
+    ) -> Response {
         let values = |name: &str| {
             head.headers
                 .get_all(name)
@@ -146,10 +257,17 @@ impl Response {
             status: Ok(head.status.as_u16()),
             parts,
             is_endless,
+            sharing: Sharing::of(sent, head),
+            has_unknown_issuer: false,
         }
     }
 
-    fn code(&self) -> Option<u16> {
+    /// Returns true for the empty 200 with which Caddy responds if nothing matches.
+    pub(super) fn is_blank(&self) -> bool {
+        self.code() == Some(200) && !self.is_endless && self.parts.values().all(Vec::is_empty)
+    }
+
+    pub(super) fn code(&self) -> Option<u16> {
         self.status.as_ref().ok().copied()
     }
 
@@ -157,7 +275,7 @@ impl Response {
         self.parts.get(name).map_or(&[], Vec::as_slice)
     }
 
-    fn is_refusal(&self) -> bool {
+    pub(super) fn is_refusal(&self) -> bool {
         let location = String::from_utf8_lossy(self.part("location")).to_lowercase();
         matches!(self.code(), Some(401 | 403 | 407))
             || (matches!(self.code(), Some(300..400))
@@ -216,122 +334,157 @@ fn decoded(body: &[u8], coding: &str) -> Vec<u8> {
     }
 }
 
-fn is_separator(byte: &u8) -> bool {
-    byte.is_ascii_whitespace() || b"\"<>,;?&".contains(byte)
-}
-
-/// Returns the first word that differs in `new`, although all `repeated` texts have it like `old`.
-fn changed_word<'t>(old: &'t [u8], repeated: &[&'t [u8]], new: &'t [u8]) -> Option<[&'t [u8]; 2]> {
-    let words = |text: &'t [u8]| text.split_inclusive(is_separator).collect_vec();
-    let [old, new] = [old, new].map(words);
-    let repeated = repeated.iter().copied().map(words).collect_vec();
-    let is_aligned = repeated
-        .iter()
-        .chain([&new])
-        .all(|other| other.len() == old.len());
-    // If the number of words varies, only the stable start and the stable end can be compared.
-    let moved = [false, true].into_iter().find_map(|is_backwards| {
-        let word = |words: &[&'t [u8]], index: usize| {
-            let index = if is_backwards {
-                words.len().checked_sub(index + 1)
-            } else {
-                Some(index)
-            };
-            index
-                .and_then(|index| words.get(index).copied())
-                .unwrap_or_default()
-        };
-        let is_stable = |index: &usize| {
-            repeated
-                .iter()
-                .all(|other| word(other, *index) == word(&old, *index))
-        };
-        let stable = (0..=old.len())
-            .take_while(|index| is_aligned || is_stable(index))
-            .filter(is_stable);
-        stable
-            .map(|index| [word(&old, index), word(&new, index)])
-            .find(|[old, new]| old != new)
-    });
-    // Between them, a word that all old texts have must at least occur.
-    moved.or_else(|| {
-        let sets = repeated.iter().map(BTreeSet::from_iter).collect_vec();
-        let kept = BTreeSet::from_iter(&new);
-        let is_lost = |word: &&&[u8]| {
-            !is_aligned && !kept.contains(word) && sets.iter().all(|set| set.contains(word))
-        };
-        old.iter().find(is_lost).map(|word| [*word, &[]])
-    })
+fn fingerprint(texts: &[&[u8]]) -> String {
+    format!("({:.8})", digest(&String::from_utf8_lossy(&texts.join(&0))))
 }
 
 /// Compares two responses. `repeated` has further responses of the old gateway.
-pub(super) fn judge(old: &Response, repeated: &[Response], new: &Response) -> Verdict {
-    let of_status = |severity, summary| {
-        Verdict::Differs(Difference {
-            severity,
-            summary,
-            details: Vec::new(),
-        })
+pub(super) fn judge(
+    old: &Response,
+    repeated: &[Response],
+    new: &Response,
+    source: Source,
+) -> Verdict {
+    let only = |severity, summary| {
+        Verdict::Differs(vec![Difference::new(severity, Part::Status, summary)])
     };
     if repeated.iter().any(|other| other.code() != old.code()) {
-        return of_status(Severity::NotCompared, "the old status varies".to_owned());
+        return only(Severity::NotCompared, "the old status varies");
     }
-    let severity = match (old.code(), new.code()) {
-        (None | Some(429 | 502..=504), None | Some(429 | 502..=504)) => Some(Severity::NotCompared),
-        (before, after) if before == after => None,
-        (_, Some(..400)) if old.is_refusal() && !new.is_refusal() => Some(Severity::Opened),
-        (None | Some(400..429), Some(..300)) => Some(Severity::Opened),
-        (Some(..400), None | Some(400..)) | (Some(..500), Some(500..)) => Some(Severity::Broken),
-        (Some(..300), _) if new.is_refusal() => Some(Severity::Broken),
-        _ => Some(Severity::Changed),
-    };
-    if let Some(severity) = severity {
-        let statuses = [old, new].map(|response| {
-            response
-                .status
-                .as_ref()
-                .map_or_else(String::clone, u16::to_string)
-        });
-        return of_status(severity, statuses.join(" -> "));
+    let mut differences = Vec::from_iter(of_sharing(old, new));
+    if let Some(difference) = of_status(old, new, source) {
+        differences.push(difference);
+        return Verdict::Differs(differences);
     }
     if old.is_endless != new.is_endless {
         let is_stable = repeated
             .iter()
             .all(|other| other.is_endless == old.is_endless);
-        let severity = if is_stable {
-            Severity::Changed
-        } else {
-            Severity::NotCompared
-        };
-        return of_status(severity, "only one body ends in time".to_owned());
+        return only(
+            if is_stable {
+                Severity::Changed
+            } else {
+                Severity::NotCompared
+            },
+            "only one body ends in time",
+        );
     }
     let mut names = BTreeSet::from_iter(old.parts.keys().chain(new.parts.keys()));
-    names.retain(|name| old.part(name) != new.part(name));
-    let details = names
-        .iter()
-        .filter_map(|name| {
-            let others = repeated.iter().map(|other| other.part(name)).collect_vec();
-            let whole = [old.part(name), new.part(name)];
-            let is_lost = whole[1].is_empty() && others.iter().all(|other| !other.is_empty());
-            let words = changed_word(whole[0], &others, whole[1]).or(is_lost.then_some(whole))?;
-            let shown = if *name == BODY {
-                words.map(|word| word.split(is_separator).next().unwrap_or_default())
-            } else {
-                whole
-            };
-            Some((
-                (*name).clone(),
-                shown.map(|text| String::from_utf8_lossy(text).into_owned()),
-            ))
-        })
-        .collect_vec();
-    match details[..] {
+    names.retain(|name| {
+        old.part(name) != new.part(name) && (differences.is_empty() || !is_of_cors(name))
+    });
+    differences.extend(
+        names
+            .iter()
+            .filter_map(|name| of_part(name, old, repeated, new)),
+    );
+    match differences[..] {
         [] if names.is_empty() && !old.is_endless => Verdict::Same,
         [] => Verdict::Noisy,
-        _ => Verdict::Differs(Difference {
-            severity: Severity::Changed,
-            summary: details.iter().map(|(name, _)| name).join(", "),
-            details,
-        }),
+        _ => Verdict::Differs(differences),
     }
+}
+
+fn is_of_cors(name: &str) -> bool {
+    name.starts_with("access-control-")
+}
+
+fn of_sharing(old: &Response, new: &Response) -> Option<Difference> {
+    let are_successes = matches!((old.code(), new.code()), (Some(..300), Some(..300)));
+    let severity = if new.sharing < old.sharing {
+        Severity::Broken
+    } else {
+        Severity::Opened
+    };
+    let summary = format!("CORS {} -> {}", old.sharing.label(), new.sharing.label());
+    (are_successes && old.sharing != new.sharing).then(|| Difference {
+        hint: Some(CORS_HINT),
+        ..Difference::new(severity, Part::Sharing, &summary)
+    })
+}
+
+fn of_status(old: &Response, new: &Response, source: Source) -> Option<Difference> {
+    // A client may depend on an empty 200, such as that of a health check.
+    let is_unserved = old.is_blank() && !source.is_in_use;
+    let severity = match (old.code(), new.code()) {
+        (None | Some(429 | 502..=504), None | Some(429 | 502..=504)) => Severity::NotCompared,
+        (_, Some(404)) if is_unserved => Severity::Changed,
+        (_, Some(..300))
+            if is_unserved && !new.is_blank() && source.edge == Some(Edge::UnknownHost) =>
+        {
+            Severity::Opened
+        }
+        (before, after) if before == after => return None,
+        // raftgate refuses other spellings of a guarded path, which no client is known to use.
+        (_, Some(400))
+            if matches!(
+                source.edge,
+                Some(Edge::UpperCase | Edge::Escape | Edge::DoubleSlash)
+            ) && !source.is_in_use =>
+        {
+            Severity::Changed
+        }
+        (_, Some(..400)) if old.is_refusal() && !new.is_refusal() => Severity::Opened,
+        (None | Some(400..429), Some(..300)) => Severity::Opened,
+        (Some(..400), None | Some(400..)) | (Some(..500), Some(500..)) => Severity::Broken,
+        (Some(..300), _) if new.is_refusal() => Severity::Broken,
+        _ => Severity::Changed,
+    };
+    let [before, after] = [old, new].map(|response| {
+        response
+            .status
+            .as_ref()
+            .map_or_else(String::clone, u16::to_string)
+    });
+    let summary = format!(
+        "{}{before} -> {after}",
+        if is_unserved { "empty " } else { "" }
+    );
+    let location = new
+        .part("location")
+        .split(|byte| *byte == b'?')
+        .next()
+        .filter(|url| !url.is_empty());
+    Some(Difference {
+        fingerprint: location.map(|url| fingerprint(&[url])).unwrap_or_default(),
+        hint: (old.has_unknown_issuer || new.has_unknown_issuer).then_some("Set --gateway-ca."),
+        ..Difference::new(severity, Part::Status, &summary)
+    })
+}
+
+fn of_part(
+    name: &str,
+    old: &Response,
+    repeated: &[Response],
+    new: &Response,
+) -> Option<Difference> {
+    let others = repeated.iter().map(|other| other.part(name)).collect_vec();
+    let whole = [old.part(name), new.part(name)];
+    let part = if matches!(name, BODY | "location") {
+        Part::Content
+    } else {
+        Part::Header
+    };
+    let is_lost = whole[1].is_empty() && others.iter().all(|other| !other.is_empty());
+    let is_stable = others.iter().all(|other| *other == whole[0]);
+    let (words, values) = match change(whole[0], &others, whole[1]) {
+        Some(_) if part == Part::Header && is_stable => (whole, whole.to_vec()),
+        Some(Change { first, lost }) => (first, [&first[..], &lost].concat()),
+        None => is_lost.then_some((whole, Vec::new()))?,
+    };
+    let shown = if name == BODY {
+        words.map(|word| word.split(is_separator).next().unwrap_or_default())
+    } else {
+        whole
+    };
+    let [before, after] =
+        shown.map(|text| String::from_utf8_lossy(if text.is_empty() { b"(none)" } else { text }));
+    Some(Difference {
+        detail: Some(format!(
+            "{name}: {before:.SHOWN_CHARS_MAX$} -> {after:.SHOWN_CHARS_MAX$}"
+        )),
+        fingerprint: fingerprint(&values),
+        hint: is_of_cors(name).then_some(CORS_HINT),
+        ..Difference::new(Severity::Changed, part, name)
+    })
 }

@@ -22,9 +22,7 @@ fn planned(flags: &str, log: impl AsRef<[u8]>) -> String {
         return error.to_string();
     }
     let (requests, report) = plan.finish();
-    let requests = requests
-        .iter()
-        .map(|request| format!("{}{}", request.host, request.target));
+    let requests = requests.iter().map(|(request, _)| request.url());
     requests
         .chain(report.first_unreadable)
         .chain(report.skipped.keys().map(|reason| format!("({reason})")))
@@ -106,6 +104,7 @@ fn response(text: &str) -> Response {
         body.as_bytes(),
         body.ends_with("..."),
         "http://a:1",
+        &http::HeaderMap::from_iter([(http::header::ORIGIN, "https://app".parse().unwrap())]),
     )
 }
 
@@ -123,7 +122,38 @@ fn only_the_unstable_words_are_ignored() {
         ["404|a", "", "404|b", "same"],
         ["401", "", "200", "Opened 401 -> 200"],
         ["302||location: /login", "", "200", "Opened 302 -> 200"],
-        ["200", "", "404", "Broken 200 -> 404"],
+        ["200|a", "", "404", "Broken 200 -> 404"],
+        ["200", "", "404", "Changed empty 200 -> 404"],
+        [
+            "200||access-control-allow-origin: *",
+            "",
+            "200||access-control-allow-origin: https://ap",
+            "Broken CORS allowed -> forbidden",
+        ],
+        [
+            "204||access-control-allow-origin: *",
+            "",
+            "200",
+            "Broken CORS allowed -> forbidden, Changed 204 -> 200",
+        ],
+        [
+            "200||access-control-allow-origin: *",
+            "",
+            "200||access-control-allow-origin: https://app",
+            "Changed access-control-allow-origin",
+        ],
+        [
+            "200||access-control-allow-origin: *",
+            "",
+            "200||access-control-allow-origin: *|access-control-allow-origin: *",
+            "Broken CORS allowed -> forbidden",
+        ],
+        [
+            "200|a",
+            "",
+            "200|a|access-control-allow-origin: *",
+            "Opened CORS forbidden -> allowed",
+        ],
         ["200", "500", "404", "NotCompared the old status varies"],
         ["502", "", "502", "NotCompared 502 -> 502"],
         [
@@ -152,13 +182,111 @@ fn only_the_unstable_words_are_ignored() {
         ],
     ] {
         let again = response(if again.is_empty() { old } else { again });
-        let found = match judge(&response(old), &[again], &response(new)) {
+        let found = match judge(&response(old), &[again], &response(new), Source::default()) {
             Verdict::Same => "same".to_owned(),
             Verdict::Noisy => "noisy".to_owned(),
-            Verdict::Differs(difference) => {
-                format!("{:?} {}", difference.severity, difference.summary)
-            }
+            Verdict::Differs(all) => all
+                .iter()
+                .map(|one| format!("{:?} {}", one.severity, one.summary))
+                .join(", "),
         };
         assert_eq!(found, expected, "{old} and {new}");
+    }
+}
+
+#[test]
+fn the_host_the_query_and_the_status_are_read() {
+    for line in [
+        r#"[2026-01-01T00:00:00.000Z] "GET /a?v=1 HTTP/2" 200 - 0 5 1 1 "-" "an "odd" agent" "7" "b.test:80" "10.0.0.1:80""#,
+        r#"[pod/a/b] [2026-01-01T00:00:00.000Z] "GET /a?v=1 HTTP/1.1" 304 - via_upstream - "-" 0 5 1 1 "-" "curl" "7" "b.test" "10.0.0.1:80" outbound|80||web - - - - default"#,
+        r#"{"authority":"b.test","method":"GET","path":"/a?v=1","response_code":200}"#,
+        r#"{":authority":"b.test","method":"GET","x-envoy-origin-path":"/a?v=1","response_code":"200"}"#,
+        r#"{"vhost":"b.test","method":"GET","path":"/a","request_query":"v=1","status":200}"#,
+        r#"{"log":{"entries":[{"request":{"method":"GET","url":"http://b.test/a?v=1"},"response":{"status":200}}]}}"#,
+    ] {
+        let words = Words::parse_from("x --old a --new b --keep-query v".split(' '));
+        let mut plan = Plan::new(&words.arguments, None);
+        logs::read(line.as_bytes(), &mut plan).unwrap();
+        let (request, source) = plan.finish().0.remove(0);
+        assert_eq!(
+            (&*request.url(), source.has_succeeded),
+            ("b.test/a?v=1", true),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn an_accepted_difference_hides_no_other() {
+    let [first, similar, other] = ["/a/1", "/a/2", "/b"].map(|target| Request {
+        target: target.to_owned(),
+        ..Request::default()
+    });
+    let found = |request, old, new| {
+        let Verdict::Differs(mut all) =
+            judge(&response(old), &[], &response(new), Source::default())
+        else {
+            panic!("{old} equals {new}")
+        };
+        Found::new(request, None, all.remove(0), None)
+    };
+    for (old, new, worse) in [
+        ("200|a", "404", "500"),
+        ("200|a b", "200|x b", "200|x y"),
+        ("200", "200||vary: a, b", "200||vary: a, c"),
+        (
+            "301||location: /a",
+            "302||location: /a",
+            "302||location: /b",
+        ),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        Accepted::default()
+            .append(file.path(), &[found(&first, old, new)])
+            .unwrap();
+        let text = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(
+            &file,
+            format!("\u{feff}{}", text.replace('\n', "\t# why\r\n ")),
+        )
+        .unwrap();
+        let accepted = Accepted::read(file.path(), false).unwrap();
+        let all = [
+            found(&similar, old, new),
+            found(&other, old, new),
+            found(&first, old, worse),
+        ];
+        assert_eq!(
+            all.map(|one| accepted.contains(&one)),
+            [true, false, false],
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_header_that_is_accepted_at_an_edge_does_not_cover_its_rule() {
+    let requests = ["//a", "/b"].map(|target| Request {
+        target: target.to_owned(),
+        ..Request::default()
+    });
+    let found = |index: usize, edge| {
+        let Verdict::Differs(mut all) = judge(
+            &response("200||vary: a"),
+            &[],
+            &response("200"),
+            Source::default(),
+        ) else {
+            panic!("no difference")
+        };
+        let mut found = Found::new(&requests[index], edge, all.remove(0), None);
+        found.matched = Some("PathPrefix /".to_owned());
+        found
+    };
+    for edge in [None, Some(Edge::DoubleSlash)] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut accepted = Accepted::default();
+        accepted.append(file.path(), &[found(0, edge)]).unwrap();
+        assert_eq!(accepted.contains(&found(1, None)), edge.is_none());
     }
 }
