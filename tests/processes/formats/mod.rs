@@ -27,45 +27,18 @@
 //!   they are stored. One trial of a team runs in the snapshot and ends in the log.
 //! - 42: the fields of levels 37 to 42, usage and its reset, dismissed advice, zones and the time of the
 //!   last backup, each in the snapshot and in the log
+//! - 45: the fields of levels 44 and 45, units of usage, containers and their routes, a goal of voters, a
+//!   demoted learner, invitations, exports of keys, and a finished and an unfinished rotation
+
+mod archive;
 
 use std::fs;
-use std::io::Read as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use flate2::read::GzDecoder;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, bare, route};
-
-/// Extracts a compressed tar archive of directories and regular files with short names.
-fn extract(archive: &Path, directory: &Path) {
-    const BLOCK: usize = 512;
-    let mut bytes = Vec::new();
-    GzDecoder::new(fs::File::open(archive).unwrap())
-        .read_to_end(&mut bytes)
-        .unwrap();
-    let text = |field: &[u8]| {
-        String::from_utf8_lossy(field)
-            .trim_matches(['\0', ' '])
-            .to_owned()
-    };
-    let number = |field: &[u8]| u32::from_str_radix(&text(field), 8).unwrap();
-    let mut rest = &bytes[..];
-    while rest[0] != 0 {
-        let (header, content) = rest.split_at(BLOCK);
-        let path = directory.join(text(&header[..100]));
-        let size = number(&header[124..136]) as usize;
-        match header[156] {
-            b'0' => fs::write(&path, &content[..size]).unwrap(),
-            b'5' => fs::create_dir_all(&path).unwrap(),
-            kind => panic!("{}: unsupported entry type {kind}", path.display()),
-        }
-        fs::set_permissions(&path, fs::Permissions::from_mode(number(&header[100..108]))).unwrap();
-        rest = &content[size.next_multiple_of(BLOCK)..];
-    }
-}
 
 /// Unpacks a fixture into the first node of a new cluster. Also returns the expected API output.
 fn unpack(fixture: &str) -> (Cluster, Value) {
@@ -74,7 +47,7 @@ fn unpack(fixture: &str) -> (Cluster, Value) {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/fixtures")
         .join(fixture);
-    extract(&archive, &node.dir);
+    archive::extract(&archive, &node.dir);
     let key = node.dir.join("key");
     let secrets = if key.exists() {
         format!("[secrets]\nkey_file = {key:?}\n")
@@ -132,11 +105,17 @@ async fn a_data_directory_of_format_1_opens_with_all_data() {
 fn restore(cluster: &Cluster) {
     let node = &cluster.nodes[0];
     fs::remove_dir_all(node.data_dir()).unwrap();
+    let export = node.dir.join("gate.key");
     let restored = bare(env!("CARGO_BIN_EXE_raftgate"))
         .arg("restore")
         .arg(node.dir.join("gate.backup"))
         .arg("--config")
         .arg(node.config_file())
+        .args(
+            export
+                .exists()
+                .then(|| format!("--key-file={}", export.display())),
+        )
         .output()
         .unwrap();
     assert!(
@@ -578,4 +557,32 @@ async fn a_backup_of_level_42_is_restored_with_its_usage() {
     let (mut cluster, expected) = unpack("level-42.tar.gz");
     restore(&cluster);
     check_level_42(&mut cluster, &expected).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_and_the_backup_of_level_45_open_with_their_upkeep_and_containers() {
+    for is_restored in [false, true] {
+        let (mut cluster, expected) = unpack("level-45.tar.gz");
+        cluster.prepare_single("raftgate", "");
+        authorize(&mut cluster);
+        if is_restored {
+            restore(&cluster);
+        }
+        check(&mut cluster, &expected).await;
+        assert_eq!(
+            cluster.get(0, "/v1/table").await.unwrap()["notCompiled"],
+            json!([])
+        );
+        let usage = cluster.get(0, "/v1/usage").await.unwrap();
+        assert_eq!(
+            [0, 1].map(|row| usage["items"][row]["used"].clone()),
+            [7, 7]
+        );
+        let (_, status) = cluster
+            .command(0, "status --token the-token-of-the-fixture")
+            .await;
+        assert!(status.contains("with a goal of 5"), "{status}");
+        let rotation = cluster.get(0, "/v1/cluster/rotation").await.unwrap();
+        assert_eq!(rotation["step"] == "none", is_restored, "{rotation}");
+    }
 }
