@@ -195,6 +195,9 @@ for n in "${NODES[@]}"; do within 30 has_level "$n" "$newest_level"; done
 within 30 is_live_on "${NODES[@]}"
 await_traffic
 check_rights raised "${NODES[@]}"
+sha256sum --quiet -c files.sha256
+# shellcheck source=tests/upgrade/upkeep.sh
+((old_level != 42)) || . "$HERE/upkeep.sh"
 touch stop
 for pid in "${client_pids[@]}"; do wait "$pid"; done
 
@@ -206,7 +209,6 @@ for client in "${CLIENTS[@]}"; do
     echo "result: $client: $(grep -c ^ok "$client.outcomes") ok, $(grep -vc ^ok "$client.outcomes" || true) failed"
 done
 grep -v ^ok ./*.outcomes > failures.log || true
-sha256sum --quiet -c files.sha256
 
 # Every node has every route that was acknowledged.
 { echo echo; sed -n 's/^ok //p' writes.outcomes; } | sort > routes
@@ -232,5 +234,10 @@ echo "result: learners 4 and 5 agree with the voters, and ephemeral node $FIRST_
 
 # The old command line can still write to the upgraded cluster.
 ctl old route set last --path /last --to echo --wait
+
+# The leader promotes the two learners by itself.
+has_five_voters() { admin 1 /v1/cluster | jq -e '[.members[] | select(.role == "voter")] | length == 5'; }
+ctl new cluster voters 5
+within 60 has_five_voters
 test ! -s differences.log
 test ! -s failures.log
