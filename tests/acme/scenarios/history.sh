@@ -53,6 +53,5 @@ kill "${node_pids[1]}"; wait "${node_pids[1]}"
 prints 'need the key' raftgate check before.backup
 restore before.backup > restored.txt
 grep 'will order its certificates again' restored.txt
-within 30 is_served shop.n1.test
-within 30 is_served app.n1.test
+within 30 serials
 test "$(orders)" = 7
