@@ -217,3 +217,33 @@ async fn compare_passes_only_after_it_has_compared_and_the_differences_are_accep
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compare_says_if_it_has_read_only_the_start_of_a_body() {
+    let cluster = Cluster::start_single("").await;
+    let gateway = |last: u8| {
+        let page = async move |request: Request| {
+            let mut body = vec![0; request.uri().path()[1..].parse().unwrap()];
+            body.push(last);
+            body
+        };
+        Backend::serve("127.0.0.1:0", Router::new().fallback(page))
+    };
+    let (old, new) = (gateway(0xfe).await, gateway(0xff).await);
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let words = format!(
+        "compare --no-probes --log {} --old {} --new {}",
+        log.path().display(),
+        old.address,
+        new.address
+    );
+    for (path, status, is_cut) in [("/100", 3, false), ("/5000000", 0, true)] {
+        fs::write(&log, path).unwrap();
+        let (code, text) = cluster.command(0, &words).await;
+        assert_eq!(
+            (code, text.contains("bodies over 4 MiB")),
+            (Some(status), is_cut),
+            "{text}"
+        );
+    }
+}

@@ -75,6 +75,7 @@ pub(super) async fn run(client: &Client, arguments: &CompareArguments) -> anyhow
     let mut found = Vec::new();
     let mut successes = Successes::default();
     let mut has_compared = false;
+    let mut has_cut = false;
     for (index, (request, source)) in requests.iter().enumerate() {
         let bar = "#".repeat(index * BAR_WIDTH / requests.len());
         show_progress(&format!("[{bar:BAR_WIDTH$}] {index}/{}", requests.len()));
@@ -82,6 +83,7 @@ pub(super) async fn run(client: &Client, arguments: &CompareArguments) -> anyhow
         show_progress("");
         let (response, verdict) = result?;
         successes.note(request, *source, &response);
+        has_cut |= response.is_cut();
         // Two gateways agree about any host that neither knows.
         has_compared |= verdict.has_differences()
             || (!matches!(verdict, Verdict::Differs(_)) && response.code() != Some(404));
@@ -126,6 +128,9 @@ pub(super) async fn run(client: &Client, arguments: &CompareArguments) -> anyhow
         .count();
     report.differences = causes::group(&found, arguments);
     report.not_repeated = successes.missed();
+    report
+        .not_seen
+        .extend(has_cut.then_some("the rest of bodies over 4 MiB or 2 s"));
     report.error = validity.as_ref().err().map(ToString::to_string);
     report.print(arguments.output)?;
     validity.map(|()| report.exit_code())

@@ -267,6 +267,11 @@ impl Response {
         self.code() == Some(200) && !self.is_endless && self.parts.values().all(Vec::is_empty)
     }
 
+    /// Returns true if only the start of the body is compared.
+    pub(super) fn is_cut(&self) -> bool {
+        self.is_endless || self.part(BODY).len() == BODY_BYTES_MAX
+    }
+
     pub(super) fn code(&self) -> Option<u16> {
         self.status.as_ref().ok().copied()
     }
