@@ -29,6 +29,8 @@ output = run(
     "-test.timeout=28m",
     f"-test.run=TestConformance/^({os.environ.get('TESTS', '.*')})$",
     "--gateway-class=raftgate",
+    # The events would be deleted with their namespaces.
+    "--cleanup-base-resources=false",
     "--conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP",
     "--usable-address=10.250.200.1",
     "--unusable-address=192.0.2.1",
@@ -43,6 +45,7 @@ tests = {verdict: re.findall(rf"^    --- {verdict}: TestConformance/(\w+) ", out
 result(f"{len(tests['PASS'])} passed, {len(tests['FAIL'])} failed, {len(tests['SKIP'])} skipped")
 assert output.endswith("PASS\n"), f"failed: {tests['FAIL']}"
 assert all(it.startswith(("Mesh", "UDPRoute")) for it in tests["SKIP"]), tests["SKIP"]
-assert "Guard" not in run("kubectl", "get", "events", "-A", "-o", "jsonpath={.items[*].reason}")
+events = run("kubectl", "get", "events", "-A", "-o", "custom-columns=:metadata.namespace,:reason")
+assert "gateway-conformance-infra" in events and "Guard" not in events, events
 if "REPORT" in os.environ:
     shutil.copy(pathlib.Path("report.yaml"), os.environ["REPORT"])
