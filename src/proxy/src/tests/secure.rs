@@ -100,6 +100,22 @@ pub(super) fn credulous_client(protocols: &[&[u8]]) -> ClientConfig {
     config
 }
 
+/// Builds a client that offers `groups`, and sends a key only for the first.
+pub(super) fn client_offering(
+    groups: Vec<&'static dyn rustls::crypto::SupportedKxGroup>,
+) -> ClientConfig {
+    let offering = CryptoProvider {
+        kx_groups: groups,
+        ..aws_lc_rs::default_provider()
+    };
+    ClientConfig::builder_with_provider(Arc::new(offering))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Credulous(provider())))
+        .with_no_client_auth()
+}
+
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }

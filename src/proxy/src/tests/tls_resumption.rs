@@ -7,6 +7,7 @@ use rustls::client::{
     ClientSessionMemoryCache, ClientSessionStore, Resumption, Tls12ClientSessionValue,
     Tls13ClientSessionValue,
 };
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, HandshakeKind, NamedGroup};
 
@@ -31,6 +32,26 @@ fn ask(
     };
     let response = client.get(name);
     (client.stream.conn.handshake_kind(), response)
+}
+
+#[test]
+fn a_first_handshake_needs_one_round_trip() {
+    let authority = Authority::new("clients");
+    let backend = Backend::responding(OK);
+    let gateway = gateway(asking(&authority, ClientAuth::Request), &backend);
+    for groups in [
+        vec![X25519, SECP256R1, SECP384R1],
+        vec![SECP256R1, SECP384R1],
+        vec![X25519MLKEM768, X25519],
+    ] {
+        let config = Arc::new(secure::client_offering(groups.clone()));
+        let (kind, response) = ask(&gateway, &config, "a.example");
+        assert_eq!(
+            (kind, status(&response)),
+            (Some(HandshakeKind::Full), 200),
+            "{groups:?}"
+        );
+    }
 }
 
 #[test]
