@@ -182,13 +182,16 @@ class ControlPlane:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
         try:
-            connection = self.idle.pop()
+            connection, used = self.idle.pop()
+            # The server closes a connection after 90 idle seconds. A closed one opens again for its next request.
+            if time.monotonic() - used > 60:
+                connection.close()
         except IndexError:
             connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=self.tls, timeout=30)
         connection.request(method, path, None if body is None else json.dumps(body), headers)
         response = connection.getresponse()
         text = response.read().decode()
-        self.idle.append(connection)
+        self.idle.append((connection, time.monotonic()))
         try:
             return response.status, json.loads(text)
         except ValueError:

@@ -116,7 +116,7 @@ def backends():
 def grants():
     put(kube, new("Secret", "b/plain", stringData={"acme": KEY}))
     message = ready("Consumer", "b/late", consumer("plain"), "False", "SecretNotFound")
-    run("sh", "-c", message.split("`")[1])
+    run("sh", "-c", next(part for part in message.split("`") if part.startswith("kubectl ")))
     await_condition(kube, "Consumer", "b/late", "Ready")
     provider = Provider(keys_host="10.250.9.9")
     jwt = provider.jwt()
