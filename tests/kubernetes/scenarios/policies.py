@@ -60,7 +60,9 @@ def two_namespaces():
 def misspelt_fields():
     policy = new("RequestPolicy", "a/key", spec=BY_KEY | {"acess": {}, "rateLimit": {"requests": 1, "per": "1s", "bye": []}})
     command = ("kubectl", "patch", "-n", "a", "requestpolicy/key", "--type=merge", "--patch", json.dumps(policy))
-    assert "fields: spec.acess spec.rateLimit.bye;" in run(*command, check=False)
+    refusal = run(*command, check=False)
+    # CEL visits the keys of a map in any order.
+    assert sorted(refusal.partition("fields:")[2].partition(";")[0].split()) == ["spec.acess", "spec.rateLimit.bye"], refusal
     empty = json.dumps(new("RequestPolicy", "a/empty", spec={"addresses": {"allow": None}}))
     assert "empty fields: spec.addresses.allow;" in run("kubectl", "create", "-f", "-", input=empty, check=False)
     delete_binding = ("delete", "validatingadmissionpolicybinding", "requestpolicies.raftgate.internal")
