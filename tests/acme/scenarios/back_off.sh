@@ -21,7 +21,9 @@ within 30 prints 'rateLimited: too many orders' state good message
 raftgate certificate renew good
 change_leader 20
 within 60 is_renewed good.n1.test "$old"
-test $(($(tail -n 1 order-times) - $(tail -n 2 order-times | head -n 1))) -ge 30
+# The fourth request was limited. A sixth follows at once if the CA refuses `replaces`.
+test $(($(sed -n 5p order-times) - $(sed -n 4p order-times))) -ge 30
+test "$(orders)" = 4
 
 old=$(serial good.n1.test)
 kill "$ca_pid"
