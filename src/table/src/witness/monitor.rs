@@ -3,7 +3,8 @@
 //! Holes follow from the table alone. A loss needs the table before it, so a starting node finds only
 //! those of the last revisions. A finding ends as soon as its witness passes the guard, or reaches no backend.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
@@ -100,6 +101,11 @@ fn steps(old: Option<&Arc<Snapshot>>, new: &Arc<Snapshot>, state: &State) -> Vec
             .history_at(revision.next())
             .is_some_and(|entry| entry.changes.len() < STEP_CHANGES_MAX)
     };
+    // A change may have been undone because compiling it crashes, and that must not stop every start.
+    let first = match old {
+        None => last_undo(state, first..=new.revision.0).unwrap_or(first),
+        Some(_) => first,
+    };
     let revisions = (first..new.revision.0)
         .rev()
         .map(Revision)
@@ -115,6 +121,22 @@ fn steps(old: Option<&Arc<Snapshot>>, new: &Arc<Snapshot>, state: &State) -> Vec
     tables.extend(old.cloned());
     tables.reverse();
     tables
+}
+
+/// Returns the last of `revisions` that takes back a spec which another of them has written.
+fn last_undo(state: &State, revisions: RangeInclusive<u64>) -> Option<u64> {
+    let mut replaced = HashMap::new();
+    let mut last = None;
+    for entry in revisions.filter_map(|revision| state.history_at(Revision(revision))) {
+        for change in &entry.changes {
+            let [before, after] = [&change.before, &change.after]
+                .map(|version| version.as_ref().map(|version| &version.spec));
+            if replaced.insert(&change.key, before) == Some(after) && before.is_some() {
+                last = Some(entry.revision.0);
+            }
+        }
+    }
+    last
 }
 
 impl Snapshot {

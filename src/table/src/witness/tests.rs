@@ -251,6 +251,22 @@ fn findings_last_until_their_requests_are_guarded() {
 }
 
 #[test]
+fn a_starting_node_compiles_no_change_that_was_undone() {
+    let first_examined = |state: &State| {
+        let live = Live::new();
+        live.store(table(state));
+        live.examine_guards(state, None).since.0
+    };
+    let good = with_routes(&basics(), "/a +keys");
+    let edited = with_routes(&with_routes(&good, "/bad"), ", /other");
+    assert_eq!(first_examined(&edited), 1);
+    assert_eq!(first_examined(&with_routes(&edited, "/a +keys")), 5);
+    let created = changed(&good, &json!({"Route/bad": route("/bad")})).0;
+    let deleted = changed(&created, &json!({"Route/bad": null})).0;
+    assert_eq!(first_examined(&with_routes(&deleted, "/a")), 4);
+}
+
+#[test]
 fn an_edited_list_is_a_loss_only_if_it_admits_strangers() {
     let old = with_routes(&basics(), "/a +office");
     for (addresses, expected) in [
