@@ -14,6 +14,7 @@ use crate::cluster::isolation::{self, Isolation};
 use crate::matrix;
 use crate::request::{Places, Request};
 use crate::runner::{self, Finished, TestEnvironment};
+use crate::scratch::Scratch;
 use crate::terminal::say;
 use crate::test::Outcome;
 use crate::{check, report, verdict};
@@ -21,8 +22,6 @@ use crate::{check, report, verdict};
 /// The environment variable that passes the scratch directory to the suite inside its namespaces.
 /// The name has no `RAFTGATE_` prefix, because the nodes would then read it as a setting.
 const SCRATCH: &str = "JEPSEN_SCRATCH";
-/// The prefix of scratch-directory names. It is followed by the suite's process ID.
-const SCRATCH_PREFIX: &str = "raftgate-jepsen-";
 /// The locations of libfaketime on Debian.
 const FAKETIME: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
@@ -130,34 +129,15 @@ fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         "testing {}; nodes are isolated by {words}",
         binary.display()
     );
-    let parent = std::env::temp_dir();
-    remove_abandoned(&parent)?;
-    let scratch = parent.join(format!("{SCRATCH_PREFIX}{}", std::process::id()));
-    std::fs::create_dir_all(&scratch).with_context(|| format!("create {}", scratch.display()))?;
+    let scratch = Scratch::create(&std::env::temp_dir())?;
     let done = runtime.block_on(async {
         match isolation {
-            Isolation::Loopback => run(arguments, isolation, &scratch).await,
-            Isolation::Namespaces => run_inside(&scratch, &binary).await,
+            Isolation::Loopback => run(arguments, isolation, &scratch.path).await,
+            Isolation::Namespaces => run_inside(&scratch.path, &binary).await,
         }
     });
-    std::fs::remove_dir_all(&scratch).with_context(|| format!("remove {}", scratch.display()))?;
+    scratch.remove()?;
     done
-}
-
-/// Removes the scratch directories of suite runs that were killed. Such runs leave nothing else
-/// behind.
-fn remove_abandoned(parent: &Path) -> anyhow::Result<()> {
-    for entry in std::fs::read_dir(parent)?.flatten() {
-        let name = entry.file_name();
-        let pid = name
-            .to_str()
-            .and_then(|name| name.strip_prefix(SCRATCH_PREFIX)?.parse::<u32>().ok());
-        if pid.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
-            std::fs::remove_dir_all(entry.path())
-                .with_context(|| format!("remove {}", entry.path().display()))?;
-        }
-    }
-    Ok(())
 }
 
 fn isolation(places: &Places) -> (Isolation, String) {
@@ -351,22 +331,5 @@ mod tests {
             let error = format!("{:#}", check_program(Path::new(program)).unwrap_err());
             assert!(error.contains(program) && error.contains(words), "{error}");
         }
-    }
-
-    #[test]
-    fn only_directories_of_dead_suites_are_removed() {
-        let parent = tempfile::tempdir().unwrap();
-        let own = format!("{SCRATCH_PREFIX}{}", std::process::id());
-        // This is higher than any real process ID.
-        let dead = format!("{SCRATCH_PREFIX}{}", u32::MAX);
-        for name in [&own, &dead, "raftgate-jepsen-notes"] {
-            std::fs::create_dir(parent.path().join(name)).unwrap();
-        }
-        remove_abandoned(parent.path()).unwrap();
-        assert!(!parent.path().join(&dead).exists());
-        assert!(
-            parent.path().join(&own).exists()
-                && parent.path().join("raftgate-jepsen-notes").exists()
-        );
     }
 }

@@ -32,6 +32,7 @@ mod request;
 mod routes;
 mod runner;
 mod scheduling_monitor;
+mod scratch;
 mod terminal;
 mod test;
 mod verdict;
