@@ -13,7 +13,7 @@ use super::evidence::{Cases, Counts, Evidence, PERIOD_ENDS};
 use super::suspect::Suspect;
 use crate::model::managed::ManagedBy;
 use crate::model::trial::{Class, Norm, Outcome, Outcomes, Sender, Share, Symptom};
-use crate::model::{NodeId, ResourceKey, Revision, State};
+use crate::model::{Kind, NodeId, ResourceKey, Revision, State};
 use crate::table::impact::{Cohort, HARM_SHARE_MIN, Way};
 
 /// The number of requests below which one client may have caused a symptom, unless that is a 5xx.
@@ -48,6 +48,8 @@ pub struct Harm {
     is_lasting: bool,
     /// Whether the harm began so soon that the next steps of the same change may have caused it.
     may_be_step: bool,
+    /// Whether the revision has changed or attached the resource that responds.
+    is_direct: bool,
     /// The changed resources that the requests depend on.
     pub causes: Vec<ResourceKey>,
     /// The Kubernetes objects behind `causes`.
@@ -85,14 +87,6 @@ impl Harm {
             && !self.is_dismissed
             && !has_problem
             && (self.is_blamed || is_large)
-    }
-
-    /// Returns true if the revision has changed the resource that responds.
-    fn is_direct(&self) -> bool {
-        let sender = self.way.policy.as_ref().or(self.way.service.as_ref());
-        self.causes
-            .iter()
-            .any(|key| sender.is_some_and(|name| name == key.name.as_str()))
     }
 }
 
@@ -230,7 +224,7 @@ fn without_rivals(mut harms: Vec<Harm>, cases: &Cases) -> Vec<Harm> {
             all: (all.all - after.all).max(0.0),
         };
         let has_begun = if between.all == 0.0 {
-            old.is_direct() && !new.is_direct()
+            old.is_direct && !new.is_direct
         } else {
             2.0 * between.value() >= before.value() + after.value()
         };
@@ -438,6 +432,15 @@ impl<'e> Group<'e> {
                 .iter()
                 .filter(move |(_, outcomes)| member.norm.share(outcomes, symptom).part > 0.0)
         });
+        let way = worst
+            .counts
+            .ways
+            .get(&example.response)
+            .cloned()
+            .unwrap_or_default();
+        let sender = [(Kind::Policy, &way.policy), (Kind::Service, &way.service)]
+            .into_iter()
+            .find_map(|(kind, name)| Some((kind, name.as_ref()?)));
         Some(Harm {
             revision,
             symptom,
@@ -450,6 +453,7 @@ impl<'e> Group<'e> {
                 || recent.part + latest.part == 0.0
                 || (is_blamed && suspect.is_undone()),
             is_dismissed: false,
+            is_direct: sender.is_some_and(|(kind, name)| suspect.changes_or_attaches(kind, name)),
             may_be_step: is_possible && delay <= STEP_SECONDS && !suspect.is_undone(),
             endpoints,
             causes: suspect.keys().cloned().collect(),
@@ -462,12 +466,7 @@ impl<'e> Group<'e> {
                 .collect(),
             cohort: (worst.cohort.clone(), shares(worst)),
             example,
-            way: worst
-                .counts
-                .ways
-                .get(&example.response)
-                .cloned()
-                .unwrap_or_default(),
+            way,
             former_way: worst.counts.former_way.clone(),
             before: if self.is_new {
                 Share::default()

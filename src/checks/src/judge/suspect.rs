@@ -323,6 +323,21 @@ impl<'s> Suspect<'s> {
         }
     }
 
+    /// Returns true if a resource has changed, or has gained a reference.
+    pub(super) fn changes_or_attaches(&self, kind: Kind, name: &str) -> bool {
+        let is_wanted = |key: &ResourceKey| key.kind == kind && key.name.as_str() == name;
+        self.edits.iter().any(|edit| {
+            let key = &edit.change.key;
+            let [before, after] = [&edit.change.before, &edit.change.after].map(|version| {
+                let all = version
+                    .iter()
+                    .flat_map(|version| references_in(key.kind, &version.spec));
+                all.filter(|reference| is_wanted(&reference.target)).count()
+            });
+            is_wanted(key) || after > before
+        })
+    }
+
     fn changes_any(&self, fields: &[&str]) -> bool {
         self.edits
             .iter()

@@ -71,7 +71,12 @@ impl Watch {
                     .map(|listener| listener.spec.bind_port),
             );
             for track in self.tracks.values_mut() {
-                track.open_cases(&mut self.changes, first, table.revision);
+                // Requests are no control group for a revision that came before them.
+                let after = track
+                    .seen
+                    .front()
+                    .map_or(first, |seen| first.max(seen.revision));
+                track.open_cases(&mut self.changes, after, table.revision);
                 track.check_port(&ports, table.revision, now);
             }
         }

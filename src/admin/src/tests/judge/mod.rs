@@ -384,6 +384,21 @@ async fn a_registration_is_named_unless_the_harm_began_before_it() {
 }
 
 #[tokio::test]
+async fn without_requests_between_two_revisions_the_one_that_has_brought_the_sender_is_named() {
+    let switch = json!({"Route/a-api": {"rule": {"backendRefs": ["a-green"]}}});
+    for (service, next, culprit) in [
+        ("Service/a-green", switch, 1),
+        ("Service/a-api", edit(1), 0),
+    ] {
+        let mut world = shop(1, 0.0).await;
+        let first = json!({service: {"endpoints": ["127.0.0.1:7"]}});
+        let revisions = [world.change(&first).await, world.change(&next).await];
+        world.run(5.0, "", FAILS, 1.0);
+        assert_eq!(world.blamed(), [revisions[culprit]], "{service}");
+    }
+}
+
+#[tokio::test]
 async fn the_steps_of_a_canary_are_judged_together() {
     for (errors, seed) in itertools::iproduct!([0.0, 0.1], 0..10) {
         let mut world = shop(3, 0.0).await;
