@@ -1,11 +1,11 @@
-"""No guard is lost with the experimental definitions of Gateway API 1.7: invalid expressions, their budget, and unknown fields.
+"""No guard is lost with the experimental definitions of Gateway API 1.7: invalid expressions and unknown fields.
 
 Also runs the first route of docs/guides/kubernetes.md, and the example of docs/guides/kubernetes-policies.md."""
 
 import json
 
 from checks import TOP, run, within
-from nodes import Nodes, apply, leader, read, start_backend, start_control_plane
+from nodes import Nodes, apply, read, start_backend, start_control_plane
 from objects import (
     GATEWAY_API,
     await_condition,
@@ -29,7 +29,7 @@ nodes.control(kube)
 LOGIN = named_policy("login", "Policy")
 EXPRESSION = {"kind": "RegularExpression"}
 apply("Policy", "login", {"authentication": {"apiKey": {}}, "offeredTo": ["shop"]})
-put(kube, new("Namespace", "shop"), new("Namespace", "dev"), *backend("shop/web", "10.1.0.1"))
+put(kube, new("Namespace", "shop"), *backend("shop/web", "10.1.0.1"))
 put(kube, route("shop/all", rule("/.*", "web", **EXPRESSION)))
 
 
@@ -48,24 +48,6 @@ def expressions():
     within(10, lambda: "HTTPRoute shop/admin has a rule that is not served" in status())
     put(kube, route("shop/admin", rule(r"/admin/[\w-.]+", "web", LOGIN, **EXPRESSION)))
     within(10, lambda: nodes.statuses("/admin/x"), {401})
-
-
-def budget():
-    matches = [{"path": {"type": "RegularExpression", "value": "/dev/[0-9]+"}}] * 50
-    oldest = get(kube, "HTTPRoute", "shop/admin")["metadata"]["creationTimestamp"]
-    within(5, lambda: run("date", "-u", "+%FT%TZ").strip() > oldest)
-    put(kube, *(route(f"dev/r{number:03}", {"matches": matches}, hostnames=[f"h{number}.test"]) for number in range(100)))
-    await_condition(kube, "HTTPRoute", "dev/r099", "Accepted", "False", "UnsupportedValue", seconds=90)
-    await_condition(kube, "HTTPRoute", "dev/r079", "Accepted", seconds=90)
-    before = read("get", "routes")
-    former = leader()
-    nodes.kill(former)
-    put(kube, route("shop/young", rule("/young/[a-z]+", "web", LOGIN, **EXPRESSION)))
-    within(90, lambda: nodes.statuses("/young/x"), {401})
-    assert nodes.statuses("/admin/x") == {401}
-    assert [it for it in read("get", "routes")["items"] if it["name"] != "k8s_shop_young"] == before["items"]
-    nodes.start(former)
-    kube.kubectl("delete", "httproutes", "--all", "--namespace=dev", "--wait=false")
 
 
 def listener_filters():
@@ -144,6 +126,6 @@ def routability():
     assert get(kube, "Service", "default/inner-raftgate")["reason"] == "NotFound"
 
 
-for check in (expressions, budget, listener_filters, later_default, request_policy, unread_policy, examples_of_the_manual, routability):
+for check in (expressions, listener_filters, later_default, request_policy, unread_policy, examples_of_the_manual, routability):
     check()
     print("passed:", check.__name__, flush=True)

@@ -20,6 +20,7 @@ use crate::api::NodePorts;
 use crate::discovery::Options;
 use crate::model::{Kind, Name, NodeId, Revision};
 use crate::raft::MemberStatus;
+use crate::server::ObjectKind;
 use crate::table::IssuerProblem;
 use crate::table::witness::Findings;
 
@@ -47,6 +48,21 @@ pub(super) struct Served {
     /// The requests that get around a guard, or have lost one.
     pub(super) findings: Arc<Findings>,
     pub(super) blocks: Arc<BTreeSet<Block>>,
+}
+
+impl Served {
+    /// Returns the reason why an object's status cannot describe `revision` yet.
+    pub(super) fn delay(&self, kind: ObjectKind, revision: Revision) -> Option<&str> {
+        if revision > self.revision.unwrap_or_default() {
+            return self
+                .obstacle
+                .as_deref()
+                .or(Some("the change is not stored yet"));
+        }
+        // Only a policy's status claims that no request gets around it.
+        (kind == ObjectKind::RequestPolicy && revision > self.findings.until)
+            .then_some("it is served, and is being checked for requests that get around it")
+    }
 }
 
 /// A handle to the task that follows the proxies.
@@ -93,6 +109,8 @@ async fn track(
     let mut served = Served::default();
     // The listeners for which the ports were last queried, and the time of that.
     let mut queried = None;
+    // An examination can take seconds, for which the routes of other namespaces must not wait.
+    let mut examination = JoinSet::new();
     loop {
         let state = states.borrow().clone();
         let revision = state.revision();
@@ -116,14 +134,15 @@ async fn track(
         served.issuers = issuer_problems(&options, revision).await;
         let live = Arc::clone(&options.live);
         let state = options.node.state();
-        let examine = move || {
-            (
-                live.examine_guards(&state, None),
-                blocks::find(&live.load(), &state).into(),
-            )
-        };
-        match tokio::task::spawn_blocking(examine).await {
-            Ok(found) => (served.findings, served.blocks) = found,
+        let table = live.load();
+        examination.try_join_next();
+        served.findings = live.guard_findings();
+        if examination.is_empty() && served.findings.until != table.revision {
+            let state = state.clone();
+            examination.spawn_blocking(move || live.examine_guards(&state, None));
+        }
+        match tokio::task::spawn_blocking(move || blocks::find(&table, &state)).await {
+            Ok(found) => served.blocks = found.into(),
             Err(error) => tracing::warn!(%error, "the guards of a revision were not checked"),
         }
         sender.send_if_modified(|it| *std::mem::replace(it, Rc::new(served.clone())) != served);
@@ -137,6 +156,7 @@ async fn track(
         }
         tokio::select! {
             Ok(_) = states.wait_for(|it| it.revision() != revision) => {}
+            Some(Ok(_)) = examination.join_next() => {}
             () = sleep(PORTS_INTERVAL) => {}
         }
     }

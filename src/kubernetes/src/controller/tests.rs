@@ -14,7 +14,7 @@ use super::events::Events;
 use super::infrastructure::{Infrastructure, dependents};
 use super::served::{Pods, Served, Tracker};
 use super::status::{Statuses, View, affects_ingresses};
-use crate::model::{Kind, State};
+use crate::model::{Kind, Revision, State};
 use crate::server::{Call, Change, Id, ObjectKind, Store};
 use crate::table::{Live, NodeListeners, Snapshot};
 use crate::tests::node::Leader;
@@ -144,6 +144,22 @@ fn a_route_that_changes_more_than_60_times_a_minute_is_read_every_10_seconds() {
     );
     assert!(!busy.delays(&other, true, at(60)));
     assert!(!busy.delays(&route, true, at(120)));
+}
+
+#[test]
+fn only_a_policy_waits_for_the_examination_of_guards() {
+    let mut served = Served {
+        revision: Some(Revision(2)),
+        ..Served::default()
+    };
+    let waits = |served: &Served, revision| {
+        [ObjectKind::HTTPRoute, ObjectKind::RequestPolicy]
+            .map(|kind| served.delay(kind, Revision(revision)).is_some())
+    };
+    assert_eq!(waits(&served, 2), [false, true]);
+    Arc::make_mut(&mut served.findings).until = Revision(3);
+    assert_eq!(waits(&served, 2), [false, false]);
+    assert_eq!(waits(&served, 3), [true, true]);
 }
 
 #[tokio::test]

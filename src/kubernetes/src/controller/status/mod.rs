@@ -145,15 +145,17 @@ impl Statuses {
             return Vec::new();
         }
         self.next_check = Some(now + Duration::from_millis(500));
-        let is_new_obstacle = self.served.obstacle != view.served.obstacle;
-        let is_due = |it: &Waiting| {
-            Some(it.revision) <= view.served.revision
-                || (now >= it.pending_at && (!it.is_reported || is_new_obstacle))
+
+        let is_due = |id: &Id, waiting: &Waiting| {
+            let [former, delay] =
+                [&self.served, view.served].map(|served| served.delay(id.kind, waiting.revision));
+            delay.is_none()
+                || (now >= waiting.pending_at && (!waiting.is_reported || delay != former))
         };
         let mut due: Vec<Id> = self
             .waiting
             .iter()
-            .filter(|(_, it)| is_due(it))
+            .filter(|(id, waiting)| is_due(id, waiting))
             .map(|(id, _)| id.clone())
             .collect();
         if self.served.failures != view.served.failures {
@@ -235,7 +237,7 @@ impl Statuses {
             fields.as_ref()?;
         }
         let revision = view.revision_of(object);
-        if revision > view.served.revision.unwrap_or_default() {
+        if let Some(reason) = view.served.delay(id.kind, revision) {
             let pending_at = known.map_or(view.now + PENDING_AFTER, |known| known.pending_at);
             let is_reported = view.now >= pending_at;
             self.waiting.insert(
@@ -246,13 +248,7 @@ impl Statuses {
                     is_reported,
                 },
             );
-            let pending = Fault::new(
-                "Pending",
-                view.served
-                    .obstacle
-                    .as_deref()
-                    .unwrap_or("the change is not stored yet"),
-            );
+            let pending = Fault::new("Pending", reason);
             fields = is_reported.then(|| view.differences(object, Some(&pending)))?;
         }
         let fields = fields?;
