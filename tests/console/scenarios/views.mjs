@@ -93,7 +93,7 @@ await check(view, 'live', 'live', async () => {
 });
 await check(view, 'service', 'services/search', () => view.shows('healthy', ' ms'));
 await check(view, 'route', 'routes/shop-checkout', () => view.shows('% fail'));
-await check(view, 'history', `history/${failing.revision}`, () => view.shows('% after'));
+await check(view, 'history', `history/${failing.revision}`, () => view.shows('It harms its requests', '% before'));
 await check(view, 'overview', '');
 
 const token = /rgt_\w+/.exec(raftgate(demo, 'access', 'init'))[0];
