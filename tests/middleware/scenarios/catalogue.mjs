@@ -126,6 +126,9 @@ async function play({ tenant, base }, event) {
   }
 }
 
+// The verdict of each case, to explain a wrong result.
+const verdicts = {};
+
 // Returns true if `status` or the verdict names the case's revision within 15 s of its first harm.
 async function isNamed([list, name, number]) {
   const shop = catalogueOf(number);
@@ -148,6 +151,7 @@ async function isNamed([list, name, number]) {
     return harm?.length ? { text: harm[0] } : problems.find((problem) => problem.revision === revision && problem.name !== 'RaftgateGuardSkipped');
   };
   const notice = await until(name, findNotice, 15 + delay).catch(ignore);
+  verdicts[name] = await api(admin(3), `GET /v1/revisions/${revision}/verdict`);
   await events;
   timers.forEach(clearInterval);
   console.log(`${list}: ${name}: ${notice ? `after ${Date.now() - start} ms: ${notice.text}` : 'not named'}`);
@@ -158,7 +162,7 @@ const all = (rate < 10 ? ['harmless'] : ['mistakes', 'harmless']).flatMap((list)
 const pending = all.map((entry, number) => [...entry, number]).filter(([, name]) => name.match(process.env.ONLY));
 const wrong = { mistakes: [], harmless: [] };
 async function work() {
-  for (let next; (next = pending.shift()); ) if ((await isNamed(next)) !== (next[0] === 'mistakes')) wrong[next[0]].push(next[1]);
+  for (let next; (next = pending.shift()); ) if ((await isNamed(next)) !== (next[0] === 'mistakes')) wrong[next[0]].push([next[1], verdicts[next[1]]]);
 }
 await Promise.all(Array.from({ length: 10 }, work));
 

@@ -319,8 +319,8 @@ every(100, runScript);
 every(1000, logInAndOut);
 every(1000, connectAndClose);
 every(1000, connectAndAbandon);
-// Several clients keep a trial from having too few requests on a busy machine.
-for (let client = 0; client < 3; client++) every(100, requestTried);
+// These do not wait for each other, so that a trial has enough requests while the writers catch up after the restart.
+setInterval(() => IDS.forEach((id) => attempt(requestTried, id)), 100);
 every(1000, tryChange);
 every(5000, meter);
 every(10_000, judgeChange);
