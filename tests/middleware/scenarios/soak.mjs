@@ -319,8 +319,8 @@ every(100, runScript);
 every(1000, logInAndOut);
 every(1000, connectAndClose);
 every(1000, connectAndAbandon);
-// These do not wait for each other, so that a trial has enough requests while the writers catch up after the restart.
-setInterval(() => IDS.forEach((id) => attempt(requestTried, id)), 100);
+// Many slow clients keep their rate while the writers catch up after the restart, so that a trial has enough requests.
+for (let client = 0; client < 12; client++) every(400, requestTried);
 every(1000, tryChange);
 every(5000, meter);
 every(10_000, judgeChange);
