@@ -14,7 +14,7 @@ start_dns() {
         printf '$TTL 1\n@ SOA ns.test. ns.test. 1 60 60 600 1\n@ NS ns.test.\n' > $zone.zone
     done
     printf 'ns A 127.0.0.1\n*.n1 A 127.0.1.1\n*.n2 A 127.0.1.2\n*.n3 A 127.0.1.3\n_acme-challenge.alias CNAME alias.delegated.\n' >> test.zone
-    printf '*.cdn A 127.0.2.1\n*.cloud CNAME lb.delegated.\n' >> test.zone
+    printf '*.cdn A 127.0.2.1\n*.cloud CNAME lb.delegated.\n_acme-challenge.unfollowed CNAME unfollowed.delegated.\n' >> test.zone
     echo 'lb A 127.0.1.1' >> delegated.zone
     cat > named.conf <<EOF
 options { directory "$PWD"; pid-file none; session-keyfile none; listen-on { 127.0.0.1; }; recursion yes; dnssec-validation no; };

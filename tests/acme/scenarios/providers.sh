@@ -46,5 +46,7 @@ certificate alias updates alias.test
 within 30 is_served alias.test
 grep -q "adding an RR at 'alias.delegated' TXT" named.out
 issuer updates "$CA" "dns: {$updates, followAliases: false}"
-raftgate certificate renew alias
-within 30 grep "_acme-challenge.alias\|attempt to add non-CNAME" named.out
+# This needs another host: Pebble reuses one in 100 authorizations, even with PEBBLE_AUTHZREUSE=0.
+certificate unfollowed updates unfollowed.test
+within 30 grep "_acme-challenge.unfollowed\|attempt to add non-CNAME" named.out
+if grep "adding an RR at 'unfollowed.delegated'" named.out; then false; fi
