@@ -135,15 +135,18 @@ async fn track(
         let live = Arc::clone(&options.live);
         let state = options.node.state();
         let table = live.load();
-        examination.try_join_next();
+        if let Some(result) = examination.try_join_next() {
+            checked(result);
+        }
         served.findings = live.guard_findings();
         if examination.is_empty() && served.findings.until != table.revision {
             let state = state.clone();
             examination.spawn_blocking(move || live.examine_guards(&state, None));
         }
-        match tokio::task::spawn_blocking(move || blocks::find(&table, &state)).await {
-            Ok(found) => served.blocks = found.into(),
-            Err(error) => tracing::warn!(%error, "the guards of a revision were not checked"),
+        if let Some(found) =
+            checked(tokio::task::spawn_blocking(move || blocks::find(&table, &state)).await)
+        {
+            served.blocks = found.into();
         }
         sender.send_if_modified(|it| *std::mem::replace(it, Rc::new(served.clone())) != served);
         let is_fetching = served
@@ -156,10 +159,17 @@ async fn track(
         }
         tokio::select! {
             Ok(_) = states.wait_for(|it| it.revision() != revision) => {}
-            Some(Ok(_)) = examination.join_next() => {}
+            Some(_) = async { checked(examination.join_next().await?) } => {}
             () = sleep(PORTS_INTERVAL) => {}
         }
     }
+}
+
+/// Returns the result of a check of the guards, and logs its failure.
+fn checked<T>(result: Result<T, tokio::task::JoinError>) -> Option<T> {
+    result
+        .inspect_err(|error| tracing::warn!(%error, "the guards of a revision were not checked"))
+        .ok()
 }
 
 /// Returns the problems of issuers as of `revision`, which the proxies may serve before this node does.
