@@ -18,7 +18,8 @@ await startCluster();
 succeeds(`route set app --to ${await build('1234abcd')} --wait`);
 const page = await browser.newPage();
 const session = await page.createCDPSession();
-const [id] = succeeds(`route set app --to ${await build('5678cdef')} --trial=60s --detach`).split('\n');
+// About 0.5% of the loads break, all in step 1. It takes some 2,000 loads to tell that from the limit of 1%.
+const [id] = succeeds(`route set app --to ${await build('5678cdef')} --trial=240s --detach`).split('\n');
 const titles = [];
 let trial;
 do {
