@@ -4,17 +4,17 @@ import assert from 'node:assert/strict';
 import { execFile, execSync } from 'node:child_process';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
-import http from 'node:http';
 import http2 from 'node:http2';
 import https from 'node:https';
 import net from 'node:net';
 import { setTimeout } from 'node:timers/promises';
 import tls from 'node:tls';
+import { Worker } from 'node:worker_threads';
 
 import { admin, api, inProject, startNode, until, writeNode } from '../../console/cluster.mjs';
 import { require } from '../helpers.mjs';
 
-const { WebSocket, WebSocketServer } = require('ws');
+const { WebSocket } = require('ws');
 const read = (file) => readFileSync(file, 'utf8');
 const ignore = () => {};
 const rate = Number(process.env.RATE ?? 10);
@@ -30,39 +30,9 @@ issue('middle', 'root');
 const certificates = { GOOD_CHAIN: issue('good', 'middle', '*.shop.test'), RENEWED: issue('new', 'middle', '*.shop.test'), OTHER_NAME: issue('other', 'middle', 'other.test') };
 certificates.LEAF_ONLY = { ...certificates.GOOD_CHAIN, certificate: read('good.pem') };
 
-async function listen(server) {
-  await once(server.listen(0, '127.0.0.1'), 'listening');
-  return `127.0.0.1:${server.address().port}`;
-}
-
-// The share of each tenant's requests that fail.
-const failing = new Map();
-function startApi({ delay = 0, resets = false, isCold = false, fails = /^$/ } = {}) {
-  const starts = {};
-  const server = http.createServer(async ({ url, headers, method }, response) => {
-    await setTimeout(isCold && Date.now() < (starts[headers['x-tenant']] ??= Date.now()) + 2000 ? 900 : delay);
-    if (fails.test(method)) return response.writeHead(500).end();
-    if (url === '/health') return response.end();
-    if (!headers['x-tenant'] || !headers.host.includes('.test')) return response.writeHead(400).end();
-    if (url === '/v1/events') return response.writeHead(200, { 'content-type': 'text/event-stream' }).write('data: 1\n\n');
-    const status = Math.random() < failing.get(headers['x-tenant']) ? 500 : 200;
-    response.writeHead(url.startsWith('/v1/orders') ? status : 404, { 'content-type': 'application/json' }).end('{}');
-  });
-  new WebSocketServer({ server }).on('connection', (socket, request) => (resets ? setTimeout(100).then(() => request.socket.resetAndDestroy()) : socket.on('error', ignore)));
-  return listen(server);
-}
-const addresses = {
-  API: await startApi(),
-  GREEN: await startApi(),
-  SLOW: await startApi({ delay: 900 }),
-  COLD: await startApi({ isCold: true }),
-  BROKEN: await startApi({ fails: /./ }),
-  READ_ONLY: await startApi({ fails: /POST/ }),
-  RESETTING: await startApi({ resets: true }),
-  SITE: await listen(http.createServer((_, response) => response.setHeader('content-type', 'text/html').end('<p>'))),
-  GRPC: await listen(http2.createServer((_, response) => response.writeHead(200, { 'content-type': 'application/grpc', 'grpc-status': 0 }).end())),
-  DEAD: '127.0.0.1:1',
-};
+const backends = new Worker(new URL('../catalogue-backends.mjs', import.meta.url));
+const [addresses] = await once(backends, 'message');
+const setFailing = (tenant, share) => backends.postMessage([tenant, share]);
 
 function catalogueOf(number) {
   const port = 10000 + 4 * number;
@@ -120,9 +90,9 @@ async function play({ tenant, base }, event) {
     await write(base, { [`Route/${tenant}-api`]: { rule: { backendRefs: [{ name: `${tenant}-api`, weight: 10 - weight }, { name: `${tenant}-green`, weight }] } } });
   }
   if (event === 'restart') {
-    failing.set(tenant, 1);
+    setFailing(tenant, 1);
     await setTimeout(4000);
-    failing.set(tenant, 0);
+    setFailing(tenant, 0);
   }
 }
 
@@ -135,7 +105,7 @@ async function isNamed([list, name, number]) {
   const { client, event, change, setup, delay = 0 } = shop[list][name];
   Object.assign(shop.base, setup);
   await write({}, shop.base);
-  failing.set(shop.tenant, client === 'flaky' ? 0.2 : 0);
+  setFailing(shop.tenant, client === 'flaky' ? 0.2 : 0);
   const timers = [setInterval(() => call(shop, client), event === 'browsing' ? 1000 : 1000 / rate)];
   if (event === 'browsing') timers.push(setInterval(() => call(shop), 100));
   await setTimeout(event === 'browsing' || rate < 10 ? 15_000 : 6000);
@@ -143,7 +113,7 @@ async function isNamed([list, name, number]) {
   const start = Date.now();
   if (event === 'scanner') timers.push(setInterval(() => call(shop, event), 50));
   if (event === 'dismissal') await api(admin(1), 'POST /v1/dismissals', { revision });
-  if (event?.endsWith('outage')) setTimeout(1000 * delay).then(() => failing.set(shop.tenant, 1));
+  if (event?.endsWith('outage')) setTimeout(1000 * delay).then(() => setFailing(shop.tenant, 1));
   const events = play(shop, event);
   const findNotice = async () => {
     const { harm } = list === 'harmless' ? await api(admin(3), `GET /v1/revisions/${revision}/verdict`) : {};

@@ -18,7 +18,7 @@ await startCluster();
 succeeds(`route set app --to ${await build('1234abcd')} --wait`);
 const page = await browser.newPage();
 const session = await page.createCDPSession();
-// About 0.5% of the loads break, all in step 1. It takes some 2,000 loads to tell that from the limit of 1%.
+// Some loads break in step 1. A short trial has too few loads to compare their share with the limit of 1%.
 const [id] = succeeds(`route set app --to ${await build('5678cdef')} --trial=240s --detach`).split('\n');
 const titles = [];
 let trial;
