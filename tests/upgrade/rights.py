@@ -68,20 +68,19 @@ def calls(cluster):
         yield "GET", path, None
 
 
-def tls_context(certificate):
+def connect(certificate):
     context = ssl.create_default_context(cafile="certs/ca.pem")
     if certificate:
         context.load_cert_chain(f"{certificate}.pem", f"{certificate}-key.pem")
-    return context
+    return http.client.HTTPSConnection(sys.argv[1], 9081, timeout=10, context=context)
 
 
-def send(context, token, method, path, body):
+def send(connection, token, method, path, body):
     """Returns the status and the body of the response."""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     if body is not None:
         headers["Content-Type"] = "application/json"
         body = json.dumps(body)
-    connection = http.client.HTTPSConnection(sys.argv[1], 9081, timeout=10, context=context)
     try:
         connection.request(method, path, body, headers)
         response = connection.getresponse()
@@ -89,15 +88,18 @@ def send(context, token, method, path, body):
         return response.status, b"" if path == "/v1/watch" else response.read()
     except (ssl.SSLError, ConnectionError):
         # A rejected certificate appears as an alert or as a reset, depending on the timing.
+        connection.close()
         return "disconnected", b""
     finally:
-        connection.close()
+        # One side may have left a body unread. The next request connects again.
+        if body or path == "/v1/watch":
+            connection.close()
 
 
 for credential, (token, certificate) in CREDENTIALS.items():
-    context = tls_context(certificate)
-    cluster = json.loads(send(tls_context(None), "full-secret", "GET", "/v1/cluster", None)[1])
+    connection = connect(certificate)
+    cluster = json.loads(send(connect(None), "full-secret", "GET", "/v1/cluster", None)[1])
     for method, template, body in calls(cluster):
         path = template.format(revision=cluster["revision"], previous=cluster["revision"] - 1)
-        status, _ = send(context, token, method, path, body)
+        status, _ = send(connection, token, method, path, body)
         print(credential, method, template, status)
