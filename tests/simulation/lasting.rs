@@ -18,6 +18,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(15);
 const UNNOTICED_MAX: Duration = Duration::from_secs(10);
 /// The time within which a healthy cluster has a new leader.
 const QUICK_FAILOVER: Duration = Duration::from_millis(600);
+/// The time between two views of a node.
+pub(crate) const VIEW_INTERVAL: Duration = Duration::from_millis(50);
 /// The variable with the seconds in which elections are counted.
 const SECONDS_VARIABLE: &str = "RAFTGATE_SIMULATION_SECONDS";
 
@@ -106,8 +108,7 @@ impl Run<'_, '_> {
             }
         }
         self.expect_write()?;
-        self.until("a leader", OUTAGE_MAX, |run| run.leader().is_some())?;
-        let leader = self.leader().unwrap();
+        let leader = self.expect_leader()?;
         let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
         match self.fault {
             Lasting::Syncs(_) => self.fail_over(leader, "disk"),
@@ -180,11 +181,16 @@ impl Run<'_, '_> {
 
     /// Kills the leader, and expects writes, few elections, and timing that names the `cause`.
     fn fail_over(&mut self, leader: NodeId, cause: &str) -> Result<(), String> {
-        self.world.apply(&Event::Crash(leader));
-        self.expect_write()?;
+        // Writes must recover even before the nodes have measured a delay.
+        self.restart(leader)?;
+        // I16 limits the elections after this much time with the fault, as in benches/slow_machines.py.
+        self.pass(Duration::from_secs(raftgate_testing::cases(15)))?;
+        let leader = self.expect_leader()?;
+        self.restart(leader)?;
         let term = |run: &Self| NODES.map(|id| run.view(id).term).into_iter().max().unwrap();
+        // The views may not have the failover's own term yet.
+        self.pass(VIEW_INTERVAL)?;
         let first = term(self);
-        self.world.apply(&Event::Start(leader));
         let seconds = std::env::var(SECONDS_VARIABLE)
             .map_or(raftgate_testing::cases(15), |text| text.parse().unwrap());
         let end = self.world.sim.elapsed() + Duration::from_secs(seconds);
@@ -203,6 +209,19 @@ impl Run<'_, '_> {
                 .iter()
                 .any(|&id| run.view(id).slow_part == Some(cause))
         })
+    }
+
+    /// Kills a node, and starts it once a write has succeeded without it.
+    fn restart(&mut self, id: NodeId) -> Result<(), String> {
+        self.world.apply(&Event::Crash(id));
+        self.expect_write()?;
+        self.world.apply(&Event::Start(id));
+        Ok(())
+    }
+
+    fn expect_leader(&mut self) -> Result<NodeId, String> {
+        self.until("a leader", OUTAGE_MAX, |run| run.leader().is_some())?;
+        Ok(self.leader().unwrap())
     }
 
     fn stop_clients(&self) {

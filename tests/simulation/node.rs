@@ -22,7 +22,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::client;
 use crate::disk::Disk;
-use crate::lasting::{Lasting, View};
+use crate::lasting::{Lasting, VIEW_INTERVAL, View};
 use crate::record::Record;
 
 const PEER_PORT: u16 = 7081;
@@ -160,7 +160,7 @@ fn closable(mut stream: TcpStream, context: &NodeContext) -> Connection {
 async fn follow_status(context: Arc<NodeContext>, node: Node) {
     while context.lasting.is_some() {
         context.view.send_replace(View::of(&node));
-        sleep(Duration::from_millis(50)).await;
+        sleep(VIEW_INTERVAL).await;
     }
 }
 
