@@ -35,6 +35,19 @@ fn start_as(cluster: &mut Cluster, index: usize, program: &Path) {
     cluster.nodes[index].start();
 }
 
+/// Sends the next version's command, which takes no idempotency key.
+async fn put_note(cluster: &Cluster, index: usize) -> (StatusCode, serde_json::Value) {
+    let request = cluster
+        .client
+        .request(Method::PUT, cluster.nodes[index].admin("/v1/note"));
+    let response = request
+        .json(&json!({"text": "hello"}))
+        .send()
+        .await
+        .unwrap();
+    (response.status(), response.json().await.unwrap())
+}
+
 /// Waits until all nodes have the same state digest at the same log index.
 async fn wait_for_same_state(cluster: &Cluster) {
     eventually("one state digest", || async {
@@ -85,11 +98,7 @@ async fn two_versions_agree_until_all_support_the_next_level() {
 
     // Even an upgraded node refuses the new command until the feature level is raised, which
     // requires all members to support it.
-    let note = json!({"text": "hello"});
-    let (status, problem) = cluster
-        .call(new, Method::PUT, "/v1/note", &note)
-        .await
-        .unwrap();
+    let (status, problem) = put_note(&cluster, new).await;
     assert_eq!(
         (status, &problem["outcome"]),
         (StatusCode::CONFLICT, &json!("notApplied")),
@@ -135,10 +144,7 @@ async fn two_versions_agree_until_all_support_the_next_level() {
         code == Some(0) && text.contains(&format!("feature level {NEXT_LEVEL}")),
         "{text}"
     );
-    let (status, response) = cluster
-        .call(old, Method::PUT, "/v1/note", &note)
-        .await
-        .unwrap();
+    let (status, response) = put_note(&cluster, old).await;
     assert_eq!(status, StatusCode::OK, "{response}");
     wait_for_same_state(&cluster).await;
     let status = cluster.get(new, "/v1/cluster").await.unwrap();
