@@ -13,7 +13,7 @@ from objects import await_condition, gateway, get, listener, new, path, put, rou
 
 NEIGHBOURS = TOP / "target/neighbours"
 kube = start_cluster(**{"cert-manager": NEIGHBOURS / "bin/cert-manager"})
-module = run("go", "-C", NEIGHBOURS, "list", "-m", "-f", "{{.Dir}}", "github.com/cert-manager/cert-manager").strip()
+module = run("go", "-C", TOP / "tests/kubernetes/neighbours", "list", "-m", "-f", "{{.Dir}}", "github.com/cert-manager/cert-manager").strip()
 kube.kubectl("create", "-f", f"{module}/deploy/crds")
 install(kube, "policies.enabled=true", "proxies.enabled=false")
 put(kube, *echo("default/web"), route("default/web", rule("/", "web")))
