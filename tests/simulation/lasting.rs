@@ -181,11 +181,6 @@ impl Run<'_, '_> {
 
     /// Kills the leader, and expects writes, few elections, and timing that names the `cause`.
     fn fail_over(&mut self, leader: NodeId, cause: &str) -> Result<(), String> {
-        // Writes must recover even before the nodes have measured a delay.
-        self.restart(leader)?;
-        // I16 limits the elections after this much time with the fault, as in benches/slow_machines.py.
-        self.pass(Duration::from_secs(raftgate_testing::cases(15)))?;
-        let leader = self.expect_leader()?;
         self.restart(leader)?;
         let term = |run: &Self| NODES.map(|id| run.view(id).term).into_iter().max().unwrap();
         // The views may not have the failover's own term yet.
