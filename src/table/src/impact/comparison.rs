@@ -318,15 +318,12 @@ impl<'t> Comparison<'t> {
                     {
                         changes.push(Effect::Rewritten(route.clone()));
                     }
-                    let same_file = same.filter(|former| former.url == branch.url);
-                    if same_file.and_then(|former| former.if_missing.as_ref())
-                        != branch.if_missing.as_ref()
-                    {
-                        changes.push(Effect::Unknown(
-                            route.clone(),
-                            "whether the file exists".to_owned(),
-                        ));
-                    }
+                }
+                if change_depends_on_file(&before, branch) {
+                    changes.push(Effect::Unknown(
+                        route.clone(),
+                        "whether the file exists".to_owned(),
+                    ));
                 }
                 effects.extend(changes.into_iter().map(|effect| (effect, branch.share)));
             }
@@ -417,6 +414,19 @@ fn responding(branches: &[Branch], test: fn(&Effect) -> bool) -> impl Iterator<I
 
 fn served(branches: &[Branch]) -> impl Iterator<Item = &Branch> {
     branches.iter().filter(|branch| branch.response.is_none())
+}
+
+/// Returns true if the way has changed, and its former or new response is another one for a missing file.
+fn change_depends_on_file(before: &[Branch], after: &Branch) -> bool {
+    let depends =
+        |branch: &Branch| branch.if_missing.is_some() && branch.if_missing != branch.response;
+    let is_same = |former: &Branch| {
+        former.service == after.service
+            && former.url == after.url
+            && former.response == after.response
+            && former.if_missing == after.if_missing
+    };
+    before.iter().chain([after]).any(depends) && !before.iter().any(is_same)
 }
 
 /// Returns the changes of the gateway's own responses, each with its share.

@@ -127,6 +127,11 @@ fn run(seed: u64, counts: &mut Counts) {
 }
 
 #[test]
+fn a_fallback_that_loses_its_response_is_predicted_although_the_files_are_refused() {
+    run(179, &mut Counts::new());
+}
+
+#[test]
 #[expect(clippy::print_stdout, reason = "the shares are figures for a reader")]
 pub(super) fn decisions_and_findings_agree_with_real_requests() {
     Generator::check_examples();
