@@ -39,7 +39,7 @@ class Installation:
         return {fetch(it.address, path, self.port, headers=headers, **options)[0] for it in self.proxies()}
 
     def traffic(self):
-        """Returns constant requests for /open to each proxy. They bypass kube-proxy, which loses connections while it changes its rules."""
+        """Returns constant requests for /open to each proxy. They bypass kube-proxy."""
         return Traffic(lambda _: (max(self.statuses("/open")),))
 
     def ready(self, kind, name, spec, status="True", reason=None):

@@ -21,6 +21,8 @@ class Cluster(ControlPlane):
     def __enter__(self):
         commands = ["link set lo up", f"link add name {BRIDGE} address 02:00:00:00:00:01 type bridge", f"link set {BRIDGE} up"]
         sh("ip", "-batch", "-", input="\n".join([*commands, *(it.commands_for_node(BRIDGE) for it in NETWORKS), ""]))
+        for networks in NETWORKS:
+            sh("nft", "-f", "-", input=networks.rules_for_node())
         for setting in ("ipv4/ip_forward", "ipv6/conf/all/forwarding"):
             pathlib.Path("/proc/sys/net", setting).write_text("1")
         for device in ("all", BRIDGE):

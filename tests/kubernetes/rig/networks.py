@@ -17,6 +17,12 @@ class Networks:
         routes = [f"route add {it} dev {bridge}" for it in (self.services, self.balancers)]
         return "\n".join([f"address add {self.pods[1]}/{self.pods.prefixlen} dev {bridge} {self.flags}", *routes])
 
+    def rules_for_node(self):
+        """Drops a packet that misses kube-proxy's rules while they change. Conntrack would leave its whole connection untranslated."""
+        family = "ip6" if self.pods.version == 6 else "ip"
+        rule = f"{family} daddr {{ {self.services}, {self.balancers} }} drop"
+        return f"table {family} rig {{ chain untranslated {{ type filter hook postrouting priority 0; {rule}; }}; }}"
+
     def commands_for_pod(self, number):
         node = self.pods[1]
         return f"address add {self.pods[number]} dev eth0 {self.flags}\nroute add {node} dev eth0\nroute add default via {node}"
