@@ -8,10 +8,11 @@
 //! A leader without a quorum says so in its appends, which then renew no lease. The voters that it
 //! still reaches can therefore elect another node.
 
+mod timer;
 pub(super) mod timing;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -20,7 +21,7 @@ use openraft::errors::RaftError;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::time::{Instant, sleep_until};
 
-use self::timing::Timing;
+pub(super) use self::timer::ElectionTimer;
 use super::peers::{call, wire};
 use super::shared::{Raft, Shared};
 use crate::model::NodeId;
@@ -34,81 +35,6 @@ const RESTRAINT_ELECTIONS: u32 = 4;
 pub(super) type Candidacy = VoteRequest<TypeConfig>;
 type Ballot = VoteResponse<TypeConfig>;
 type CoreError = RaftError<TypeConfig>;
-
-/// The time since this node last saw a leader or an election at work.
-#[derive(Debug)]
-pub(super) struct ElectionTimer {
-    timing: Arc<Timing>,
-    contact: Mutex<Contact>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Contact {
-    at: Instant,
-    /// The leader's vote, or `None` during an election.
-    leader: Option<Vote>,
-    /// Whether a candidate with a shorter log is waiting for this node to campaign.
-    is_awaited: bool,
-}
-
-impl Contact {
-    fn now(leader: Option<Vote>) -> Contact {
-        Contact {
-            at: Instant::now(),
-            leader,
-            is_awaited: false,
-        }
-    }
-}
-
-impl ElectionTimer {
-    pub(super) fn new(timing: Arc<Timing>) -> ElectionTimer {
-        ElectionTimer {
-            timing,
-            contact: Mutex::new(Contact::now(None)),
-        }
-    }
-
-    fn contact(&self) -> MutexGuard<'_, Contact> {
-        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records an append of a current leader.
-    pub(super) fn note_append(&self, leader: Vote, allowance: Duration, lacks_quorum: bool) {
-        self.timing.note_leader(allowance);
-        let mut contact = self.contact();
-        // A new leader cannot have its acknowledgements yet.
-        if !lacks_quorum || contact.leader != Some(leader) {
-            *contact = Contact::now(Some(leader));
-        }
-    }
-
-    /// Records that an election is in progress.
-    pub(super) fn note_election(&self) {
-        *self.contact() = Contact::now(None);
-    }
-
-    /// Returns true while other nodes should not campaign.
-    fn is_leased(&self) -> bool {
-        let contact = *self.contact();
-        let lease = match contact.leader {
-            Some(_) => self.timing.lease_of_leader(),
-            None => self.timing.election_time(),
-        };
-        contact.at.elapsed() < lease
-    }
-
-    /// Returns the time of this node's campaign, which is `share` of a lease after the lease's end.
-    fn due(&self, share: f64) -> Instant {
-        let contact = *self.contact();
-        let lease = match contact.leader {
-            _ if contact.is_awaited => Duration::ZERO,
-            Some(_) => self.timing.silence_max(),
-            None => self.timing.election_time(),
-        };
-        contact.at + lease.mul_f64(1.0 + share)
-    }
-}
 
 /// Campaigns whenever the timer expires, until the node stops.
 pub(super) async fn run(shared: Arc<Shared>) {
@@ -165,6 +91,7 @@ impl Shared {
                 if campaigned_in.replace(term) == Some(vote.leader_id.term) && !vote.committed {
                     self.timing.note_failed_election();
                 }
+                self.election_timer.suspect_leader();
                 self.election_timer.note_election();
                 if is_leader && let Some(&other) = self.other_voters().first() {
                     // The core ignores the trigger until a vote for another node has deposed it. Nobody
@@ -272,9 +199,12 @@ impl Shared {
         let is_vacant = !self.election_timer.is_leased() && !self.leads_with_quorum();
         let has_log = candidacy.last_log_id >= ballot.last_log_id;
         if is_vacant && !has_log {
-            self.election_timer.contact().is_awaited = true;
+            self.election_timer.note_awaited();
         }
         ballot.vote_granted = is_vacant && has_log && candidacy.vote >= ballot.vote;
+        if ballot.vote_granted {
+            self.election_timer.suspect_leader();
+        }
         Ok(ballot)
     }
 

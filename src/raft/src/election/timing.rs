@@ -6,6 +6,7 @@
 //! | scheduler | the lateness of this node's timer | the lease and elections |
 //! | leader | its own figure for both, which each append carries | the lease and elections |
 //! | disk | the time of a sync | only elections, because heartbeats need no disk |
+//! | false alarm | doubles the lease if a leader that voters agreed to replace was only late | the lease and elections |
 //! | failed election | doubles the time for the next one | only elections |
 //!
 //! A node that is cut off receives no responses and wins no pre-vote, so it stretches nothing.
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::model::NodeId;
 use crate::options::RaftSettings;
-use crate::store::delay::{Delay, Peak};
+use crate::store::delay::{DELAY_MAX, Delay, Peak};
 use crate::store::{DiskWatch, TypeConfig};
 
 /// The largest factor for the configured timeouts.
@@ -56,6 +57,7 @@ struct Delays {
     /// A token of which each large transfer has a clone.
     transfers: Arc<()>,
     leader_allowance: Peak,
+    false_alarm_allowance: Peak,
     election_allowance: Peak,
     /// The time of the last heartbeat whose lease has expired.
     expired: Option<InstantOf<TypeConfig>>,
@@ -80,6 +82,12 @@ impl Delays {
         round_trips.truncate(self.links.len().div_ceil(2));
         let assumed = (Arc::strong_count(&self.transfers) > 1).then_some(CONGESTED_ROUND_TRIP);
         round_trips.pop().max(assumed).unwrap_or_default()
+    }
+
+    /// Returns the lease that the leader needs, by its own figure or by this node's false alarms.
+    fn of_leader(&self, now: Instant) -> Duration {
+        let announced = self.leader_allowance.at(now);
+        announced.max(self.false_alarm_allowance.at(now))
     }
 }
 
@@ -139,6 +147,15 @@ impl Timing {
         self.delays().leader_allowance = Peak::new(self.capped(allowance), Instant::now());
     }
 
+    /// Records that a suspected leader has sent an append after this `silence`. Measurements count
+    /// only once they repeat, and until then each stall of a leader would cost an election.
+    pub(super) fn note_false_alarm(&self, silence: Duration) {
+        if (self.settings.election_timeout_max..=DELAY_MAX).contains(&silence) {
+            let allowance = self.capped(self.lease_of_leader().saturating_mul(2));
+            self.delays().false_alarm_allowance = Peak::new(allowance, Instant::now());
+        }
+    }
+
     pub(super) fn note_failed_election(&self) {
         let allowance = self.capped(self.election_time().saturating_mul(2));
         self.delays().election_allowance = Peak::new(allowance, Instant::now());
@@ -156,12 +173,13 @@ impl Timing {
     pub(crate) fn own_allowance(&self) -> Duration {
         let now = Instant::now();
         let delays = self.delays();
-        self.capped(delays.network(now).max(delays.scheduler.at(now)) * MARGIN)
+        let measured = self.capped(delays.network(now).max(delays.scheduler.at(now)) * MARGIN);
+        measured.max(delays.false_alarm_allowance.at(now))
     }
 
     /// Stretches the timeout of a call that needs no disk.
     pub(crate) fn for_call(&self, timeout: Duration) -> Duration {
-        let of_leader = self.delays().leader_allowance.at(Instant::now());
+        let of_leader = self.delays().of_leader(Instant::now());
         timeout.max(of_leader).max(self.own_allowance())
     }
 
@@ -199,7 +217,7 @@ impl Timing {
 
     /// Returns the lease without this node's own delays, which must not slow another candidate.
     pub(super) fn lease_of_leader(&self) -> Duration {
-        let of_leader = self.delays().leader_allowance.at(Instant::now());
+        let of_leader = self.delays().of_leader(Instant::now());
         of_leader.max(self.settings.election_timeout_max)
     }
 
@@ -226,7 +244,7 @@ impl Timing {
             (delays.scheduler.at(now) * MARGIN, "scheduler"),
             (self.disk.delay(now), "disk"),
             (delays.network(now), "network"),
-            (delays.leader_allowance.at(now) / MARGIN / 2, "leader"),
+            (delays.of_leader(now) / MARGIN / 2, "leader"),
         ];
         let (_, cause) = causes.into_iter().max()?;
         (factor > 1.0).then_some(Stretch { factor, cause })

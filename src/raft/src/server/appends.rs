@@ -73,6 +73,7 @@ impl PeerService {
         }
         let leader_commit = request.leader_commit.map(|id| id.index);
         let response = raft.append_entries(request).await.map_err(core_failed)?;
+        shared.election_timer.note_alive(leader);
         if !matches!(response, Err(AppendError::HigherVote(_))) {
             let allowance = Duration::from_millis(allowance_ms);
             shared
