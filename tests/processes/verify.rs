@@ -210,3 +210,29 @@ async fn a_verdict_shows_a_few_failures_and_an_undo() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_verdict_names_a_service_that_never_responds() {
+    let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    shop.succeed(&format!("route set api --to {address} --wait"))
+        .await;
+    let url = shop.cluster.nodes[0].proxy("/api/search");
+    let client = shop.cluster.client.clone();
+    // A new backend may be slow at first, so further clients must keep arriving.
+    let clients = tokio::spawn(async move {
+        let mut waiting = tokio::task::JoinSet::new();
+        let mut arrivals = tokio::time::interval(5 * BRISK);
+        for _ in 0..300 {
+            arrivals.tick().await;
+            waiting.spawn(client.get(&url).header("host", "shop.test").send());
+        }
+    });
+    expect(
+        &shop,
+        &[("verify LAST --verify=25s", 4, "from Service api")],
+    )
+    .await;
+    clients.abort();
+}

@@ -14,8 +14,8 @@ use http::{HeaderMap, HeaderName, Response as Head};
 use super::trials::Participant;
 use crate::message::grpc;
 use crate::model::trial::{Media, Outcome, Response, Sender};
-use crate::table::RequestView;
 use crate::table::impact::{Observation, Shapes};
+use crate::table::{RequestView, Service};
 use crate::time;
 
 /// The time after which a request without response headers is counted, unless a trial has its own.
@@ -58,6 +58,15 @@ impl Watched {
         if let Some((observation, _)) = &self.observation {
             add(&mut observation.borrow_mut());
         }
+    }
+
+    /// Records the request's service, which may never respond.
+    #[cold]
+    pub(crate) fn note_service(&self, service: &Arc<Service>) {
+        self.describe(|observation| {
+            observation.service = Some(Arc::clone(service));
+            observation.way.service = Some(service.id.name.to_string());
+        });
     }
 
     fn is_late(&self) -> bool {

@@ -21,17 +21,12 @@ impl ExchangeRecord {
         }
         if let Some(watched) = &self.watched {
             watched.describe(|observation| {
-                observation.service.clone_from(&self.service);
                 observation.endpoint = self
                     .failure
                     .endpoint
                     .as_deref()
                     .filter(|_| self.status.as_u16() >= 400)
                     .map(str::to_owned);
-                observation.way.service = self
-                    .service
-                    .as_ref()
-                    .map(|service| service.id.name.to_string())
             });
             let sender = if self.is_of_backend() {
                 Sender::Backend

@@ -19,6 +19,9 @@ impl ExchangeRecord {
     /// Records the service that the request is routed to.
     pub(crate) fn note_service(&mut self, service: &Arc<Service>) {
         self.service = Some(Arc::clone(service));
+        if let Some(watched) = &self.watched {
+            watched.note_service(service);
+        }
     }
 
     /// Frees the request's share of a service that has failed.
