@@ -163,7 +163,9 @@ impl Matched {
                     .iter()
                     .any(|service| service.id.name == backend.name)
             };
-            if !names_alias || !other.rule.rule.backend_refs.iter().any(is_own) {
+            // The guards of the rule's own fallback do not apply to its files under any path.
+            let is_same_rule = Arc::ptr_eq(&other.rule, &self.rule);
+            if !names_alias || is_same_rule || !other.rule.rule.backend_refs.iter().any(is_own) {
                 return None;
             }
             Some(Bypass::Guarded {

@@ -418,8 +418,7 @@ fn served(branches: &[Branch]) -> impl Iterator<Item = &Branch> {
 
 /// Returns true if the way has changed, and its former or new response is another one for a missing file.
 fn change_depends_on_file(before: &[Branch], after: &Branch) -> bool {
-    let depends =
-        |branch: &Branch| branch.if_missing.is_some() && branch.if_missing != branch.response;
+    let depends = |branch: &Branch| branch.has_fallback && branch.if_missing != branch.response;
     let is_same = |former: &Branch| {
         former.service == after.service
             && former.url == after.url

@@ -30,6 +30,8 @@ pub(super) struct Branch {
     pub(super) chain: Vec<AttachedPolicy>,
     /// The gateway's own response, if it is certain.
     pub(super) response: Option<Effect>,
+    /// Whether a missing file leads to another service.
+    pub(super) has_fallback: bool,
     /// The gateway's own response if the service lacks the file.
     pub(super) if_missing: Option<Effect>,
     /// The target of a redirect, or the host and path that the backend gets.
@@ -156,6 +158,7 @@ impl<'t> Forecaster<'t> {
                     Vec::new()
                 },
                 response: response(first),
+                has_fallback: !fallbacks.is_empty(),
                 if_missing: fallbacks.iter().copied().find_map(response),
                 url,
             })

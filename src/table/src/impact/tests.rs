@@ -315,6 +315,20 @@ fn each_change_has_its_effect() {
 }
 
 #[test]
+fn a_refused_file_is_uncertain_if_a_fallback_serves_missing_ones() {
+    let files = json!({"root": "www", "extensions": ["html"], "fallback": {"service": "api"}});
+    let guarded = route(path("Exact", "/site/a.html"), "site");
+    let change = json!({
+        "Service/site": {"files": files},
+        "Route/new": with(guarded, "policies", json!(["keys"])),
+    });
+    let lines = assess(&change, &[(request(&table(&shop()), "/site/a").0, ONCE)]).lines;
+    let has = |test: fn(&Effect) -> bool| lines.iter().any(|line| test(&line.effect));
+    assert!(has(|effect| matches!(effect, Effect::Rejected(_, 400))));
+    assert!(has(|effect| matches!(effect, Effect::Unknown(..))));
+}
+
+#[test]
 fn a_request_that_failed_anyway_is_not_harmed() {
     let shape = request(&table(&shop()), "/admin x-api-key: wrong").0;
     for (status, source, count) in [
