@@ -33,6 +33,8 @@ struct Caller<'a> {
     address: IpAddr,
     method: &'a Method,
     table: &'a Snapshot,
+    /// Whether no former policy accepted the caller's credential, so that it met no entry of `access`.
+    is_new: bool,
 }
 
 impl<'a> Gate<'a> {
@@ -73,6 +75,25 @@ impl<'a> Gate<'a> {
         lost
     }
 
+    /// Returns true if an added policy identifies callers who were only anonymous, and not refused as such.
+    fn gains_callers(self, after: Gate<'_>, method: &Method) -> bool {
+        let identifies =
+            |(_, sections): &(&Name, Sections<'_>)| sections.spec.authentication.is_some();
+        let is_new = |(_, added): (&Name, Sections<'_>)| {
+            self.applying().filter(identifies).all(|(_, former)| {
+                !stops(former, Guard::Authentication, STRANGER, method)
+                    && has_other_credential(added, former)
+            })
+        };
+        let is_added =
+            |(name, _): &(&Name, Sections<'_>)| self.applying().all(|(own, _)| own != *name);
+        after
+            .applying()
+            .filter(identifies)
+            .filter(is_added)
+            .any(is_new)
+    }
+
     /// Returns the policies that refuse a caller whom `after` admits. It calls `spend` for each caller, and
     /// stops if that returns false.
     pub(crate) fn opened(
@@ -81,6 +102,7 @@ impl<'a> Gate<'a> {
         method: &Method,
         spend: &dyn Fn() -> bool,
     ) -> Vec<&'a Name> {
+        let has_new_callers = self.gains_callers(after, method);
         let is_opened = |name: &Name, former: Sections<'_>, guard| {
             let is_maintenance = former.status(guard) == Some(StatusCode::SERVICE_UNAVAILABLE);
             // A further entry is the purpose of a policy's edit, unless it admits strangers.
@@ -97,7 +119,7 @@ impl<'a> Gate<'a> {
             if guard == Guard::RateLimit
                 || !former.protects(guard)
                 || is_maintenance
-                || after.applying().any(is_kept)
+                || (after.applying().any(is_kept) && !(guard == Guard::Access && has_new_callers))
             {
                 return false;
             }
@@ -118,6 +140,7 @@ impl<'a> Gate<'a> {
                         address,
                         method,
                         table: self.table,
+                        is_new: has_new_callers,
                     };
                     after
                         .applying()
@@ -199,6 +222,39 @@ fn entries<T>(list: &[T]) -> impl Iterator<Item = Option<&T>> + Clone {
     list.iter().map(Some).chain(list.is_empty().then_some(None))
 }
 
+/// Returns true if a policy accepts a credential that the `former` one does not.
+fn has_other_credential(sections: Sections<'_>, former: Sections<'_>) -> bool {
+    let (Some(new), Some(old)) = (&sections.spec.authentication, &former.spec.authentication)
+    else {
+        return true;
+    };
+    let accepts = |old: &JwtMethod, new: &JwtMethod| {
+        old.issuer == new.issuer
+            && old.keys == new.keys
+            && old.secret == new.secret
+            && includes(&old.audiences, &new.audiences)
+    };
+    let admits = |old: &Login, new: &Login| {
+        accepts(&old.tokens, &new.tokens)
+            && includes(&old.email_domains, &new.email_domains)
+            && new
+                .tenants
+                .keys()
+                .all(|tenant| old.tenants.contains_key(tenant))
+    };
+    let has_other_consumers = namespace(sections) != namespace(former);
+    (new.api_key.is_some() && (old.api_key.is_none() || has_other_consumers))
+        || (new.basic.is_some() && (old.basic.is_none() || has_other_consumers))
+        || (new.certificate && !old.certificate)
+        || new
+            .jwt
+            .iter()
+            .any(|new| !old.jwt.iter().any(|old| accepts(old, new)))
+        || sections
+            .login()
+            .is_some_and(|new| !former.login().is_some_and(|old| admits(old, new)))
+}
+
 impl Caller<'_> {
     fn passes(&self, sections: Sections<'_>) -> bool {
         let mut stopping = Guard::ALL
@@ -206,46 +262,13 @@ impl Caller<'_> {
             .filter(|guard| stops(sections, *guard, self.address, self.method));
         stopping.all(|guard| match guard {
             Guard::Addresses | Guard::Respond => false,
-            Guard::Authentication if guard == self.guard => self.has_other_credential(sections),
+            Guard::Authentication if guard == self.guard => {
+                has_other_credential(sections, self.former)
+            }
             Guard::Access => access_rules(sections, self.method)
-                .any(|rule| guard != self.guard || self.has_other_identity(rule)),
+                .any(|rule| guard != self.guard || self.is_new || self.has_other_identity(rule)),
             _ => true,
         })
-    }
-
-    /// Returns true if the policy accepts a credential that the former one does not.
-    fn has_other_credential(&self, sections: Sections<'_>) -> bool {
-        let (Some(new), Some(old)) = (
-            &sections.spec.authentication,
-            &self.former.spec.authentication,
-        ) else {
-            return true;
-        };
-        let accepts = |old: &JwtMethod, new: &JwtMethod| {
-            old.issuer == new.issuer
-                && old.keys == new.keys
-                && old.secret == new.secret
-                && includes(&old.audiences, &new.audiences)
-        };
-        let admits = |old: &Login, new: &Login| {
-            accepts(&old.tokens, &new.tokens)
-                && includes(&old.email_domains, &new.email_domains)
-                && new
-                    .tenants
-                    .keys()
-                    .all(|tenant| old.tenants.contains_key(tenant))
-        };
-        let has_other_consumers = namespace(sections) != namespace(self.former);
-        (new.api_key.is_some() && (old.api_key.is_none() || has_other_consumers))
-            || (new.basic.is_some() && (old.basic.is_none() || has_other_consumers))
-            || (new.certificate && !old.certificate)
-            || new
-                .jwt
-                .iter()
-                .any(|new| !old.jwt.iter().any(|old| accepts(old, new)))
-            || sections
-                .login()
-                .is_some_and(|new| !self.former.login().is_some_and(|old| admits(old, new)))
     }
 
     /// Returns true if the rule has an entry that the former policy refuses.

@@ -28,7 +28,7 @@ fn route(text: &str) -> Value {
             ("~", path) => found["path"] = json!({"type": "RegularExpression", "value": path}),
             ("@", host) => spec["hostnames"] = json!([host]),
             ("#", listener) => spec["listeners"] = json!([listener]),
-            ("+", policy) => spec["policies"] = json!([policy]),
+            ("+", policy) => spec["policies"] = policy.split('+').collect(),
             ("-", policy) => {
                 rule["filters"] =
                     json!([{"type": "Policy", "policy": {"name": policy, "enabled": false}}])
@@ -73,6 +73,10 @@ fn basics() -> State {
         "Policy/readers": {"authentication": keys, "access": {"allow": [{"groups": ["admins"], "methods": ["GET"]}]}},
         "Policy/crew": {"authentication": keys, "access": {"allow": [{"groups": ["admins", "staff"]}]}},
         "Policy/pause": {"respond": {}},
+        "Policy/members": {"access": {"allow": [{"groups": ["staff"]}]}},
+        "Policy/may-key": {"authentication": {"anonymous": true, "apiKey": {}}},
+        "Policy/may-basic": {"authentication": {"anonymous": true, "basic": {}}},
+        "Service/h2": {"endpoints": at(6), "protocol": "h2c"},
     });
     changed(&State::default(), &documents).0
 }
@@ -128,6 +132,10 @@ const CASES: &str = "\
 /a +deny | /a +office |
 /a +admins, /b +admins | /a +crew, /b +admins | Loss /a
 /a +crew | /a +admins |
+/a +members | /a +members+keys | Loss /a
+/a +members+may-key | /a +members+may-basic | Loss /a
+/a +members+may-key | /a +members+keys |
+/a +members+keys | /a +members+keys2 |
 /a +readers | /a +admins | Loss -X POST /a
 / >placed | / >placed @b.test | Loss http://b.test/staff
 /admin +keys | , / @b.test | Loss http://b.test/admin
@@ -185,6 +193,35 @@ fn a_connection_can_lose_its_guard() {
         summary(&examine(&table(&old), &table(&new), &[])),
         "Loss a connection to listener db"
     );
+}
+
+#[test]
+fn a_call_in_another_protocol_can_lose_its_guard() {
+    let all = json!({});
+    let cart = json!({"method": {"service": "shop.Cart"}});
+    // Each case has the other routes, the calls, their service, and the new first route. Without
+    // that, the calls lose their guard. Service `s` cannot get gRPC.
+    for (routes, found, service, first) in [
+        ("/ >h2, ~/a.* >h2", &all, "h2", None),
+        ("/", &all, "s", None),
+        ("/ GET", &cart, "s", None),
+        ("/ >h2", &all, "h2", Some("/ >t")),
+        ("/ >h2, / POST >t", &cart, "h2", Some("/ >t")),
+        ("/ GET >h2", &cart, "h2", Some("/ GET >t")),
+    ] {
+        let calls = |policies: &[&str]| {
+            let rule = json!({"matches": [found], "backendRefs": [{"name": service}]});
+            let spec = json!({"hostnames": ["a.test"], "policies": policies, "rules": [rule]});
+            json!({"GRPCRoute/calls": spec})
+        };
+        let old = changed(&with_routes(&basics(), routes), &calls(&["keys"])).0;
+        let new = first.map_or_else(
+            || changed(&old, &calls(&[])).0,
+            |first| with_routes(&old, first),
+        );
+        let findings = summary(&examine(&table(&old), &table(&new), &[]));
+        assert!(findings.starts_with("Loss"), "{routes}: {findings}");
+    }
 }
 
 #[test]

@@ -327,15 +327,54 @@ impl Exchange<'_> {
             && self.observed.outcome == Outcome::Reached
     }
 
+    /// Returns true if the request's route or service has each guard of the gRPC route, in all places.
+    fn meets_guards_of_calls(&self) -> bool {
+        let Some((matched, service)) = self.matched().zip(self.header("x-service")) else {
+            return false;
+        };
+        let own =
+            [matched.rule.route.as_str(), service].map(|name| &self.document(name)["policies"]);
+        let mut guards = texts(&self.document("calls")["policies"])
+            .filter(|name| refuses_stranger(self.document(name)))
+            .peekable();
+        guards.peek().is_some()
+            && guards.all(|name| {
+                self.document(name)["appliesTo"].is_null()
+                    && own.into_iter().flat_map(texts).contains(name)
+            })
+    }
+
+    /// Returns true if an edit of the files has found one, whose policies are the same as before. The
+    /// refusal was then that of the fallback, and no table knows which files exist.
+    fn has_found_file(&self, edit: &Edit<'_>) -> bool {
+        let policies_of_files = |table: &Arc<Snapshot>| {
+            let matched = table.find(&self.request.view())?;
+            let first = self.decisions(&matched).into_iter().next()?;
+            matches!(first.ending, Ending::Files(_)).then_some(first.policies)
+        };
+        let both = policies_of_files(edit.old).zip(policies_of_files(self.table));
+        edit.key.name.as_str() == "files"
+            && self.received().is_none()
+            && both.is_some_and(|(before, after)| before == after)
+    }
+
     /// Checks that a request which a guard has refused, and which now gets through, was reported.
     pub(super) fn loss(&self, edit: &Edit<'_>, before: &Observed) -> Checked {
         // A call is refused only on its way to the guarded backend.
         let has_left = before.response.contains("only with gRPC") && self.received().is_none();
+        // Once the guards of the gRPC route apply to it, they admit the same callers as before.
+        let is_guarded_alike =
+            before.response.contains("only with gRPC") && self.meets_guards_of_calls();
         // The edit of a policy or a consumer is meant to admit its callers.
         let has_gained = !matches!(edit.key.kind, Kind::Policy | Kind::Consumer)
+            && !is_guarded_alike
             && before.is_refused()
             && self.observed.outcome == Outcome::Reached;
-        if !(self.has_opened(before) || has_gained) || has_left || self.is_weighted(edit.old) {
+        if !(self.has_opened(before) || has_gained)
+            || has_left
+            || self.is_weighted(edit.old)
+            || self.has_found_file(edit)
+        {
             return Ok("");
         }
         let is_reported =

@@ -39,6 +39,12 @@ static METHODS: [Method; 6] = [
     Method::PATCH,
     Method::OPTIONS,
 ];
+/// The forms of a call in gRPC-Web and Connect. Their types mark a call whatever its path.
+const OTHER_CALLS: [(Method, &str); 3] = [
+    (Method::POST, "application/grpc-web"),
+    (Method::POST, "application/connect+proto"),
+    (Method::GET, "application/connect+proto"),
+];
 
 /// Returns the holes and losses on the hosts that differ between two tables.
 pub fn examine(old: &Arc<Snapshot>, new: &Arc<Snapshot>, listeners: &[FileListener]) -> Findings {
@@ -358,8 +364,11 @@ impl<'a> Search<'a> {
     fn judge(&mut self, witness: &Witness) -> Option<Option<[Option<Matched>; 2]>> {
         if witness.headers.get(CONTENT_TYPE) == Some(&CALL_TYPE) {
             // A gRPC rule also guards the same call in other protocols.
-            for media_type in ["application/grpc-web", "application/proto"] {
-                let mut other = witness.clone();
+            for (method, media_type) in OTHER_CALLS {
+                let mut other = Witness {
+                    method,
+                    ..witness.clone()
+                };
                 other
                     .headers
                     .insert(CONTENT_TYPE, HeaderValue::from_static(media_type));

@@ -24,7 +24,9 @@ impl Search<'_> {
         let named = areas
             .iter()
             .filter_map(|area| area.conditions.method.cloned());
+        // The search also tries each call as a GET.
         let methods = named
+            .filter(|method| !is_call || method != Method::GET)
             .chain(is_call.then_some(Method::POST))
             .chain(areas[0].is_stream.then_some(Method::CONNECT));
         let method = methods.dedup().at_most_one().ok()?.unwrap_or_default();
