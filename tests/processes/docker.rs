@@ -362,7 +362,9 @@ async fn a_renamed_discovery_takes_over_and_a_wrong_path_refuses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unchanged_containers_cause_no_write() {
     let (cluster, engine, backend, _) = shop().await;
-    let mut all = Vec::from_iter((0..1_000).map(|number| {
+    // Even the smaller number needs several writes.
+    let count = 250 + raftgate_testing::cases(750);
+    let mut all = Vec::from_iter((1_000 - count..1_000).map(|number| {
         container(
             &format!("p{number}"),
             &backend.address,

@@ -191,8 +191,8 @@ async fn publish(options: &Options, mut seen: watch::Receiver<Seen>, settled: &C
         if is_doubtful {
             probe(&containers, &mut stopped).await;
         }
-        for (id, container) in &mut containers {
-            container.address.take_if(|_| stopped.contains(id));
+        for container in containers.values_mut() {
+            container.address.take_if(|own| stopped.contains(own));
         }
         let all = containers
             .iter()
@@ -292,15 +292,20 @@ fn selected(discovery: &Name, state: &State) -> BTreeSet<String> {
         .collect()
 }
 
-/// Adds the containers that accept no connection to `stopped`.
-async fn probe(containers: &BTreeMap<String, Container>, stopped: &mut BTreeSet<String>) {
+/// Adds the addresses that accept no connection to `stopped`.
+pub(super) async fn probe(
+    containers: &BTreeMap<String, Container>,
+    stopped: &mut BTreeSet<(String, Option<u16>)>,
+) {
     let mut probes = JoinSet::new();
-    for (id, container) in containers.iter().filter(|(id, _)| !stopped.contains(*id)) {
-        if let Some((host, Some(port))) = container.address.clone() {
-            let id = id.clone();
+    // Containers can share an address, whose queue a probe for each of them would fill.
+    let addresses = containers.values().flat_map(|it| &it.address).unique();
+    for address in addresses.filter(|address| !stopped.contains(*address)) {
+        if let (host, Some(port)) = address.clone() {
+            let address = address.clone();
             probes.spawn(async move {
                 let result = timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await;
-                (!matches!(result, Ok(Ok(_)))).then_some(id)
+                (!matches!(result, Ok(Ok(_)))).then_some(address)
             });
         }
     }

@@ -228,3 +228,22 @@ fn a_container_without_an_address_yet_is_skipped() {
         );
     }
 }
+
+#[tokio::test]
+async fn probes_do_not_fill_the_queue_of_a_shared_address() {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let busy = socket.listen(4).unwrap();
+    let address = |port| ("127.0.0.1".to_owned(), Some(port));
+    let ports = [busy.local_addr().unwrap().port(), 1].repeat(20);
+    let containers = ports.into_iter().enumerate().map(|(id, port)| {
+        let container = Container {
+            address: Some(address(port)),
+            ..labelled(json!({}))
+        };
+        (id.to_string(), container)
+    });
+    let mut stopped = Default::default();
+    super::reporter::probe(&containers.collect(), &mut stopped).await;
+    assert_eq!(Vec::from_iter(stopped), [address(1)]);
+}
