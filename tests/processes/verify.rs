@@ -236,3 +236,29 @@ async fn a_verdict_names_a_service_that_never_responds() {
     .await;
     clients.abort();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revision_whose_clients_all_wait_is_not_verified() {
+    let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    shop.succeed(&format!(
+        "route set stuck --host stuck.test --to {address} --wait"
+    ))
+    .await;
+    let mut waiting = tokio::task::JoinSet::new();
+    for _ in 0..20 {
+        let request = shop.cluster.client.get(shop.cluster.nodes[0].proxy("/"));
+        waiting.spawn(request.header("host", "stuck.test").send());
+    }
+    let command = format!("verify {} --verify=1s", shop.revision().await);
+    let (code, output) = eventually("waiting requests", || async {
+        let (code, output) = shop.run(&command).await;
+        output.contains(" 20  have no").then_some((code, output))
+    })
+    .await;
+    assert!(
+        code == Some(1) && output.contains("20 of 20 sampled requests have no response yet"),
+        "{code:?} {output}"
+    );
+}

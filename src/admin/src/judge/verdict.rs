@@ -93,12 +93,11 @@ pub(crate) async fn get(
     let harmful = own
         .clone()
         .filter(|harm| harm.is_blamed && harm.symptom.is_harm());
-    let outcomes = outcomes::count(
-        evidence
-            .cohorts
-            .iter()
-            .filter(|(_, counts)| is_own(counts, client)),
-    );
+    let cohorts = evidence
+        .cohorts
+        .iter()
+        .filter(|(_, counts)| is_own(counts, client));
+    let outcomes = outcomes::count(cohorts.clone());
     let failures: u64 = outcomes
         .iter()
         .filter(|row| row.is_new_failure)
@@ -123,6 +122,7 @@ pub(crate) async fn get(
         ""
     };
     let requests = judged_requests(&evidence, client);
+    let waiting: f64 = cohorts.map(|(_, counts)| outcomes::waiting(counts)).sum();
     let is_foreign = state.history_at(revision).is_some_and(|entry| {
         entry.omitted.is_none()
             && !entry
@@ -138,8 +138,10 @@ pub(crate) async fn get(
         (_, Coverage::Unknown) => ("unjudged", "it was not judged, or no longer is: a node follows its recent revisions for an hour, and until it restarts".to_owned()),
         (_, Coverage::Partial) => ("unjudged", "it was not judged in full, because there were too many other changes or paths".to_owned()),
         _ if let Some(undo) = undone_by(&state, revision) => ("undone", format!("it was undone by revision {undo}")),
-_ if failures > 0 => ("unclear", format!("{failures} of {total} sampled requests have new failures, which may have another cause; see `raftgate requests`")),
-_ if requests < SAMPLES_MIN => ("quiet", format!("too few affected requests to tell ({total} sampled)")),
+        // Clients that wait send no further requests, which could show that the harm lasts.
+        _ if waiting >= SAMPLES_MIN.max(requests) => ("unjudged", format!("{waiting} of {total} sampled requests have no response yet; check the backends, or watch for longer")),
+        _ if failures > 0 => ("unclear", format!("{failures} of {total} sampled requests have new failures, which may have another cause; see `raftgate requests`")),
+        _ if requests < SAMPLES_MIN => ("quiet", format!("too few affected requests to tell ({total} sampled)")),
         _ => ("harmless", format!("no harm in {total} sampled requests that it affects{together}")),
     };
     let notes = own.filter(|harm| {
@@ -153,9 +155,15 @@ _ if requests < SAMPLES_MIN => ("quiet", format!("too few affected requests to t
         detail(harm, client) + if harm.is_blamed { "" } else { &cause }
     };
     let advice = current.first().map(|harm| {
-let first = harm.revision;
-if first == revision { advice(harm, &state, client) } else { (None, format!("The harm began with revision {first}, an earlier step; see `raftgate history {first}`.")) }
-});
+        let first = harm.revision;
+        if first == revision {
+            return advice(harm, &state, client);
+        }
+        let text = format!(
+            "The harm began with revision {first}, an earlier step; see `raftgate history {first}`."
+        );
+        (None, text)
+    });
     let verdict = api::RevisionVerdict {
         revision,
         result: result.to_owned(),

@@ -62,3 +62,12 @@ pub fn count<'e>(cohorts: impl Iterator<Item = &'e (Cohort, Counts)> + Clone) ->
     });
     rows.collect()
 }
+
+/// Returns the number of requests that still have no response, unless most earlier ones have waited as long.
+pub fn waiting(counts: &Counts) -> f64 {
+    let is_overdue = |outcome: &Outcome| {
+        let as_long = counts.before.share(|old| old.delay >= outcome.delay);
+        outcome.response == Response::MISSING && as_long.value() < 0.5
+    };
+    counts.all_after().share(is_overdue).part
+}
