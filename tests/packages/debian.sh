@@ -42,7 +42,9 @@ traffic() {
 }
 traffic >statuses & sending=$!
 for id in 1 2 3; do
-    on "$id" dpkg -i /root/new.deb >/dev/null
+    on "$id" dpkg -i /root/new.deb 2>&1 | tee upgraded
+    grep -q '^Stopping and starting the service, because the node cannot restart in place' upgraded
+    awk '/error/ { exit 1 }' upgraded
     within 60 outside curl -fs --noproxy '*' --cacert certs/ca.pem "https://10.79.0.$id:9081/readyz/control"
     on "$id" sh -ec 'cmp /proc/$(systemctl show -P MainPID raftgate)/exe /usr/bin/raftgate; systemctl reload raftgate'
     outside "$new" route set "after-$id" --path "/after-$id" --to app --wait >/dev/null
