@@ -71,3 +71,31 @@ pub fn waiting(counts: &Counts) -> f64 {
     };
     counts.all_after().share(is_overdue).part
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::trial::Outcomes;
+
+    #[test]
+    fn a_usual_wait_does_not_count() {
+        let outcome = |response, delay| Outcome {
+            response,
+            delay,
+            ..Outcome::default()
+        };
+        let [short, long] = [1, 20];
+        for (short_count, long_count, expected) in [(0, 0, 12.0), (9, 1, 12.0), (1, 9, 0.0)] {
+            let mut counts = Counts::default();
+            counts
+                .before
+                .add(outcome(Response(200), short), short_count);
+            counts.before.add(outcome(Response(200), long), long_count);
+            let mut period = Outcomes::default();
+            period.add(outcome(Response::MISSING, long), 12);
+            period.add(outcome(Response(200), long), 3);
+            counts.after.push(period);
+            assert_eq!(waiting(&counts), expected, "{long_count} long waits");
+        }
+    }
+}
