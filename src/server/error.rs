@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use raftgate_base::observe::TracesError;
+use raftgate_base::sandbox::write_advice;
 use raftgate_base::secrets::KeyFileError;
 use raftgate_base::tls::FileError;
 use raftgate_model::NodeId;
@@ -96,10 +97,10 @@ pub enum ServerError {
     #[error("configuration section `secrets`: {0}")]
     Secrets(#[from] KeyFileError),
     /// The access log file cannot be opened for writing.
-    #[error("configuration key `access_log.path`: {0}")]
+    #[error("configuration key `access_log.path`: {0}{advice}", advice = write_advice(.0))]
     AccessLog(#[source] io::Error),
     /// The audit log file cannot be opened for writing.
-    #[error("configuration key `audit_log.path`: {0}")]
+    #[error("configuration key `audit_log.path`: {0}{advice}", advice = write_advice(.0))]
     AuditLog(#[source] io::Error),
     /// The settings of the OpenID provider are invalid.
     #[error(transparent)]

@@ -11,6 +11,7 @@ pub mod memory;
 pub mod observe;
 pub mod pb;
 pub mod priority;
+pub mod sandbox;
 pub mod secrets;
 pub mod testing;
 pub mod time;

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use raftgate_base::sandbox::write_advice;
 use thiserror::Error;
 
 use crate::model::NodeId;
@@ -49,7 +50,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The disk failed or is full. The stored data may still be intact.
-    #[error("data directory {path}: {what}: {source}{}", advice(.source))]
+    #[error("data directory {path}: {what}: {source}{}{}", advice(.source), write_advice(.source))]
     File {
         /// The data directory.
         path: PathBuf,
@@ -102,7 +103,8 @@ pub(crate) fn replace(node_id: Option<NodeId>) -> String {
     format!(
         "this node must not vote again under this id: remove the member (raftgate cluster remove {id}), start a node with an empty data \
          directory under a new id (serve --join ADDRESS, without cluster.initial_members and the old node_id), and promote it (raftgate \
-         cluster promote with the new id)"
+         cluster promote with the new id). Keep the old directory until then, because it may have the \
+         only encryption key"
     )
 }
 

@@ -13,6 +13,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use itertools::Itertools as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_base::sandbox::socket_advice;
 use serde_json::Value;
 use tokio::net::{TcpStream, UnixStream};
 
@@ -30,7 +31,10 @@ const EVENTS: &str =
 /// The reason why the engine cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EngineError {
-    #[error("{0}; check that Docker runs, and that this node's user may open `docker.socket`")]
+    #[error(
+        "{0}; check that Docker runs, and that this node's user may open `docker.socket`{advice}",
+        advice = socket_advice(.0, "docker")
+    )]
     Connect(#[from] io::Error),
     #[error("the connection has failed: {0}")]
     Broken(#[from] Box<dyn std::error::Error + Send + Sync>),
