@@ -12,28 +12,36 @@ pub const PUBLIC: u32 = 0o644;
 
 /// Replaces the file at `path`, and syncs it and its directory.
 pub fn replace(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
-    replace_with(path, mode, |file, _| file.write_all(bytes.as_ref()))
+    let temporary = path.with_added_extension("new");
+    replace_with(path, &temporary, mode, |file| {
+        file.write_all(bytes.as_ref())
+    })
 }
 
-/// Replaces the file at `path` if `fill` succeeds, which receives the temporary file and its path.
+/// Replaces the file at `path` with `temporary`, if `fill` succeeds in writing that.
 pub fn replace_with(
     path: &Path,
+    temporary: &Path,
     mode: u32,
-    fill: impl FnOnce(&mut File, &Path) -> io::Result<()>,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let temporary = path.with_added_extension("new");
     // An interrupted call may have left a file with other permissions.
-    let _ = fs::remove_file(&temporary);
+    let _ = fs::remove_file(temporary);
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
-        .open(&temporary)?;
+        .open(temporary)?;
     // The umask may have removed bits. Some network file systems have no modes.
     let _ = file.set_permissions(fs::Permissions::from_mode(mode));
-    let written = fill(&mut file, &temporary)
+    fill(&mut file)
         .and_then(|()| file.sync_all())
-        .and_then(|()| fs::rename(&temporary, path));
-    written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        .and_then(|()| rename(temporary, path))
+        .inspect_err(|_| drop(fs::remove_file(temporary)))
+}
+
+/// Renames a file within its directory, and syncs that.
+pub fn rename(from: &Path, path: &Path) -> io::Result<()> {
+    fs::rename(from, path)?;
     File::open(path.with_file_name("."))?.sync_all()
 }

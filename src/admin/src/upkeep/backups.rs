@@ -1,9 +1,13 @@
-//! Writes this node's scheduled backups, from its own state, so they need no quorum.
+//! Writes this node's scheduled backups, from its own state.
+//!
+//! A backup counts only if a quorum has confirmed that state. Without a quorum, the node still saves its
+//! state once, because it may be the last survivor.
 
 use std::io;
 use std::sync::Weak;
 use std::time::Duration;
 
+use raftgate_base::sandbox;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{INTERVAL, key_export};
@@ -14,6 +18,8 @@ use crate::raft::Node;
 use crate::store::BackupShelf;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The time for which a due backup waits for a quorum, and for this node to catch up.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 const STALL_TIME: Duration = Duration::from_secs(300);
 
 /// The results of this node's schedule.
@@ -23,34 +29,53 @@ pub(crate) struct Outcome {
     pub(super) failure: Option<String>,
 }
 
-pub(super) async fn run(shared: Weak<Shared>, node: Node) {
+pub(super) async fn run(weak: Weak<Shared>, node: Node) {
     let mut scheduled = None;
     let mut due = Instant::now();
-    while let Some(shared) = shared.upgrade() {
+    let mut has_saved_stale = false;
+    while let Some(shared) = weak.upgrade() {
         let config = shared.admin.settings.get().backup.clone();
         if config != scheduled {
             scheduled.clone_from(&config);
             due = Instant::now();
             shared.schedule.send_replace(Outcome::default());
         }
+        // The wait for a quorum must not keep the admin API alive.
+        drop(shared);
         if let Some(config) =
             config.filter(|_| due <= Instant::now() && node.state().revision() > Revision::ZERO)
         {
-            let pause = back_up(&shared, &node, &config)
-                .await
-                .unwrap_or_else(|error| {
-                    report(&shared, &config, &error.to_string());
-                    RETRY_INTERVAL.min(config.every)
-                });
-            due = Instant::now() + pause;
+            let read = node.read(Instant::now() + RETRY_INTERVAL.min(config.every));
+            let is_stale = read.await.is_err();
+            let has_waited = due.elapsed() >= QUORUM_TIMEOUT.min(config.every);
+            if let Some(shared) = weak
+                .upgrade()
+                .filter(|_| !is_stale || has_waited && !has_saved_stale)
+            {
+                let result = back_up(&shared, &node, &config, is_stale).await;
+                has_saved_stale = is_stale && result.is_ok();
+                due = Instant::now()
+                    + result.unwrap_or_else(|error| {
+                        report(
+                            &shared,
+                            &config,
+                            &format!("{error}{}", sandbox::write_advice(&error)),
+                        );
+                        RETRY_INTERVAL.min(config.every)
+                    });
+            }
         }
-        drop(shared);
         sleep(INTERVAL).await;
     }
 }
 
 /// Writes a backup if one is due, and returns the time until the next.
-async fn back_up(shared: &Shared, node: &Node, config: &BackupConfig) -> io::Result<Duration> {
+async fn back_up(
+    shared: &Shared,
+    node: &Node,
+    config: &BackupConfig,
+    is_stale: bool,
+) -> io::Result<Duration> {
     if node.status().diverged.is_some() {
         return Err(io::Error::other(
             "this node's data differs from the others'",
@@ -59,6 +84,8 @@ async fn back_up(shared: &Shared, node: &Node, config: &BackupConfig) -> io::Res
     let shelf = BackupShelf {
         config: config.clone(),
         cluster: node.cluster_id().unwrap_or_default().to_string(),
+        node: node.node_id(),
+        is_stale,
         data_dir: shared.data_dir.clone().unwrap_or_default(),
         exported_keys: key_export::exported(shared),
     };
@@ -72,6 +99,12 @@ async fn back_up(shared: &Shared, node: &Node, config: &BackupConfig) -> io::Res
             Err(_) => report(shared, config, "a write has been pending for five minutes"),
         }
     };
+    if is_stale {
+        shared
+            .schedule
+            .send_modify(|outcome| outcome.failure = None);
+        return Ok(Duration::ZERO);
+    }
     let succeeded_at = Some(Timestamp::of(std::time::SystemTime::now() - age));
     shared.schedule.send_replace(Outcome {
         succeeded_at,

@@ -23,6 +23,12 @@ impl State {
         self
     }
 
+    /// Returns the IDs of the clusters that this state comes from.
+    #[doc(hidden)]
+    pub fn origins(&self) -> impl Iterator<Item = &str> {
+        self.status.under(ORIGIN).map(|(cluster, _)| cluster)
+    }
+
     /// Returns true if this state comes from `cluster`, and has something to serve.
     #[doc(hidden)]
     pub fn succeeds(&self, cluster: &str) -> bool {

@@ -199,7 +199,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
         let lowest = shared.lowest().ok_or("cluster.initial_members is empty")?;
         match next_step(shared.node_id(), lowest, &shared.members_hash, &hellos) {
             Step::Stop(reason) => return Err(reason),
-            Step::Found => break ClusterId::random(),
+            Step::Found => break ClusterId::after(&crate::model::State::default()),
             Step::Adopt(id) => break id,
             Step::Wait(reason) => log_waiting(&mut polls, &reason),
         }

@@ -46,7 +46,7 @@ pub enum BackupError {
     /// The data directory contains files that would be lost.
     #[error(
         "data directory {path}: it is not empty; a backup can only be restored into an empty \
-         directory"
+         directory, so save its keys with `raftgate secrets export`, and move its content away"
     )]
     NotEmpty {
         /// The data directory.
@@ -191,7 +191,7 @@ impl Backup {
         // Check again, because the previous lock holder may have filled the directory.
         check_unused(dir)?;
         let identity = Identity {
-            cluster_id: ClusterId::random(),
+            cluster_id: ClusterId::after(&self.state),
             cluster_name: cluster_name.to_owned(),
             node_id,
             incarnation: Incarnation::random(),

@@ -1,21 +1,24 @@
-//! A directory of scheduled backups. A file's name has its cluster and its position in the log.
+//! A directory of scheduled backups. A file's name has its cluster and its position in the log, so the
+//! latest file is the last one by name. Several nodes may share the directory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use raftgate_base::config::BackupConfig;
-use raftgate_base::durable;
+use raftgate_base::{durable, sandbox};
 
 use super::{Backup, write_backup};
-use crate::model::State;
+use crate::model::{NodeId, State};
 use crate::secrets::rotation::unreadable;
 
 /// The space that a backup leaves free on the log's disk, plus its own size for a snapshot.
 const RESERVED_BYTES: u64 = 256 << 20;
+/// The age at which another node's temporary file is the rest of a crash.
+const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
 
 /// The scheduled backups of one cluster.
 #[derive(Debug)]
@@ -24,8 +27,12 @@ pub struct BackupShelf {
     pub config: BackupConfig,
     /// The cluster's ID. Files of other clusters are left alone.
     pub cluster: String,
+    /// This node's ID, which the name of its temporary file has.
+    pub node: NodeId,
     /// The directory of the log, whose disk must not fill.
     pub data_dir: PathBuf,
+    /// Whether the state may lack changes. Its file then does not postpone the next one.
+    pub is_stale: bool,
     /// The IDs of the keys that would survive the loss of all nodes.
     pub exported_keys: Vec<String>,
 }
@@ -34,15 +41,14 @@ impl BackupShelf {
     /// Stores the `state` at the log's `index`, unless the newest file is recent or has the same content.
     /// Returns the age of a recent file, and otherwise zero. Blocks on the disk.
     pub fn update(&self, state: &State, index: u64) -> io::Result<Duration> {
+        sandbox::check_lasting(&self.config.dir)?;
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.config.dir)?;
-        self.files(".backup.new")?
-            .values()
-            .try_for_each(fs::remove_file)?;
+        self.remove_abandoned()?;
         let state = state.clone().succeeding(&self.cluster).backup();
-        let newest = self.files(".backup")?.pop_last().and_then(|(_, path)| {
+        let newest = self.files()?.pop_last().and_then(|(_, path)| {
             let is_same = has_same_content(Backup::read(&path).ok()?.state(), &state);
             // Restarts must not push the older files out.
             age_of(&path)
@@ -56,11 +62,25 @@ impl BackupShelf {
         Ok(newest.unwrap_or_default())
     }
 
-    fn files(&self, suffix: &str) -> io::Result<BTreeMap<u64, PathBuf>> {
+    fn remove_abandoned(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.config.dir)? {
+            let path = entry?.path();
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            if name.starts_with(&self.cluster)
+                && name.ends_with(".new")
+                && age_of(&path).is_some_and(|age| age > ABANDONED_AFTER)
+            {
+                remove(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn files(&self) -> io::Result<BTreeMap<u64, PathBuf>> {
         let index_of = |name: &str| {
             name.strip_prefix(&self.cluster)?
                 .strip_prefix('-')?
-                .strip_suffix(suffix)?
+                .strip_suffix(".backup")?
                 .parse()
                 .ok()
         };
@@ -94,14 +114,18 @@ impl BackupShelf {
             .config
             .dir
             .join(format!("{}-{index:012}.backup", self.cluster));
-        durable::replace_with(&path, durable::PRIVATE, |file, temporary| {
+        let temporary = path.with_file_name(format!("{}-node-{}.new", self.cluster, self.node));
+        durable::replace_with(&path, &temporary, durable::PRIVATE, |file| {
             write_backup(state, BufWriter::new(Limited { file, room }))?;
-            Backup::read(temporary).map(drop).map_err(io::Error::other)
+            if self.is_stale {
+                file.set_modified(SystemTime::now() - self.config.every)?;
+            }
+            Backup::read(&temporary).map(drop).map_err(io::Error::other)
         })
     }
 
     fn prune(&self) -> io::Result<()> {
-        let files = Vec::from_iter(self.files(".backup")?.into_values().rev());
+        let files = Vec::from_iter(self.files()?.into_values().rev());
         let Some(old @ [_, ..]) = files.get(self.config.keep..) else {
             return Ok(());
         };
@@ -112,7 +136,15 @@ impl BackupShelf {
         let last_resort = files.iter().find(opens);
         old.iter()
             .filter(|&path| Some(path) != last_resort)
-            .try_for_each(fs::remove_file)
+            .try_for_each(|path| remove(path))
+    }
+}
+
+/// Removes a file, unless another node has just done that.
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 
@@ -153,8 +185,6 @@ impl Write for Limited<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
-
     use super::*;
     use crate::model::login::{KEY_ID, LoginKey};
     use crate::model::{Command, CommandBody, StatusChanges, Stored as _, Timestamp};
@@ -167,6 +197,8 @@ mod tests {
                 keep: 2,
             },
             cluster: "ours".into(),
+            node: 1,
+            is_stale: false,
             data_dir: "/proc".into(),
             exported_keys: Vec::new(),
         }
@@ -188,7 +220,7 @@ mod tests {
     fn update(shelf: &BackupShelf, state: &mut State, key: &str, index: u64) -> Vec<u64> {
         store(state, (key.into(), Some(index.to_string().into())));
         shelf.update(state, index).unwrap();
-        shelf.files(".backup").unwrap().into_keys().collect()
+        shelf.files().unwrap().into_keys().collect()
     }
 
     #[test]
@@ -196,14 +228,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut shelf = shelf(dir.path());
         let state = &mut State::default();
-        for name in ["theirs-1.backup", "ours-copy.backup", "ours-1.backup.new"] {
+        for name in [
+            "theirs-1.backup",
+            "ours-copy.backup",
+            "ours-1.backup.new",
+            "ours-node-1.new",
+            "ours-node-2.new",
+        ] {
             fs::write(dir.path().join(name), "").unwrap();
         }
+        let abandoned = File::open(dir.path().join("ours-1.backup.new")).unwrap();
+        abandoned.set_modified(SystemTime::UNIX_EPOCH).unwrap();
         assert_eq!(update(&shelf, state, "a", 1), [1]);
         assert_eq!(update(&shelf, state, "transient/a", 2), [1]);
         shelf.config.every = Duration::from_secs(86_400);
         assert_eq!(update(&shelf, state, "a", 3), [1], "a restart");
-        let path = |index| shelf.files(".backup").unwrap()[&index].clone();
+        let path = |index| shelf.files().unwrap()[&index].clone();
         File::open(path(1))
             .unwrap()
             .set_modified(SystemTime::now() + shelf.config.every)
@@ -211,7 +251,37 @@ mod tests {
         assert_eq!(update(&shelf, state, "a", 4), [1, 4]);
         fs::write(path(4), "damaged").unwrap();
         assert_eq!(update(&shelf, state, "transient/a", 5), [4, 5]);
-        assert_eq!(fs::read_dir(&dir).unwrap().count(), 4);
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 5);
+        assert!(dir.path().join("ours-node-2.new").exists());
+    }
+
+    #[test]
+    fn a_stale_backup_does_not_postpone_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut shelf = shelf(dir.path());
+        let state = &mut State::default();
+        shelf.config.every = Duration::from_secs(3600);
+        shelf.is_stale = true;
+        assert_eq!(update(&shelf, state, "a", 1), [1]);
+        shelf.is_stale = false;
+        assert_eq!(update(&shelf, state, "a", 2), [1, 2]);
+        assert_eq!(update(&shelf, state, "a", 3), [1, 2]);
+    }
+
+    #[test]
+    fn a_later_cluster_sorts_last_even_after_a_wrong_clock() {
+        let id_after = |origin: &str| {
+            let mut state = State::default();
+            state.apply(&Command {
+                proposed_at: Timestamp(1),
+                actor: String::new(),
+                body: CommandBody::RaiseFeatureLevel(crate::model::limits::SCALE_LEVEL),
+            });
+            crate::store::ClusterId::after(&state.succeeding(origin)).to_string()
+        };
+        assert!(id_after("").as_str() > "fffe0000-0000-4000-8000-000000000000");
+        let ahead = "ffffff00-0000-0000-ffff-ffffffffffff";
+        assert!(id_after(ahead).as_str() > ahead);
     }
 
     #[test]

@@ -104,3 +104,19 @@ macro_rules! random_id {
 
 random_id!(ClusterId);
 random_id!(Incarnation);
+
+impl ClusterId {
+    /// Generates an ID that sorts after those of earlier clusters, so that the names of backups do too.
+    ///
+    /// It has 16 ones, which put it after the random IDs of earlier versions, then the time in
+    /// milliseconds, and 64 random bits. If a clock was wrong, it still follows the origins of `state`.
+    pub(crate) fn after(state: &crate::model::State) -> ClusterId {
+        let origins = state.origins().flat_map(uuid::Uuid::parse_str);
+        let time = 0xffff << 48 | crate::clock::now().0;
+        let order = origins.fold(time, |order, origin| {
+            order.max(origin.as_u64_pair().0.saturating_add(1))
+        });
+        let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
+        ClusterId(uuid::Uuid::from_u64_pair(order, random).into_bytes())
+    }
+}
