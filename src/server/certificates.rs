@@ -10,7 +10,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use raftgate_base::config::RenewalConfig;
 use raftgate_base::config::{AdminTlsConfig, NodeConfig, PeerTlsConfig};
 use raftgate_base::observe::{Gauge, Metrics};
 use raftgate_base::tls::Signer;
@@ -50,15 +49,12 @@ impl Certificates {
         check_data(config)?;
         let peer = config.cluster.tls.clone();
         let admin = config.admin.tls.clone();
-        let cluster = config.cluster.name.clone();
-        let renewal = config.renewal.clone();
+        let config = config.clone();
         let read = task::spawn_blocking(move || {
-            if renewal.is_some() {
+            if config.renewal.is_some() {
                 check_client_ca(peer.as_ref(), admin.as_ref())?;
             }
-            let peer = peer
-                .map(|files| read_peer(files, renewal, &cluster))
-                .transpose();
+            let peer = peer.map(|files| read_peer(files, &config)).transpose();
             let peer = peer.map_err(|source| ServerError::Certificates {
                 section: PEER,
                 source,
@@ -210,15 +206,15 @@ fn report_validity(section: &'static str, validity: Validity, gauge: &Gauge) {
 
 fn read_peer(
     PeerTlsConfig { ca, cert, key }: PeerTlsConfig,
-    renewal: Option<RenewalConfig>,
-    cluster: &str,
+    config: &NodeConfig,
 ) -> Result<Arc<PeerTls>, FileError> {
     warn_if_world_readable(PEER, &key);
     let files = PeerFiles { ca, cert, key };
-    let signer = renewal
-        .map(|renewal| Signer::open(files.clone(), renewal))
-        .transpose()?;
-    Ok(Arc::new(PeerTls::load(files, cluster)?.signed_by(signer)))
+    let open = |renewal| Ok(Signer::open(files.clone(), renewal)?.for_node(config));
+    let signer = config.renewal.clone().map(open).transpose()?;
+    Ok(Arc::new(
+        PeerTls::load(files, &config.cluster.name)?.signed_by(signer),
+    ))
 }
 
 /// Explains the missing files of a node from `cluster create` or `join` that has lost its disk.

@@ -25,8 +25,11 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The maximum certificate lifetime. A century keeps the expiry date within the range of the usual
 /// date format.
 const DAYS_MAX: u32 = 36_500;
-/// The start of automatic certificates, in 2020, so that a clock that ran ahead does not delay them.
+/// The start of an automatic CA, in 2020, so that a clock that ran ahead does not delay it.
 const EARLY_START: Duration = Duration::from_secs(1_577_836_800);
+/// The validity of an automatic certificate, most of which lies in the past for the same reason.
+/// Apple's verifier refuses more than 825 days.
+const SPAN_DAYS: u32 = 824;
 
 /// The reason why a certificate could not be created.
 #[derive(Debug, Error)]
@@ -180,7 +183,8 @@ impl Authority {
     #[doc(hidden)]
     pub fn create_lasting(predecessor: Option<&Authority>) -> Result<Issued, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut params = of_authority(valid_until(UNIX_EPOCH + EARLY_START + DAY * DAYS_MAX), 1);
+        let start = UNIX_EPOCH + EARLY_START;
+        let mut params = of_authority(valid_between(start, start + DAY * DAYS_MAX), 1);
         let mut created = issued(&params.self_signed(&key)?, &key)?;
         if let Some(predecessor) = predecessor {
             params.use_authority_key_identifier_extension = true;
@@ -197,8 +201,8 @@ impl Authority {
         public_key: &[u8],
         end: SystemTime,
     ) -> Result<String, AuthorityError> {
-        let mut params = valid_until(end);
-        // The default depends only on the key, which a renewal keeps. Firefox refuses a repeated number.
+        let mut params = valid_between(end - DAY * SPAN_DAYS, end);
+        // The default depends only on the key, which a repeated `join` keeps. Firefox refuses a repeated number.
         params.serial_number = Some(uuid::Uuid::new_v4().as_bytes().to_vec().into());
         Ok(self
             .sign(
@@ -295,15 +299,12 @@ fn issued(certificate: &Certificate, key: &KeyPair) -> Result<Issued, AuthorityE
 
 fn valid_for(days: u32) -> CertificateParams {
     let now = SystemTime::now();
-    let mut params = CertificateParams::default();
-    params.not_before = (now - HOUR).into();
-    params.not_after = (now + DAY * days.min(DAYS_MAX)).into();
-    params
+    valid_between(now - HOUR, now + DAY * days.min(DAYS_MAX))
 }
 
-fn valid_until(end: SystemTime) -> CertificateParams {
+fn valid_between(start: SystemTime, end: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.not_before = (UNIX_EPOCH + EARLY_START).into();
+    params.not_before = start.into();
     params.not_after = end.into();
     params
 }
@@ -321,6 +322,11 @@ fn common_name(name: &str) -> DistinguishedName {
     let mut names = DistinguishedName::new();
     names.push(DnType::CommonName, name);
     names
+}
+
+/// Returns true if a certificate can name `host`.
+pub(super) fn is_host(host: &str) -> bool {
+    alternative(host).is_ok()
 }
 
 fn alternative(host: &str) -> Result<SanType, AuthorityError> {

@@ -121,15 +121,36 @@ impl Reader {
     }
 }
 
-/// Loads a certificate chain and its private key.
+/// Returns the path at which a renewal keeps the new key until the certificate has been replaced.
+pub(super) fn next_key(key: &Path) -> PathBuf {
+    key.with_added_extension("next")
+}
+
+/// Loads a certificate chain and its private key, even if a renewal is in progress or was interrupted.
 pub(super) fn identity(
     cert: &Path,
     key: &Path,
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, FileError> {
     let cert = Reader::new("cert", cert);
-    let key = Reader::new("key", key);
     let chain = cert.certificates()?;
+    let pair_with = |key: &Path| pair(&cert, chain.clone(), &Reader::new("key", key), provider);
+    // In this order, the key cannot be missed while it is renamed.
+    match pair_with(&next_key(key)).or_else(|_| pair_with(key)) {
+        Err(_) if cert.path.is_file() && cert.certificates()? != chain => {
+            identity(&cert.path, key, provider)
+        }
+        loaded => loaded,
+    }
+}
+
+/// Combines the `chain` from the file `cert` with the private key in the file `key`.
+pub(super) fn pair(
+    cert: &Reader,
+    chain: Vec<CertificateDer<'static>>,
+    key: &Reader,
+    provider: &CryptoProvider,
+) -> Result<Arc<CertifiedKey>, FileError> {
     let private = key.private_key()?;
     let identity =
         CertifiedKey::from_der(chain, private, provider).map_err(|error| match error {

@@ -3,11 +3,17 @@
 //! The file `ca_key` decides everything, and [`Signer::refresh`] makes the other files follow it.
 //! During a rotation, it has the new CA's key, its certificate, and a *link*: the same CA, signed by
 //! the old one. The node presents the link, so that those who know only the old CA still accept it.
-//! A renewal keeps the node's own key, so each step replaces one file and survives a crash.
+//!
+//! Each renewal replaces the node's own key too, because a certificate is public and a copy of the old
+//! key could use the new one. It stores the key next to its file, replaces the certificate, and then
+//! renames the key. Readers look in both places, so a crash between those steps is harmless.
 
 use std::fmt::{self, Display};
-use std::fs;
-use std::path::PathBuf;
+use std::fs::{self, File};
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -20,12 +26,14 @@ use rustls::server::WebPkiClientVerifier;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use super::files::{Problem, Reader};
+use super::authority::is_host;
+use super::files::{Problem, Reader, next_key, pair};
 use super::names::{Identity, parse};
-use super::{Authority, AuthorityError, FileError, PeerFiles, Validity, provider};
-use crate::config::RenewalConfig;
+use super::{Authority, AuthorityError, FileError, NodeKey, PeerFiles, Validity, provider};
+use crate::config::{NodeConfig, RenewalConfig};
 use crate::durable::{self, PRIVATE, PUBLIC};
 use crate::model::{Digest, Timestamp, pem};
+use crate::sandbox;
 
 /// A CA with its key.
 pub struct SigningKey {
@@ -117,6 +125,10 @@ impl SigningKey {
 pub struct Signer {
     files: PeerFiles,
     config: RenewalConfig,
+    /// The node's present hosts, which the certificate gains if it lacks them.
+    hosts: Vec<String>,
+    /// Whether the admin API uses only one of the two files, so that a new key would break it.
+    is_pair_split: bool,
     key: watch::Sender<Option<Arc<SigningKey>>>,
     problem: watch::Sender<Option<String>>,
     writing: Mutex<()>,
@@ -128,12 +140,39 @@ impl Signer {
         let signer = Signer {
             files,
             config,
+            hosts: Vec::new(),
+            is_pair_split: false,
             key: watch::Sender::default(),
             problem: watch::Sender::default(),
             writing: Mutex::default(),
         };
         signer.read_key()?;
         Ok(signer)
+    }
+
+    /// Adapts the signer to the addresses and the admin API in the node's file.
+    #[must_use]
+    pub fn for_node(mut self, config: &NodeConfig) -> Signer {
+        let admin = config.admin.tls.as_ref();
+        let is_same = |own: &Path, other: &Path| {
+            own == other
+                || fs::canonicalize(own)
+                    .is_ok_and(|own| fs::canonicalize(other).is_ok_and(|other| own == other))
+        };
+        let shares_cert = admin.is_some_and(|admin| is_same(&self.files.cert, &admin.cert));
+        let shares_key = admin.is_some_and(|admin| is_same(&self.files.key, &admin.key));
+        self.is_pair_split = shares_cert != shares_key;
+        let mut addresses = vec![config.cluster.peer_address.to_string()];
+        addresses.extend(config.cluster.advertise.clone());
+        if shares_cert {
+            addresses.push(config.admin.address.to_string());
+            addresses.extend(config.admin.advertise.clone());
+        }
+        self.hosts = addresses
+            .iter()
+            .filter_map(|address| host_of(address))
+            .collect();
+        self
     }
 
     /// Returns the CA with which this node signs, once it has the key.
@@ -160,10 +199,13 @@ impl Signer {
         }
     }
 
-    /// Signs the node's certificate again if `is_forced`, at half its life, or after a change of the CA.
+    /// Replaces the node's key and certificate if `is_forced`, at half their life, or after a change of the CA.
     /// Blocks on the disk. A failure becomes the [problem](Signer::problem).
     pub fn refresh(&self, now: SystemTime, is_forced: bool) {
         let _writing = self.lock();
+        // During a restart in place, two processes sign. Some network file systems cannot lock.
+        let directory = File::open(self.files.cert.with_file_name("."));
+        let _ = directory.as_ref().map(File::lock);
         self.problem.send_replace(
             self.sign(now, is_forced)
                 .err()
@@ -194,22 +236,53 @@ impl Signer {
         let lifetime = self.config.lifetime.as_secs().cast_signed();
         // More than a whole life is left if the clock has been set back.
         let is_young = (lifetime / 2..=lifetime).contains(&seconds_left);
-        if !is_forced && is_young && rest == key.link.as_slice() && key.has_signed(leaf) {
+        let is_due = is_forced || !is_young || rest != key.link.as_slice() || !key.has_signed(leaf);
+        let next = Reader::new("key", &next_key(&self.files.key));
+        if pair(&file, chain.clone(), &next, &provider()).is_ok() {
+            // An earlier renewal was interrupted.
+            self.install_key(&next)?;
+        }
+        if !is_due && self.problem().is_none() {
             return Ok(());
         }
-        let identity = Identity::claimed_by(leaf)
+        let mut identity = Identity::claimed_by(leaf)
             .ok_or("names no node")
             .map_err(unsuitable(&file))?;
-        let renewed = key.authority.certify(
-            identity.subject(),
-            parsed.public_key().raw,
-            now + self.config.lifetime,
-        );
-        write(
-            &file,
-            &(renewed.map_err(unsuitable(&file))? + &to_pem(&key.link)),
-            PUBLIC,
-        )
+        if let Identity::Node(_, _, hosts) = &mut identity {
+            *hosts = hosts.iter().chain(&self.hosts).unique().cloned().collect();
+        }
+        let certify = |public_key: &[u8]| {
+            let end = now + self.config.lifetime;
+            let renewed = key.authority.certify(identity.subject(), public_key, end);
+            let chain = renewed.map_err(unsuitable(&file))? + &to_pem(&key.link);
+            write(&file, &chain, PUBLIC)
+        };
+        match self.create_key(&next) {
+            Ok(new) => certify(&new.public).and_then(|()| self.install_key(&next)),
+            // An expired certificate would be worse than the old key, which remains a problem.
+            Err(error) if is_due => certify(parsed.public_key().raw).and(Err(error)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes a new key for the node to `next`.
+    fn create_key(&self, next: &Reader) -> Result<NodeKey, FileError> {
+        let present = Reader::new("key", &self.files.key);
+        if self.is_pair_split {
+            return Err(unsuitable(&present)(
+                "cannot be replaced, because `admin.tls` shares only one of `cert` and `key` with \
+                 `cluster.tls`; let it share both or neither",
+            ));
+        }
+        // A group may use the key as its credential.
+        let mode = fs::metadata(&present.path).map_or(0, |file| file.permissions().mode());
+        let new = NodeKey::new(None).map_err(unsuitable(&present))?;
+        write(next, &new.private, PRIVATE | mode & 0o040)?;
+        Ok(new)
+    }
+
+    fn install_key(&self, next: &Reader) -> Result<(), FileError> {
+        durable::rename(&next.path, &self.files.key).map_err(unwritable(next))
     }
 
     /// Stores the key of a possible next CA without using it, and returns the CA's hash.
@@ -291,6 +364,15 @@ impl Signer {
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 
+/// Returns the host of `HOST:PORT`, if a certificate can name it.
+fn host_of(address: &str) -> Option<String> {
+    let host = address.rsplit_once(':')?.0.trim_matches(['[', ']']);
+    match host.parse::<IpAddr>() {
+        Ok(ip) => (!ip.is_unspecified()).then(|| ip.to_string()),
+        Err(_) => is_host(host).then(|| host.to_owned()),
+    }
+}
+
 /// Checks that `authority` itself has signed `leaf`.
 pub(super) fn verify(
     leaf: &CertificateDer<'_>,
@@ -333,115 +415,18 @@ fn read(file: &Reader) -> Result<Option<Zeroizing<String>>, FileError> {
 }
 
 fn write(file: &Reader, text: &str, mode: u32) -> Result<(), FileError> {
-    let written = durable::replace(&file.path, text, mode);
-    written
-        .map_err(|error| format!("cannot be replaced: {error}"))
-        .map_err(unsuitable(file))
+    durable::replace(&file.path, text, mode).map_err(unwritable(file))
+}
+
+fn unwritable(file: &Reader) -> impl Fn(io::Error) -> FileError {
+    |error| {
+        unsuitable(file)(format!(
+            "cannot be replaced: {error}; the node must be able to write to its directory{}",
+            sandbox::write_advice(&error)
+        ))
+    }
 }
 
 fn unsuitable<E: Display>(file: &Reader) -> impl Fn(E) -> FileError {
     |error| file.error(Problem::Unsuitable(error.to_string()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tls::Subject;
-
-    const DAY: Duration = Duration::from_secs(86_400);
-
-    fn signer(dir: &std::path::Path) -> Signer {
-        let ca = Authority::create(3650).unwrap();
-        let node = Authority::load(&ca.certificate, &ca.key)
-            .unwrap()
-            .issue(
-                Subject::Node {
-                    cluster: "c",
-                    id: 1,
-                    hosts: &["a.test".into()],
-                },
-                365,
-            )
-            .unwrap();
-        let [ca, ca_key, cert, key] = [
-            ("ca", &ca.certificate),
-            ("ca-key", &ca.key),
-            ("node", &node.certificate),
-            ("key", &node.key),
-        ]
-        .map(|(name, text)| {
-            fs::write(dir.join(name), text).unwrap();
-            dir.join(name)
-        });
-        Signer::open(
-            PeerFiles { ca, cert, key },
-            RenewalConfig {
-                ca_key,
-                lifetime: 90 * DAY,
-            },
-        )
-        .unwrap()
-    }
-
-    fn chain_at(signer: &Signer, now: SystemTime) -> Vec<CertificateDer<'static>> {
-        signer.refresh(now, false);
-        assert_eq!(signer.problem(), None);
-        assert_eq!(
-            crate::tls::PeerTls::load(signer.files.clone(), "c")
-                .unwrap()
-                .node_id(),
-            1
-        );
-        Reader::new("cert", &signer.files.cert)
-            .certificates()
-            .unwrap()
-    }
-
-    #[test]
-    fn a_certificate_is_renewed_at_half_its_life_and_after_a_jump_of_the_clock() {
-        let dir = tempfile::tempdir().unwrap();
-        let signer = signer(dir.path());
-        let start = SystemTime::now();
-        for (day, end) in [(0, 90), (44, 90), (46, 136), (730, 820), (1, 91)] {
-            let validity = Validity::of(&chain_at(&signer, start + day * DAY)[0]).unwrap();
-            assert_eq!(validity.ends_at, Timestamp::of(start + end * DAY).seconds());
-            assert!(validity.begins_at < Timestamp::of(start).seconds());
-        }
-        fs::create_dir(dir.path().join("node.new")).unwrap();
-        signer.refresh(start, true);
-        assert!(signer.problem().unwrap().contains("cannot be replaced"));
-    }
-
-    #[test]
-    fn only_the_chosen_successor_is_adopted_and_there_is_no_way_back() {
-        let dir = tempfile::tempdir().unwrap();
-        let signer = signer(dir.path());
-        let now = SystemTime::now();
-        let old = signer.key().unwrap();
-        let before = chain_at(&signer, now);
-        let [chosen, rival] = [(); 2].map(|()| {
-            let new = Authority::create_lasting(Some(&old.authority)).unwrap();
-            signer
-                .stage(&[new.key.as_str(), &new.certificate].concat())
-                .unwrap()
-        });
-        assert_eq!(chain_at(&signer, now), before);
-        signer.adopt_staged(chosen).unwrap();
-        signer.adopt_staged(rival).unwrap();
-        signer.adopt(&old.text).unwrap();
-        signer.finish(rival).unwrap();
-        let during = chain_at(&signer, now);
-        let new = signer.key().unwrap();
-        assert_eq!((new.id, during.len()), (chosen, 2));
-        assert!(new.allows_link() && !old.allows_link());
-        assert!(new.retires(&before[0]) && !new.retires(&during[0]));
-        signer.finish(chosen).unwrap();
-        assert_eq!(chain_at(&signer, now).len(), 1);
-        assert_eq!(
-            fs::read_to_string(&signer.files.ca).unwrap(),
-            new.certificate()
-        );
-        assert!(signer.adopt(&old.text).is_err());
-        assert_eq!(fs::read_dir(&dir).unwrap().count(), 4);
-    }
 }
