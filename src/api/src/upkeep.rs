@@ -38,6 +38,8 @@ pub struct Invitation {
     pub expires_at: String,
     /// The number of nodes that may still use it.
     pub uses_left: usize,
+    /// The nodes that have used it and can still join, unless it is revoked.
+    pub pending: Vec<NodeId>,
     /// The member that the new node replaces.
     pub replaces: Option<NodeId>,
     /// The secret argument of `raftgate cluster join`, only when it is created.

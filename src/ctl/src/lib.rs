@@ -37,6 +37,7 @@ mod history;
 mod impact;
 mod ingress;
 mod init;
+mod interfaces;
 mod invalidations;
 mod keepalived;
 mod kubernetes;

@@ -53,6 +53,9 @@ pub struct Invitation {
     pub uses: usize,
     /// The member whose place the new node takes.
     pub replaces: Option<NodeId>,
+    /// Whether that member was a learner when the invitation was created.
+    #[serde(default)]
+    pub replaces_learner: bool,
     /// The name of its author.
     pub author: String,
     /// The author's credential.
@@ -97,6 +100,9 @@ pub struct Enrolment {
     pub key: Digest,
     /// The member whose place the node takes.
     pub replaces: Option<NodeId>,
+    /// Whether that member was last known as a learner, so that the node gets no vote in its place.
+    #[serde(default)]
+    pub replaces_learner: bool,
 }
 
 impl Stored for Enrolment {

@@ -80,8 +80,19 @@ async fn each_mistake_has_its_sentence_and_leaves_no_member() {
         "is no member",
     );
     assert_refused(machines.join(2, &text).await, "has been used");
+    // The machine can still join, so the used invitation stays in the list.
+    let listed = machines.on(0, "cluster invite --list").await.unwrap();
+    let row = listed
+        .lines()
+        .find(|row| row.starts_with(&Ticket::identify(&ticket.secret).0));
+    assert!(
+        Vec::from_iter(row.unwrap().split_whitespace()).ends_with(&["0", "-", "2"]),
+        "{listed}"
+    );
     machines
-        .wait_for(0, "cluster invite --list", |text| !text.contains("node-1"))
+        .wait_for(0, "cluster invite --list", |text| {
+            text.matches("node-1").count() == 1
+        })
         .await;
     assert_refused(machines.join(2, &expired).await, "has expired");
     machines

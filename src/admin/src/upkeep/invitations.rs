@@ -4,13 +4,14 @@ use axum::extract::Request;
 use http::StatusCode;
 
 use super::{Documents, checked_state, duration, signing_node, write};
-use crate::model::upkeep::Invitation;
+use crate::model::upkeep::{Enrolment, Invitation};
 use crate::model::{NodeId, State, Stored as _};
 use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, json_at, now, ok_at, time};
 use crate::protocol::target::Segments;
+use crate::raft::{MemberStatus, Role};
 use crate::tls::Ticket;
 use crate::{Shared, api};
 
@@ -20,7 +21,7 @@ const WEEK_SECONDS: u64 = 7 * 86_400;
 
 pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let state = checked_state(&shared, &call).await?;
-    Ok(ok_at(state.revision(), &open(&state)))
+    Ok(ok_at(state.revision(), &open(&shared, &state)))
 }
 
 pub(crate) async fn create(Admitted(shared, call): Admitted, request: Request) -> Reply {
@@ -37,7 +38,7 @@ pub(crate) async fn create(Admitted(shared, call): Admitted, request: Request) -
             "the CA is being replaced; run `raftgate cluster rotate --finish` first".to_owned(),
         ));
     }
-    if open(&state).items.len() >= OPEN_MAX {
+    if open(&shared, &state).items.len() >= OPEN_MAX {
         return Err(Problem::conflict(format!(
             "{OPEN_MAX} invitations are open; revoke one first"
         )));
@@ -50,6 +51,9 @@ pub(crate) async fn create(Admitted(shared, call): Admitted, request: Request) -
             format!("node {id} is no permanent member; see `raftgate cluster status`"),
         ));
     }
+    let is_replaced_learner =
+        |member: &MemberStatus| Some(member.id) == replaces && member.role == Role::Learner;
+    let replaces_learner = members.iter().any(is_replaced_learner);
     let unable = node.members_without_signer();
     members.retain(|member| member.reachable && !unable.contains(&member.id));
     members.sort_by_key(|member| Some(member.id) == replaces);
@@ -70,6 +74,7 @@ pub(crate) async fn create(Admitted(shared, call): Admitted, request: Request) -
         expires_at: author.expires_at.map_or(end, |own| own.min(end)),
         uses: 1,
         replaces,
+        replaces_learner,
         author: author.actor(),
         credential: author.credential.clone(),
         node: author
@@ -89,7 +94,7 @@ pub(crate) async fn create(Admitted(shared, call): Admitted, request: Request) -
     write(&shared, &call, documents).await?;
     let body = api::Invitation {
         text: Some(ticket.text()),
-        ..describe(&state, &id, invitation)
+        ..describe(&state, &id, invitation, Vec::new())
     };
     Ok(json_at(StatusCode::CREATED, state.revision(), &body))
 }
@@ -106,7 +111,7 @@ pub(crate) async fn revoke(
     }
     call.trail.invitation(&id);
     write(&shared, &call, vec![Invitation::remove(&id)]).await?;
-    let mut remaining = open(&state);
+    let mut remaining = open(&shared, &state);
     remaining.items.retain(|invitation| invitation.id != id);
     Ok(ok_at(state.revision(), &remaining))
 }
@@ -126,22 +131,45 @@ pub(super) fn removals(state: &State, is_removed: impl Fn(&Invitation) -> bool) 
     removed.map(|(id, _)| Invitation::remove(id)).collect()
 }
 
-fn open(state: &State) -> api::Invitations {
-    let valid = Invitation::all(state.status()).filter(|(id, invitation)| {
-        invitation.expires_at > now() && Invitation::unrevoked(state, id).is_some()
-    });
-    let described = valid.map(|(id, invitation)| describe(state, id, invitation));
+/// Returns the invitations through which a machine can still become a member.
+fn open(shared: &Shared, state: &State) -> api::Invitations {
+    let members = shared.admin.cluster.status().members;
+    let has_joined =
+        |id| members.iter().any(|member| member.id == id) || state.removed_member(id).is_some();
+    let enrolled = Vec::from_iter(Enrolment::by_node(state).filter(|(id, _)| !has_joined(*id)));
+    let describe_open = |(id, invitation): (&str, Invitation)| {
+        // The certificate of the last use outlasts the invitation.
+        let last_join = invitation
+            .expires_at
+            .plus_millis(Invitation::LIFETIME.as_secs() * 1000);
+        let own = enrolled
+            .iter()
+            .filter(|(_, enrolment)| enrolment.invitation == id && now() < last_join);
+        let described = describe(state, id, invitation, own.map(|(node, _)| *node).collect());
+        (described.uses_left > 0 || !described.pending.is_empty()).then_some(described)
+    };
+    let unrevoked = Invitation::all(state.status())
+        .filter(|(id, _)| Invitation::unrevoked(state, id).is_some());
     api::Invitations {
-        items: described
-            .filter(|invitation| invitation.uses_left > 0)
-            .collect(),
+        items: unrevoked.filter_map(describe_open).collect(),
     }
 }
 
-fn describe(state: &State, id: &str, invitation: Invitation) -> api::Invitation {
+fn describe(
+    state: &State,
+    id: &str,
+    invitation: Invitation,
+    pending: Vec<NodeId>,
+) -> api::Invitation {
+    let has_expired = invitation.expires_at <= now();
     api::Invitation {
         id: id.to_owned(),
-        uses_left: invitation.uses_left(state, id),
+        uses_left: if has_expired {
+            0
+        } else {
+            invitation.uses_left(state, id)
+        },
+        pending,
         author: invitation.author,
         expires_at: time(invitation.expires_at),
         replaces: invitation.replaces,

@@ -4,6 +4,7 @@
 //! presents its CA, whose hash the machine checks before it sends anything. Each side then sends one
 //! line of JSON.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -78,6 +79,9 @@ pub struct Admission {
     pub certificate: String,
     /// The peer addresses of the voters.
     pub voters: Vec<String>,
+    /// The peer addresses of the permanent members that are running, which the node must reach.
+    #[serde(default)]
+    pub members: BTreeMap<NodeId, String>,
 }
 
 /// The reason why a handshake has failed.

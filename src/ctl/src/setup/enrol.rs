@@ -6,17 +6,19 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow, bail};
+use futures_util::future::join_all;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 
+use super::host;
 use super::layout::Layout;
 use super::node_file::NodeFile;
 use crate::arguments::MachineArguments;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Digest, Timestamp};
-use crate::print::out;
+use crate::print::{out, warning};
 use crate::tls::enrolment::{self, Admission, Application, ConnectError, Decision};
 use crate::tls::{NodeKey, Ticket};
 
@@ -55,16 +57,17 @@ pub(super) async fn run(
         .peer_address
         .map(|address| address.ip())
         .filter(|ip: &IpAddr| !ip.is_unspecified());
-    let file = NodeFile::new(
-        layout,
-        machine,
-        host.unwrap_or(&bound.unwrap_or(source).to_string()),
-    )?;
+    let host = match host {
+        Some(host) => host.to_owned(),
+        None => bound.map_or_else(|| host::lasting(source), Ok)?.to_string(),
+    };
+    let file = NodeFile::new(layout, machine, &host)?;
     file.check_ports()?;
     anyhow::ensure!(
         !layout.tls("ca-key.pem").exists(),
-        "{} has the keys of a former node; empty it first",
-        layout.data.display()
+        "{} has the keys of a former node. First save them, and move them away:{}",
+        layout.data.display(),
+        layout.steps_to_clear()
     );
     // A repeated command continues its use of the invitation, because it has the same key.
     let key = NodeKey::new(
@@ -92,13 +95,45 @@ pub(super) async fn run(
         ("node.pem", &admission.certificate),
     ])?;
     file.write(&admission.cluster_name, &admission.voters)?;
+    let id = admission.node_id;
+    out(format!(
+        "node {id} has the address {}",
+        application.peer_address
+    ));
+    check_links(ticket, &admission).await;
     if !machine.service {
         out(format!(
-            "node {} joins when it starts, which must be within an hour",
-            admission.node_id
+            "node {id} joins when it starts, which must be within an hour"
         ));
     }
     Ok(())
+}
+
+/// Warns of each running member that this machine cannot reach.
+async fn check_links(ticket: &Ticket, admission: &Admission) {
+    let check = |(id, address)| async move {
+        if let Err(ConnectError::Unreachable(error)) = connect_to(ticket, address).await {
+            warning(&format!(
+                "this machine cannot reach node {id} at {address} ({error}); open that port to it, \
+                 or the cluster survives fewer failures"
+            ));
+        }
+    };
+    join_all(
+        admission
+            .members
+            .iter()
+            .map(|(id, address)| check((id, address.as_str()))),
+    )
+    .await;
+}
+
+async fn connect_to(ticket: &Ticket, address: &str) -> Result<TlsStream<TcpStream>, ConnectError> {
+    let attempt =
+        async { enrolment::connect(TcpStream::connect(address).await?, ticket.authority).await };
+    timeout(CONNECT_TIMEOUT, attempt)
+        .await
+        .map_err(io::Error::from)?
 }
 
 /// Connects to the first member that responds, starting at the index `first`.
@@ -111,13 +146,7 @@ async fn connect(ticket: &Ticket, first: usize) -> anyhow::Result<TlsStream<TcpS
         .skip(first)
         .take(ticket.addresses.len())
     {
-        let attempt = async {
-            enrolment::connect(TcpStream::connect(address).await?, ticket.authority).await
-        };
-        match timeout(CONNECT_TIMEOUT, attempt)
-            .await
-            .unwrap_or_else(|elapsed| Err(io::Error::from(elapsed).into()))
-        {
+        match connect_to(ticket, address).await {
             Ok(stream) => return Ok(stream),
             Err(error) => failures.push((address, error)),
         }

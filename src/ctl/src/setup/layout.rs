@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
-use super::service;
+use super::{quoted, service};
 use crate::arguments::MachineArguments;
 use crate::certs::{KEY_MODE, PUBLIC_MODE, write};
 
@@ -15,6 +15,8 @@ use crate::certs::{KEY_MODE, PUBLIC_MODE, write};
 pub(super) const MARK: &str =
     "# Written by `raftgate cluster create` or `join`. The command line recognises this line.";
 pub(crate) const SYSTEM_FILE: &str = "/etc/raftgate/node.toml";
+/// The file in `tls` that exists while `create` is writing.
+pub(super) const CREATING: &str = "creating";
 const PACKAGED_FILE: &str = include_str!("../../../../cluster/debian/node.toml");
 
 /// Returns the file of the system's node, if `create` or `join` has written it.
@@ -70,18 +72,52 @@ impl Layout {
                 .is_none_or(|text| text.contains(MARK)),
             other(&layout.config)
         );
-        // A refused `join` leaves only its key.
-        let mut entries = fs::read_dir(&layout.data).into_iter().flatten().flatten();
-        let is_unused = entries
-            .all(|entry| entry.file_name() == "tls" || entry.file_name() == "lost+found")
-            && !layout.tls("ca-key.pem").exists();
-        ensure!(layout.earlier.is_some() || is_unused, other(&layout.data));
+        ensure!(
+            layout.earlier.is_some() || layout.is_unused(),
+            other(&layout.data)
+        );
         Ok(layout)
     }
 
     /// Returns true if the data directory belongs to a member.
     pub(super) fn has_node(&self) -> bool {
         self.data.join("identity").exists()
+    }
+
+    /// Returns true unless a node has had the data directory. A refused `join` leaves only its key.
+    pub(super) fn is_unused(&self) -> bool {
+        let mut entries = fs::read_dir(&self.data).into_iter().flatten().flatten();
+        entries.all(|entry| entry.file_name() == "tls" || entry.file_name() == "lost+found")
+            && !self.tls("ca-key.pem").exists()
+    }
+
+    /// Returns true if the files are those of an interrupted `create`, whose node has never run.
+    pub(super) fn is_half_created(&self) -> bool {
+        self.tls(CREATING).exists() && !self.data.join("log").exists()
+    }
+
+    /// Returns the steps that free the data directory without losing anything, as lines of a message.
+    pub(super) fn steps_to_clear(&self) -> String {
+        let data = quoted(&self.data);
+        let mut steps = String::new();
+        if self.data.join("cluster-keys.json").exists() {
+            steps += &format!(
+                "\n  raftgate secrets export --data-dir {data} KEYS   # the key may exist only here"
+            );
+        }
+        if self.has_node() {
+            let file = quoted(&self.config);
+            steps += &format!(
+                "\n  raftgate backup --local BACKUP --node-config {file}   # then stop the node"
+            );
+        }
+        if !self.is_unused() {
+            steps += &format!(
+                "\n  mv {data} {}",
+                quoted(&self.data.with_added_extension("old"))
+            );
+        }
+        steps
     }
 
     pub(super) fn tls(&self, name: &str) -> PathBuf {

@@ -4,6 +4,7 @@
 //! interrupted command can be repeated.
 
 mod enrol;
+mod host;
 pub(crate) mod layout;
 mod node_file;
 mod service;
@@ -12,10 +13,10 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 
-use self::layout::Layout;
 pub(crate) use self::layout::system_node;
+use self::layout::{CREATING, Layout};
 use self::node_file::NodeFile;
 use crate::arguments::{CreateArguments, MachineArguments, SetupCommand};
 use crate::config::NodeConfig;
@@ -57,12 +58,14 @@ fn create(arguments: &CreateArguments, found: Found) -> anyhow::Result<()> {
     if layout.has_node() {
         ensure!(
             arguments.from.is_none(),
-            "{} already has a node, so nothing was restored; stop it and empty that directory first",
-            layout.data.display()
+            "{} already has a node, so nothing was restored. First save that node's data, and move it away:{}",
+            layout.data.display(),
+            layout.steps_to_clear()
         );
         out("this node is already set up; `raftgate cluster invite` creates an invitation");
         return start(&layout, machine);
     }
+    check_no_former_node(&layout, arguments)?;
     file.check_ports()?;
     let config = NodeConfig {
         node_id: Some(1),
@@ -89,12 +92,14 @@ fn create(arguments: &CreateArguments, found: Found) -> anyhow::Result<()> {
         expires_at: Timestamp::of(end),
         uses: 2,
         replaces: None,
+        replaces_learner: false,
         author: "create".to_owned(),
         credential: Credential::Node,
         node: Some(1),
         file_token: None,
     };
     let prepare = || {
+        layout.write_tls(&[(CREATING, "")])?;
         file.write(CLUSTER_NAME, &[])?;
         layout.write_tls(&[
             ("ca.pem", &ca.certificate),
@@ -112,7 +117,9 @@ fn create(arguments: &CreateArguments, found: Found) -> anyhow::Result<()> {
         },
         &prepare,
     )?;
+    fs::remove_file(layout.tls(CREATING))?;
     warnings.iter().for_each(|text| warning(text));
+    file.check_host();
     start(&layout, machine)?;
     let flag = if machine.service { " --service" } else { "" };
     out(format!(
@@ -122,14 +129,46 @@ fn create(arguments: &CreateArguments, found: Found) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Refuses to create a cluster in the place of a node that has lost its data, because the other
+/// members may still be running.
+fn check_no_former_node(layout: &Layout, arguments: &CreateArguments) -> anyhow::Result<()> {
+    let is_restore = arguments.from.is_some();
+    if layout.is_half_created() || layout.is_unused() && (is_restore || layout.earlier.is_none()) {
+        return Ok(());
+    }
+    let clear = layout.steps_to_clear();
+    let place = if arguments.machine.service {
+        "--service".to_owned()
+    } else {
+        format!("--dir {}", quoted(&arguments.machine.dir))
+    };
+    let afresh = if is_restore {
+        format!("To restore the backup as a new cluster, repeat this command after:{clear}")
+    } else {
+        let old = quoted(&layout.config.with_added_extension("old"));
+        let file = quoted(&layout.config);
+        format!(
+            "To start afresh with an empty cluster, repeat this command after:{clear}\n  mv {file} {old}\n\
+             To restore a backup, add --from BACKUP --key-file KEYS."
+        )
+    };
+    bail!(
+        "{} describes a node that has lost its data, or a part of it, so nothing was changed.\n\
+         To rejoin its cluster:{clear}\n  raftgate cluster invite --replace ID   # on another node\n  \
+         raftgate cluster join INVITATION {place}\n{afresh}",
+        layout.config.display()
+    )
+}
+
 fn join(ticket: &Ticket, host: Option<&str>, machine: &MachineArguments) -> anyhow::Result<()> {
     let layout = Layout::checked(machine)?;
     if layout.has_node() {
         let used = fs::read_to_string(layout.tls("invitation-id")).unwrap_or_default();
         ensure!(
             used == Ticket::identify(&ticket.secret).0,
-            "{} already has a node; to join again, stop it and empty that directory",
-            layout.data.display()
+            "{} already has a node. To join again, first save that node's data, and move it away:{}",
+            layout.data.display(),
+            layout.steps_to_clear()
         );
         out("this node is already set up");
         return start(&layout, machine);

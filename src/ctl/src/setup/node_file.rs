@@ -1,12 +1,13 @@
 //! The text of a new node's file. It has no ID, so a node that loses its data keeps its settings.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use anyhow::{Context as _, ensure};
 use itertools::Itertools as _;
 use serde_json::json;
 
+use super::host;
 use super::layout::{Layout, MARK};
 use crate::arguments::MachineArguments;
 use crate::config::NodeConfig;
@@ -15,6 +16,7 @@ use crate::init::toml_string;
 pub(super) struct NodeFile<'a> {
     layout: &'a Layout,
     host: String,
+    resolved: Vec<IpAddr>,
     pub(super) peer: SocketAddr,
     admin: SocketAddr,
     listeners: Vec<SocketAddr>,
@@ -37,16 +39,17 @@ impl<'a> NodeFile<'a> {
             ip.map_or(is_name, |ip| !ip.is_unspecified()),
             "--host must be one name or IP address of this machine, without a port"
         );
+        let resolved = host::resolve(&host);
         let any = match ip {
             Some(ip) if ip.is_loopback() => ip,
-            Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-            _ => Ipv4Addr::UNSPECIFIED.into(),
+            _ => host::wildcard_for(&resolved),
         };
         let [peer, admin, http, https] =
             [7081, 9081, 80, 443].map(|port| SocketAddr::new(any, port));
         let mut file = NodeFile {
             layout,
             host,
+            resolved,
             peer: machine.peer_address.unwrap_or(peer),
             admin: machine.admin_address.unwrap_or(admin),
             listeners: machine
@@ -75,12 +78,30 @@ impl<'a> NodeFile<'a> {
                 .iter()
                 .flatten()
                 .all(|address| file.addresses().contains(address));
+        let fix = if layout.has_node() {
+            "to change the address, edit that file, start the node again, and run `raftgate cluster move`"
+        } else {
+            "repeat its --host, or edit the addresses in that file"
+        };
         ensure!(
             agrees,
-            "{path} describes the node at {}, whose addresses or directories differ, so nothing was changed; repeat its --host, or edit or delete it",
+            "{path} describes the node at {}, whose addresses or directories differ, so nothing was changed; {fix}",
             config.cluster.advertise.unwrap_or_default()
         );
         Ok(file)
+    }
+
+    /// Warns of a host that may be a typo. It is no error, because a router may translate it.
+    pub(super) fn check_host(&self) {
+        if !host::is_own(&self.resolved) {
+            crate::print::warning(&format!(
+                "{} is no address of this machine; if that is a mistake, correct `cluster.advertise` in {}, \
+                 start the node again, and run `raftgate cluster move 1 HOST:{}`",
+                self.host,
+                self.layout.config.display(),
+                self.peer.port()
+            ));
+        }
     }
 
     fn addresses(&self) -> impl Iterator<Item = SocketAddr> {

@@ -13,13 +13,16 @@ use crate::api::{Readiness, Status};
 use crate::arguments::Arguments;
 use crate::certs::{PUBLIC_MODE, write};
 use crate::client::Client;
-use crate::print::out;
+use crate::print::{out, warning};
 
 const UNIT: &str = include_str!("../../../../cluster/debian/raftgate.service");
 const PACKAGED_PROGRAM: &str = "/usr/bin/raftgate";
 const COPIED_PROGRAM: &str = "/usr/local/bin/raftgate";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time after which the voters have noticed a broken link between them.
+const LINK_CHECK_TIME: Duration = Duration::from_secs(6);
+const LINK_ALERTS: [&str; 2] = ["RaftgateMemberUnreachable", "RaftgatePeerPortUnreachable"];
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Checks that a service can be installed, and that an existing unit suits this program.
@@ -93,30 +96,42 @@ async fn announce(file: &str) -> anyhow::Result<()> {
         }
     }
     let deadline = Instant::now() + PROMOTION_TIMEOUT;
-    loop {
-        let status: Status = client.get("/v1/status").await?;
-        let voters = status
-            .nodes
-            .iter()
-            .filter(|node| node.member.role != "learner")
-            .count();
-        let can_grow =
-            status.voter_goal.is_some_and(|goal| voters < goal) && status.spares.len() > voters % 2;
-        if !can_grow || Instant::now() > deadline {
-            out(format!(
-                "node {} is running; {}",
-                status.node_id,
-                match (voters, status.failures_tolerated.unwrap_or(0)) {
-                    (1, _) => "the cluster survives a failure once it has three nodes".to_owned(),
-                    (_, 1) => format!("the cluster has {voters} voters, and survives one failure"),
-                    (_, count) =>
-                        format!("the cluster has {voters} voters, and survives {count} failures"),
-                }
-            ));
-            return Ok(());
-        }
+    let mut status: Status = client.get("/v1/status").await?;
+    while can_grow(&status) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
+        status = client.get("/v1/status").await?;
     }
+    if voter_count(&status) > 1 {
+        sleep(LINK_CHECK_TIME).await;
+        status = client.get("/v1/status").await?;
+    }
+    let voters = voter_count(&status);
+    let tolerance = match status.failures_tolerated.unwrap_or(0) {
+        _ if voters == 1 => "the cluster survives a failure once it has three nodes".to_owned(),
+        0 => format!("the cluster has {voters} voters, but survives no failure"),
+        1 => format!("the cluster has {voters} voters, and survives one failure"),
+        count => format!("the cluster has {voters} voters, and survives {count} failures"),
+    };
+    out(format!("node {} is running; {tolerance}", status.node_id));
+    for problem in &status.problems {
+        if LINK_ALERTS.contains(&problem.name.as_str()) {
+            warning(&format!("{}. {}", problem.text, problem.detail));
+        }
+    }
+    Ok(())
+}
+
+fn voter_count(status: &Status) -> usize {
+    let voters = status
+        .nodes
+        .iter()
+        .filter(|node| node.member.role != "learner");
+    voters.count()
+}
+
+fn can_grow(status: &Status) -> bool {
+    let voters = voter_count(status);
+    status.voter_goal.is_some_and(|goal| voters < goal) && status.spares.len() > voters % 2
 }
 
 /// Runs a fixed command, and returns its output.

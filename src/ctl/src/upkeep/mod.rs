@@ -2,6 +2,7 @@
 
 mod rotate;
 
+use itertools::Itertools as _;
 use reqwest::Method;
 
 use crate::api::{ClusterStatus, Invitation, Invitations, KeyDismissal, NewInvitation, VoterGoal};
@@ -67,10 +68,18 @@ async fn invite(client: &Client, arguments: InviteArguments) -> anyhow::Result<(
                 item.expires_at,
                 item.uses_left.to_string(),
                 or_dash(item.replaces),
+                or_dash(Some(item.pending.iter().join(",")).filter(|ids| !ids.is_empty())),
             ]
         };
         table(
-            &["ID", "AUTHOR", "EXPIRES", "USES LEFT", "REPLACES"],
+            &[
+                "ID",
+                "AUTHOR",
+                "EXPIRES",
+                "USES LEFT",
+                "REPLACES",
+                "NOT YET JOINED",
+            ],
             &Vec::from_iter(items.into_iter().map(row)),
         );
     } else {

@@ -67,8 +67,8 @@ impl Shared {
         let detail = format!(
             "Its data directory belongs to cluster {own}, but {address} in {setting} belongs to \
              cluster {other}. Each `restore` or `recover` creates a cluster, so run it on only one \
-             node. To join the other cluster, start this node with an empty data directory and \
-             --join. To stay, remove the setting."
+             node. To join the other cluster, move that directory away, and start this node with an \
+             empty data directory and --join. To stay, remove the setting."
         );
         Some(Trouble::new(
             TroubleKind::OtherCluster,

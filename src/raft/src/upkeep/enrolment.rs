@@ -242,6 +242,12 @@ impl Shared {
                 .into_iter()
                 .filter_map(|id| self.registered_address(id))
                 .collect(),
+            members: self
+                .permanent_members()
+                .into_iter()
+                .filter(|&id| id == self.node_id() || self.is_reachable(id))
+                .filter_map(|id| Some((id, self.registered_address(id)?)))
+                .collect(),
         })
     }
 
@@ -254,7 +260,12 @@ impl Shared {
         let key = wire::read_digest(&request.key)
             .map_err(|error| MemberError::Refused(error.to_string()))?;
         let address = &request.peer_address;
-        let replaces = usable(&self.state(), &request.invitation, key)?.replaces;
+        let invitation = usable(&self.state(), &request.invitation, key)?;
+        let replaces = invitation.replaces;
+        let replaces_learner = match replaces.filter(|old| self.permanent_members().contains(old)) {
+            Some(old) => !self.tiers.voters().contains(&old),
+            None => invitation.replaces_learner,
+        };
         call_back(address, key).await?;
         match self
             .permanent_members()
@@ -294,6 +305,7 @@ impl Shared {
                 invitation: request.invitation.clone(),
                 key,
                 replaces,
+                replaces_learner,
             };
             self.write_documents(term, vec![enrolment.put(&id.to_string())], deadline)
                 .await?;

@@ -20,6 +20,7 @@ pub(super) struct Seen {
     pub(super) is_demoted: bool,
     pub(super) zone: String,
     pub(super) replaces: Option<NodeId>,
+    pub(super) replaces_learner: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -46,7 +47,7 @@ pub(super) fn next_step(goal: Option<VoterGoal>, members: &[Seen]) -> Option<Ste
             Some(old) => return step([without(old), vec![new]].concat()),
             None if new.replaces.is_none() => {}
             // At the same address, the old member has left first.
-            None if !new.is_voter && voters.len().is_multiple_of(2) => {
+            None if !new.is_voter && !new.replaces_learner && voters.len().is_multiple_of(2) => {
                 return step([voters, vec![new]].concat());
             }
             None => return Some(Step::Replaced(new.id)),
@@ -93,7 +94,8 @@ fn tolerance(voters: &[&Seen]) -> usize {
 mod tests {
     use super::*;
 
-    /// Parses one word per member: `V`oter or `L`earner, `new`, `down`, `dead`, `demoted`, `@zone` and `>replaced`.
+    /// Parses one word per member: `V`oter or `L`earner, `new`, `down`, `dead`, `demoted`, `@zone`, and
+    /// `>replaced` or `learner>replaced`.
     fn members(text: &str) -> Vec<Seen> {
         let member = |(word, id): (&str, _)| Seen {
             id,
@@ -106,6 +108,7 @@ mod tests {
             }),
             is_demoted: word.contains("demoted"),
             zone: word.split_once('@').unwrap_or_default().1.to_owned(),
+            replaces_learner: word.contains("learner"),
             replaces: word.split_once('>').map(|(_, id)| id.parse().unwrap()),
         };
         text.split_whitespace().zip(1..).map(member).collect()
@@ -142,6 +145,8 @@ mod tests {
             (3, "V V V V>3", "Remove(3)"),
             (0, "V V L>9", "Voters({1, 2, 3})"),
             (3, "V V V L>9", "Replaced(4)"),
+            (0, "V V Ldown Llearner>3", "Remove(3)"),
+            (0, "V V Llearner>9", "Replaced(3)"),
         ] {
             let step = next_step(goal(count), &members(text));
             assert_eq!(

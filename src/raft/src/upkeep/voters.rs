@@ -128,6 +128,7 @@ impl Shared {
             let known = history.get(&id).filter(|(worked, _)| *worked == works);
             let since = known.map_or_else(Instant::now, |(_, since)| *since);
             history.insert(id, (works, since));
+            let enrolment = Enrolment::read(state.status(), &id.to_string());
             Seen {
                 id,
                 is_voter,
@@ -138,8 +139,8 @@ impl Shared {
                     .member_reports
                     .report(id)
                     .map_or_else(|| self.zone(), |report| report.zone().to_owned()),
-                replaces: Enrolment::read(state.status(), &id.to_string())
-                    .and_then(|enrolment| enrolment.replaces),
+                replaces: enrolment.as_ref().and_then(|enrolment| enrolment.replaces),
+                replaces_learner: enrolment.is_some_and(|enrolment| enrolment.replaces_learner),
             }
         };
         self.permanent_members().into_iter().map(observe).collect()
