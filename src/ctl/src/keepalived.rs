@@ -12,6 +12,7 @@ use ipnet::IpNet;
 
 use crate::arguments::KeepalivedArguments;
 use crate::config::NodeConfig;
+use crate::interfaces::{IPV6_ADDRESSES, Ipv6Entry};
 use crate::print::{out, warning};
 use crate::setup::layout::SYSTEM_FILE;
 
@@ -31,10 +32,6 @@ pub fn print_keepalived(arguments: &KeepalivedArguments) -> anyhow::Result<()> {
     );
     let config = arguments.file.load()?;
     let address = arguments.address.addr();
-    ensure!(
-        !is_primary(address),
-        "this machine already has {address}, and keepalived would take it away; choose an unused address"
-    );
     let table = if address.is_ipv4() {
         "/proc/net/route"
     } else {
@@ -53,6 +50,16 @@ pub fn print_keepalived(arguments: &KeepalivedArguments) -> anyhow::Result<()> {
             .filter_map(|line| line.split_once(':'))
             .any(|(name, _)| name.trim() == interface),
         "this machine has no interface {interface:?}; `ip link` lists them"
+    );
+    let is_needed = match address {
+        IpAddr::V4(address) => {
+            is_source(address) && !has_other_network(interface, arguments.address, &routes)
+        }
+        IpAddr::V6(address) => is_own_ipv6(address, &fs::read_to_string(IPV6_ADDRESSES)?),
+    };
+    ensure!(
+        !is_needed,
+        "this machine already has {address}, and keepalived would take it away; choose an unused address"
     );
     let text = render(&config, arguments.address, interface, arguments.router_id)?;
     // keepalived would ignore a check whose program is missing.
@@ -81,18 +88,47 @@ pub fn print_keepalived(arguments: &KeepalivedArguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns true for an address from which this machine would send. Connecting a UDP socket sends nothing.
-fn is_primary(address: IpAddr) -> bool {
-    let any: IpAddr = if address.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect((address, 9))?;
-        socket.local_addr()
-    });
-    source.is_ok_and(|source| source.ip() == address)
+/// Returns true if this machine would send from `address` to its neighbours. It does not use a floating
+/// address for that, even while it has one. Connecting a UDP socket sends nothing.
+fn is_source(address: Ipv4Addr) -> bool {
+    // A neighbour may be this machine, or a broadcast address.
+    (1..=3).any(|distance| {
+        let source = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
+            socket.connect((Ipv4Addr::from(address.to_bits() ^ distance), 9))?;
+            socket.local_addr()
+        });
+        source.is_ok_and(|source| source.ip() == address)
+    })
+}
+
+/// Returns true if `interface` is in a network without `address`, which then may float in one of its own.
+fn has_other_network(interface: &str, address: IpNet, routes: &str) -> bool {
+    routes
+        .lines()
+        .filter_map(direct_route)
+        .any(|(network, name)| {
+            // A cloud's gateway and the link-local network get routes without an address.
+            let is_link_local = matches!(network.addr(), IpAddr::V4(ip) if ip.is_link_local());
+            name == interface
+                && !network.contains(&address.addr())
+                && network.prefix_len() < 32
+                && !is_link_local
+        })
+}
+
+/// Returns true if this machine has `address`, and keepalived cannot have added it to another one.
+fn is_own_ipv6(address: Ipv6Addr, table: &str) -> bool {
+    let mut entries = Ipv6Entry::all(table);
+    entries.retain(Ipv6Entry::is_preferred);
+    let own = entries.iter().find(|entry| entry.network.addr() == address);
+    own.is_some_and(|own| {
+        !own.skips_detection()
+            || entries
+                .iter()
+                .filter(|entry| entry.interface == own.interface)
+                .count()
+                == 1
+    })
 }
 
 /// Returns the interface of the smallest directly connected network that has `address`.
@@ -180,6 +216,12 @@ fn render(
         IpAddr::V6(address) => address.octets()[15],
     };
     let id = id.unwrap_or(last_byte.max(1));
+    // The machine would otherwise send from an IPv6 address that can move away.
+    let lifetime = if address.is_ipv6() {
+        " preferred_lft 0"
+    } else {
+        ""
+    };
     Ok(format!(
         r#"global_defs {{
     enable_script_security
@@ -207,7 +249,7 @@ vrrp_instance raftgate_{id} {{
     garp_master_delay 1
     garp_master_refresh 10
     virtual_ipaddress {{
-        {network}
+        {network}{lifetime}
     }}
     track_script {{
         raftgate_ready_{id}
@@ -240,12 +282,36 @@ mod tests {
     }
 
     #[test]
+    fn an_address_that_the_machine_only_holds_for_keepalived_is_not_its_own() {
+        assert!(is_source([127, 0, 0, 1].into()) && !is_source([127, 0, 0, 9].into()));
+        let table = "fd000000000000000000000000000001 02 40 00 80 eth0
+            fd000000000000000000000000000100 02 40 00 a2 eth0
+            fd000000000000000000000000000200 02 80 00 82 eth0
+            fe800000000000000000000000000001 03 40 20 80 eth1
+            fd010000000000000000000000000001 03 40 00 82 eth1";
+        for (address, expected) in [
+            ("fd00::1", true),
+            ("fd00::100", false),
+            ("fd00::200", false),
+            ("fd00::300", false),
+            ("fd01::1", true),
+        ] {
+            assert_eq!(
+                is_own_ipv6(address.parse().unwrap(), table),
+                expected,
+                "{address}"
+            );
+        }
+    }
+
+    #[test]
     fn only_an_unused_address_that_a_listener_accepts_is_configured() {
-        assert!(is_primary([127, 0, 0, 1].into()) && !is_primary([127, 0, 0, 9].into()));
         for (listener, address, expected) in [
             ("0.0.0.0", "10.0.0.9/24", " http://127.0.0.1:9081/readyz"),
             ("[::]", "10.0.0.9/24", "virtual_router_id 9\n"),
             ("[::]", "fd00::100/64", "virtual_router_id 1\n"),
+            ("[::]", "fd00::100/64", " fd00::100/64 preferred_lft 0\n"),
+            ("0.0.0.0", "10.0.0.9/32", " 10.0.0.9/32\n"),
             ("0.0.0.0", "fd00::9/64", "no listener"),
             ("10.0.0.1", "10.0.0.9/24", "no listener"),
             ("0.0.0.0", "10.0.0.1/24", "belongs to a node"),
