@@ -32,6 +32,7 @@ mod huge_pages;
 mod inherited;
 mod listener_plan;
 mod listener_resources;
+mod ownership;
 pub(crate) mod preflight;
 pub(crate) mod recovery;
 mod reload;

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use raftgate_base::config::NodeConfig;
 use raftgate_base::secrets::rotation::{Holder, unreadable};
 use raftgate_base::secrets::{
-    ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation, new_token,
+    ClusterKeys, Import, ImportedKey, KeyFileError, Keyring, SecretLocation, new_token,
 };
 use raftgate_model::access::{LIFETIME_DEFAULT, Token, parse_lifetime, sha256};
 use raftgate_model::schema::Protection;
@@ -24,6 +24,8 @@ use raftgate_raft::store::{
 };
 use raftgate_table::Snapshot;
 use thiserror::Error;
+
+use super::ownership::KeepOwner;
 
 /// The outcome of a recovery.
 #[derive(Debug, Clone)]
@@ -56,7 +58,11 @@ impl fmt::Display for Recovery {
             }
             Recovery::Declined => return f.write_str("not confirmed: nothing was changed"),
         }
-        f.write_str(NEXT_STEP)
+        writeln!(f, "{NEXT_STEP}")?;
+        f.write_str(
+            "the other members are refused from now on, but their disks have the cluster's keys; if \
+             those may be in other hands, run `raftgate cluster rotate` before you invite a node",
+        )
     }
 }
 
@@ -74,6 +80,7 @@ pub(crate) fn recover<E>(
 where
     E: From<RecoveryError>,
 {
+    let _owner = KeepOwner(&config.data_dir);
     if let Some(recovered) = store::finish_interrupted(&config.data_dir)? {
         keep_keys(config, &recovered);
         return Ok(Recovery::Finished(recovered));
@@ -224,6 +231,7 @@ pub(super) fn found(
         &config.secrets.previous_key_files,
     )?);
     let mut backup = read()?;
+    let _owner = KeepOwner(&config.data_dir);
     let new = new_token()?;
     let lifetime = parse_lifetime(LIFETIME_DEFAULT).unwrap_or_default();
     let token = Token::new(
@@ -251,10 +259,11 @@ pub(super) fn found(
         peer_address,
         admin_address,
     )?;
-    let new_key = ClusterKeys::import_for(&config.data_dir, &keys, &needed_keys(&backup))?;
+    let import = ClusterKeys::import_for(&config.data_dir, &keys, &needed_keys(&backup))?;
     ClusterKeys::open(&config.data_dir, Arc::clone(&keyring))?;
     if config.local.backup.is_some() {
-        let imported = Vec::from_iter(keyring.key_ids().filter(|id| Some(id) != new_key.as_ref()));
+        let is_new = |id: &String| import.as_ref().is_some_and(|import| import.new_key == *id);
+        let imported = Vec::from_iter(keyring.key_ids().filter(|id| !is_new(id)));
         raftgate_base::secrets::exports::record(&config.data_dir, &imported)?;
     }
     let table = Snapshot::with_keyring(Arc::clone(&keyring)).rebuilt(backup.state());
@@ -267,18 +276,40 @@ pub(super) fn found(
         .into_iter()
         .filter(|kind| has_secrets(kind) && *kind != Kind::Certificate)
         .flat_map(|kind| backup.state().resources_after(kind, None));
-    let unopened = unopened
-        .chain(others.filter_map(|resource| unopened_secret(resource, &keyring))).chain(lost_keys(&backup, &keyring)).chain(new_key.map(|id| format!(
-            "the backup does not show which key is the newest, so the cluster has the new key {id}; \
-             save it with `raftgate secrets export`")))
-        .collect();
+    let mut warnings = Vec::from_iter(unopened);
+    warnings.extend(others.filter_map(|resource| unopened_secret(resource, &keyring)));
+    warnings.extend(lost_keys(&backup, &keyring));
+    warnings.extend(
+        import
+            .into_iter()
+            .flat_map(|import| import_warnings(import, &keyring)),
+    );
     Ok(Restored {
         admin,
-        unopened,
+        unopened: warnings,
         cluster_id,
         revision: backup.state().revision(),
         resource_count: backup.state().len(),
     })
+}
+
+fn import_warnings(import: Import, keyring: &Keyring) -> impl Iterator<Item = String> {
+    let Import {
+        new_key,
+        dropped_count,
+    } = import;
+    let of_new = (keyring.sealing_id().as_ref() == Some(&new_key)).then(|| {
+        format!(
+            "a rotation may have retired the backup's keys, so new secrets get the new key {new_key}; \
+             save it with `raftgate secrets export`"
+        )
+    });
+    let of_dropped = (dropped_count > 0).then(|| {
+        format!(
+            "the {dropped_count} oldest keys were not imported; keep their file for older backups"
+        )
+    });
+    of_new.into_iter().chain(of_dropped)
 }
 
 /// Verifies a backup as `restore` does, and describes it. Blocks on disk I/O.
@@ -311,7 +342,7 @@ fn lost_keys(backup: &Backup, keyring: &Keyring) -> impl Iterator<Item = String>
     BTreeSet::from_iter(ids).into_iter().map(|id| {
         format!(
             "the key {id} is missing, so the cluster will order its certificates again; \
-             to keep them, empty the data directory and restore with --key-file"
+             to keep them, move the new data directory away, and restore with --key-file"
         )
     })
 }
@@ -402,8 +433,9 @@ fn describe(report: &SurvivorReport) -> String {
         ),
     });
     lines.push(
-        "- The other members do not belong to the new cluster and will be refused. They must \
-         stay stopped, because together they might still form a majority of the old cluster."
+        "- The other members do not belong to the new cluster and will be refused, so their \
+         machines join under new IDs. They must stay stopped, because together they might still \
+         form a majority of the old cluster. All invitations end."
             .to_owned(),
     );
     lines.push(

@@ -181,6 +181,41 @@ async fn a_lone_survivor_becomes_a_new_cluster_with_all_acknowledged_writes() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_recovery_and_a_restore_as_root_leave_the_files_to_the_nodes_user() {
+    const NOBODY: u32 = 65_534;
+    let (mut cluster, _backend) = with_backend(Load::Cluster).await;
+    cluster.wait_agreement(&[0, 1, 2], 1).await;
+    let backup = cluster.path().join("gate.backup");
+    cluster
+        .command(0, &format!("backup {}", backup.display()))
+        .await;
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let dirs = [0, 1].map(|index| cluster.nodes[index].data_dir());
+    fs::remove_dir_all(&dirs[1]).unwrap();
+    fs::create_dir(&dirs[1]).unwrap();
+    let changed = Command::new("chown")
+        .args(["-R", &NOBODY.to_string()])
+        .args(&dirs)
+        .status();
+    assert!(changed.unwrap().success());
+    assert_eq!(recover(&cluster.nodes[0], &["--yes"], "").0, Some(0));
+    assert_eq!(
+        crate::backup::restore(&cluster.nodes[1].config_file(), &backup).0,
+        Some(0)
+    );
+    let of_root = Command::new("find")
+        .args(&dirs)
+        .args(["-uid", "0"])
+        .output()
+        .unwrap();
+    assert!(
+        of_root.status.success() && of_root.stdout.is_empty(),
+        "{of_root:?}"
+    );
+}
+
 /// A tmpfs mount that is unmounted on drop.
 struct Mount(PathBuf);
 

@@ -63,10 +63,14 @@ impl Controller for Resealer {
 }
 
 impl Resealer {
-    /// Returns the key of `secrets.key_file`, if all members seal with it and there is another one.
+    /// Returns the key of `secrets.key_file` or of a rotation, if it replaces another one on all members.
+    ///
+    /// The new key of a restore takes over no secrets, so that the exported keys still open them.
     fn common_key(&self) -> Option<String> {
         self.keyring.key_ids().nth(1)?;
-        let key = self.keyring.file_ids().into_iter().next()?;
+        let Some(key) = self.keyring.file_ids().into_iter().next() else {
+            return self.node.rotated_key();
+        };
         self.node
             .key_census()
             .not_sealing_with(&key)

@@ -45,6 +45,11 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
             .and_then(Node::signing_key)
             .map(|key| key.certificate()),
         secrets: stored.unique().collect(),
+        unrotated_secrets: node
+            .iter()
+            .flat_map(|node| node.unrotated_secrets())
+            .map(|holder| holder.to_string())
+            .collect(),
         has_key_file: !shared.admin.live.keyring().file_ids().is_empty(),
         has_transition: node
             .and_then(Node::signing_key)
@@ -57,12 +62,7 @@ pub(crate) async fn begin(Admitted(shared, call): Admitted, request: Request) ->
     let body: api::NewRotation = read(&shared, &call, request).await?;
     let state = checked_state(&shared, &call).await?;
     let (node, _) = signing_node(&shared)?;
-    if let unable @ [_, ..] = &node.members_without_signer()[..] {
-        return Err(Problem::conflict(format!(
-            "set `cluster.tls.ca_key` on {} first",
-            node_list(unable)
-        )));
-    }
+    check_can_finish(node)?;
     let permanent = node
         .status()
         .members
@@ -96,6 +96,28 @@ pub(crate) async fn begin(Admitted(shared, call): Admitted, request: Request) ->
             ..api::Rotation::default()
         },
     ))
+}
+
+/// Refuses a rotation that would get stuck, because no node can join until it is finished.
+fn check_can_finish(node: &Node) -> Result<(), Problem> {
+    let obstacle = if let unable @ [_, ..] = &node.members_without_signer()[..] {
+        format!("set `cluster.tls.ca_key` on {} first", node_list(unable))
+    } else if node.rotation().is_some() {
+        return Ok(());
+    } else if let unable @ [_, ..] = &node.members_keeping_key()[..] {
+        format!(
+            "the rotation would not replace the own key of {}; upgrade to this version, or fix the \
+             renewal that `raftgate status` reports",
+            node_list(unable)
+        )
+    } else if !node.has_room_for_keys() {
+        "the nodes have no room for another encryption key; take a backup, export the keys, and restore \
+         them with `raftgate cluster create --from`, which replaces the CA too and skips the oldest keys"
+            .to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Problem::conflict(obstacle))
 }
 
 pub(crate) async fn finish(Admitted(shared, call): Admitted) -> Reply {

@@ -24,7 +24,11 @@ use crate::durable;
 /// The name of the key file in the data directory.
 const FILE_NAME: &str = "cluster-keys.json";
 /// The maximum number of keys per node. Retired keys remain, because older backups need them.
-const KEYS_MAX: usize = 64;
+const KEYS_MAX: usize = 256;
+/// The number of keys above which no rotation begins. It creates one more for each change of the leader.
+const KEYS_BEFORE_ROTATION_MAX: usize = 200;
+/// The number of keys that a restore keeps, apart from those of the current secrets.
+const RESTORED_KEYS_MAX: usize = 100;
 
 /// The contents of the key file.
 #[derive(Serialize, Deserialize, Default)]
@@ -164,6 +168,12 @@ impl ClusterKeys {
     /// Returns the public information about all keys.
     pub fn keys(&self) -> Vec<ClusterKey> {
         self.current().iter().map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Returns true if a rotation can store its new key.
+    #[doc(hidden)]
+    pub fn can_rotate(&self) -> bool {
+        self.current().len() <= KEYS_BEFORE_ROTATION_MAX
     }
 
     /// Returns the secret bytes of key `id`, for sending to another member.
@@ -349,43 +359,72 @@ impl ClusterKeys {
     ///
     /// Returns an error if the directory's key file cannot be read or written.
     pub fn import(dir: &Path, keys: &[ImportedKey]) -> Result<(), KeyFileError> {
-        ClusterKeys::import_for(dir, keys, &[]).map(drop)
+        let keys = distinct(keys, []);
+        let present = ClusterKeys::with_shared(dir, &keys)?;
+        if keys.len() > 1 {
+            present.create_shared()?;
+        }
+        Ok(())
     }
 
-    /// Works like [`ClusterKeys::import`], for a backup whose current secrets use the keys `in_use`.
-    ///
-    /// A key file has no age, so a key seals only if no other can have replaced it. Otherwise this
-    /// generates a new key, and returns its ID.
+    /// Imports `keys` for a backup whose current secrets use the keys `in_use`, and creates a key that
+    /// seals in their place. Neither a backup nor a key file shows whether a later rotation has retired
+    /// its keys. Returns `None` if there are no keys.
     #[doc(hidden)]
     pub fn import_for(
         dir: &Path,
         keys: &[ImportedKey],
         in_use: &[String],
-    ) -> Result<Option<String>, KeyFileError> {
-        let present = ClusterKeys::open(dir, Arc::default())?;
-        let failed = |source| KeyFileError::File {
-            path: present.path.clone(),
-            source,
-        };
-        let keys = distinct(keys, []);
-        let mut needs_new_key = !keys.is_empty();
-        for bytes in &keys {
-            let id = derive(bytes, &present.path)?.id;
-            let is_current =
-                in_use.iter().all(|used| *used == id) && (keys.len() == 1 || !in_use.is_empty());
-            needs_new_key &= !is_current;
-            present
-                .add_generation(bytes.as_ref(), is_current.into())
-                .map_err(failed)?;
-            present.confirm(&id).map_err(failed)?;
+    ) -> Result<Option<Import>, KeyFileError> {
+        let mut kept = Vec::new();
+        let mut dropped_count = 0;
+        for bytes in distinct(keys, []) {
+            // A file begins with its newest key.
+            if kept.len() < RESTORED_KEYS_MAX || in_use.contains(&derive(&bytes, dir)?.id) {
+                kept.push(bytes);
+            } else {
+                dropped_count += 1;
+            }
         }
-        if !needs_new_key {
+        if kept.is_empty() {
             return Ok(None);
         }
-        let id = present.create().map_err(failed)?;
-        present.confirm(&id).map_err(failed)?;
-        Ok(Some(id))
+        let new_key = ClusterKeys::with_shared(dir, &kept)?.create_shared()?;
+        Ok(Some(Import {
+            new_key,
+            dropped_count,
+        }))
     }
+
+    /// Opens the store of a cluster's only member, and adds `keys` to it.
+    fn with_shared(dir: &Path, keys: &[KeyBytes]) -> Result<ClusterKeys, KeyFileError> {
+        let present = ClusterKeys::open(dir, Arc::default())?;
+        for bytes in keys {
+            present.share(present.add(bytes.as_ref()))?;
+        }
+        Ok(present)
+    }
+
+    fn create_shared(&self) -> Result<String, KeyFileError> {
+        self.share(self.create())
+    }
+
+    fn share(&self, added: io::Result<String>) -> Result<String, KeyFileError> {
+        let shared = added.and_then(|id| self.confirm(&id).map(|()| id));
+        shared.map_err(|source| KeyFileError::File {
+            path: self.path.clone(),
+            source,
+        })
+    }
+}
+
+/// The result of importing the keys of a backup.
+#[derive(Debug)]
+pub struct Import {
+    /// The ID of the key that seals from now on.
+    pub new_key: String,
+    /// The number of old keys that were skipped, because a node stores only a limited number.
+    pub dropped_count: usize,
 }
 
 /// Returns the keys of `files` and then the `others`, without repetitions.
@@ -419,31 +458,38 @@ mod tests {
 
     use super::*;
 
+    fn id(byte: &u8) -> String {
+        Key::derive(&[*byte; KEY_BYTES]).unwrap().id
+    }
+
+    fn file(bytes: impl IntoIterator<Item = u8>) -> ImportedKey {
+        ImportedKey(
+            bytes
+                .into_iter()
+                .map(|byte| [byte; KEY_BYTES].into())
+                .collect(),
+        )
+    }
+
     #[test]
-    fn only_the_key_of_the_current_secrets_seals_after_a_restore() {
-        let id = |byte: &u8| Key::derive(&[*byte; KEY_BYTES]).unwrap().id;
-        let cases: [(&[u8], &[u8], _); 7] = [
-            (&[1, 2], &[1], Some(1)),
-            (&[1, 2], &[2, 2], Some(2)),
-            (&[1, 1], &[], Some(1)),
-            (&[1, 2], &[1, 2], None),
-            (&[1, 2], &[], None),
-            (&[1], &[2], None),
-            (&[1], &[1, 2], None),
+    fn no_imported_key_seals_after_a_restore() {
+        let cases: [(&[u8], &[u8]); 5] = [
+            (&[1], &[1]),
+            (&[1, 1], &[]),
+            (&[1, 2], &[2]),
+            (&[1, 2], &[1, 2]),
+            (&[1], &[2]),
         ];
-        for (given, used, sealing) in cases {
+        for (given, used) in cases {
             let dir = tempfile::tempdir().unwrap();
-            let files = Vec::from_iter(
-                given
-                    .iter()
-                    .map(|byte| ImportedKey(vec![[*byte; KEY_BYTES].into()])),
-            );
-            let new =
-                ClusterKeys::import_for(dir.path(), &files, &Vec::from_iter(used.iter().map(id)))
-                    .unwrap();
-            assert_eq!(new.is_none(), sealing.is_some(), "{given:?} {used:?}");
+            let files = Vec::from_iter(given.iter().map(|&byte| file([byte])));
+            let used = Vec::from_iter(used.iter().map(id));
+            let import = ClusterKeys::import_for(dir.path(), &files, &used)
+                .unwrap()
+                .unwrap();
             let keys = ClusterKeys::open(dir.path(), Arc::default()).unwrap();
-            assert_eq!(keys.keyring.sealing_id(), sealing.as_ref().map(id).or(new));
+            assert!(given.iter().all(|byte| id(byte) != import.new_key));
+            assert_eq!(keys.keyring.sealing_id(), Some(import.new_key));
             let path = dir.path().join("exported");
             keys.export(&path).unwrap();
             let exported = Keyring::load(Some(&path), &[]).unwrap();
@@ -454,6 +500,38 @@ mod tests {
                     .all(|byte| exported.file_ids().contains(&id(byte)))
             );
         }
+    }
+
+    #[test]
+    fn a_restore_makes_room_for_rotations_and_keeps_the_keys_in_use() {
+        let [full, restored] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let stored = |byte| StoredKey {
+            key: STANDARD.encode([byte; KEY_BYTES]),
+            shared: true,
+            generation: byte.into(),
+        };
+        let keys = Stored {
+            keys: (0..=255).map(stored).collect(),
+        };
+        fs::write(
+            full.path().join(FILE_NAME),
+            serde_json::to_vec(&keys).unwrap(),
+        )
+        .unwrap();
+        let keys = ClusterKeys::open(full.path(), Arc::default()).unwrap();
+        assert!(!keys.can_rotate());
+        let path = full.path().join("exported");
+        keys.export(&path).unwrap();
+        let export = ImportedKey::read(&path).unwrap();
+
+        let import = ClusterKeys::import_for(restored.path(), &[export], &[id(&0)]);
+        assert_eq!(import.unwrap().unwrap().dropped_count, 155);
+        let keys = ClusterKeys::open(restored.path(), Arc::default()).unwrap();
+        assert!(keys.can_rotate());
+        assert_eq!(
+            [255, 1, 0].map(|byte| keys.bytes(&id(&byte)).is_some()),
+            [true, false, true]
+        );
     }
 
     use crate::model::{Kind, Name};

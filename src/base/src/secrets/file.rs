@@ -14,8 +14,8 @@ use zeroize::Zeroizing;
 
 use super::key::{KEY_BYTES, Key};
 
-/// The maximum size of a key file, which allows for a hundred keys.
-const FILE_BYTES_MAX: u64 = 8 * 1024;
+/// The maximum size of a key file, which allows for all keys of a node.
+const FILE_BYTES_MAX: u64 = 32 * 1024;
 
 /// The secret bytes of one key.
 pub(super) type KeyBytes = Zeroizing<[u8; KEY_BYTES]>;

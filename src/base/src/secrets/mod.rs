@@ -24,7 +24,7 @@ mod keyring;
 pub mod rotation;
 mod token;
 
-pub use cluster_keys::{ClusterKey, ClusterKeys, ImportedKey};
+pub use cluster_keys::{ClusterKey, ClusterKeys, Import, ImportedKey};
 pub use cookie_key::CookieKey;
 pub use file::{KeyFileError, create_key_file};
 pub use keyring::{Keyring, OpenError, SealError, SecretLocation};

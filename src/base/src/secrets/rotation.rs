@@ -2,9 +2,11 @@
 //!
 //! The secrets of resources are found by the declarations of their fields, so no kind is listed here.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use itertools::Itertools as _;
 use serde_json::Value;
 
 use super::{Keyring, OpenError, SealError, SecretLocation};
@@ -115,6 +117,13 @@ pub fn unreadable(state: &State, keys: &[String]) -> Vec<(Holder, String)> {
     }
     found.dedup();
     found
+}
+
+/// Returns the holders of secrets that need one of the keys `old`, because they lack the key `new`.
+pub fn still_sealed_with(state: &State, old: &BTreeSet<String>, new: &str) -> Vec<Holder> {
+    let lacking = unreadable(state, &[new.to_owned()]).into_iter();
+    let holders = lacking.filter_map(|(holder, key)| old.contains(&key).then_some(holder));
+    holders.dedup().collect()
 }
 
 /// Returns `spec` with each secret sealed with the current key, and with its former digest. A secret that

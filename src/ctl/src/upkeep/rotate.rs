@@ -109,7 +109,10 @@ pub(super) async fn finish(
         );
         out("The rotation is finished.");
         if !before.has_key_file {
-            out("Export the new encryption key with `raftgate secrets export`.");
+            out(
+                "All secrets have a new encryption key, which backups need from now on. \
+                 Export it with `raftgate secrets export`.",
+            );
         }
     }
     out(
@@ -166,6 +169,11 @@ async fn wait(
         // A node's own files change meanwhile.
         let obstacle = match Client::new(connection)?.get::<Rotation>(PATH).await {
             Ok(rotation) if is_reached(rotation.step) => return Ok(rotation),
+            Ok(rotation) if !rotation.unrotated_secrets.is_empty() => format!(
+                "{} secret(s) still need the old key, such as {}; end any trial of these, or replace them",
+                rotation.unrotated_secrets.len(),
+                rotation.unrotated_secrets.iter().take(5).format(", ")
+            ),
             Ok(rotation) if rotation.waiting_for.is_empty() => {
                 "the keys have not been replaced yet".to_owned()
             }
@@ -178,7 +186,7 @@ async fn wait(
                 if std::mem::replace(&mut shown, rotation.waiting_for) != shown {
                     note(format!("waiting for {nodes}"));
                 }
-                format!("start or remove {nodes}")
+                format!("start, repair or remove {nodes}")
             }
             Err(error) => error.to_string(),
         };

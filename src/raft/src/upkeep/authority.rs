@@ -52,6 +52,20 @@ impl Node {
         self.shared().signing_key()
     }
 
+    /// Returns the members that would keep their own key in a rotation, because they are too old or
+    /// cannot write their files.
+    #[doc(hidden)]
+    pub fn members_keeping_key(&self) -> Vec<NodeId> {
+        let shared = self.shared();
+        let mut members = shared.permanent_members();
+        members.retain(|&id| {
+            shared
+                .signing_of(id)
+                .is_some_and(|signing| !signing.replaces_key)
+        });
+        members
+    }
+
     /// Returns the permanent members that are known to lack `cluster.tls.ca_key`.
     #[doc(hidden)]
     pub fn members_without_signer(&self) -> Vec<NodeId> {
@@ -79,11 +93,13 @@ impl Shared {
         if id != self.node_id() {
             return self.member_reports.report(id)?.signing().cloned();
         }
-        let describe = |key: Arc<SigningKey>| pb::Signing {
-            authority: Bytes::copy_from_slice(&key.id.0),
-            is_rotating: key.is_rotating(),
-        };
-        Some(self.signer()?.key().map(describe).unwrap_or_default())
+        let signer = self.signer()?;
+        let key = signer.key();
+        Some(pb::Signing {
+            is_rotating: key.as_ref().is_some_and(|key| key.is_rotating()),
+            authority: key.map_or_else(Bytes::new, |key| Bytes::copy_from_slice(&key.id.0)),
+            replaces_key: signer.problem().is_none(),
+        })
     }
 
     /// Changes the signer's files, and uses the result for new connections.
@@ -190,9 +206,10 @@ impl Shared {
     pub(crate) fn renewal_trouble(&self) -> Option<Trouble> {
         let signer = self.signer()?;
         let detail = match signer.problem() {
-            Some(problem) => format!("The {problem}. The node needs a directory that it can write for the files of `cluster.tls`."),
+            Some(problem) => format!("The {problem}."),
             None if signer.key().is_none() && self.started_at.elapsed() > self.timing.for_commit(5 * CALL_TIMEOUT) => {
-                "The file `cluster.tls.ca_key` is missing, and no member has delivered it. Copy it there, and check that the node can write to that directory.".to_owned()
+                "The file `cluster.tls.ca_key` is missing, and no member has delivered it. Copy it there, and check \
+                 that the node can write to that directory.".to_owned()
             }
             None => return None,
         };

@@ -16,10 +16,11 @@ use crate::health::troubles::{Trouble, TroubleKind};
 use crate::model::login::{KEY_ID, LoginKey};
 use crate::model::spec::SESSION_KEY;
 use crate::model::upkeep::{ExposedKeys, NewAuthority, Rotation, SoleAuthority};
-use crate::model::{Digest, NodeId, Stored as _};
+use crate::model::{Digest, NodeId, State, Stored as _};
 use crate::node::Node;
 use crate::pb::peer as pb;
 use crate::secrets::random_bytes;
+use crate::secrets::rotation::{Holder, still_sealed_with};
 use crate::shared::Shared;
 use crate::tls::Authority;
 
@@ -37,7 +38,7 @@ pub enum RotationStep {
     Ready(Digest),
     /// The members stop trusting the old CA.
     Distrusting,
-    /// The cluster replaces its own keys.
+    /// The cluster replaces its own keys, and encrypts all secrets again.
     Rekeying,
 }
 
@@ -64,6 +65,34 @@ impl Node {
     pub fn rotation(&self) -> Option<RotationProgress> {
         self.shared().rotation()
     }
+
+    /// Returns the new encryption key of the unfinished rotation, once the members seal with it.
+    #[doc(hidden)]
+    pub fn rotated_key(&self) -> Option<String> {
+        self.shared().rotated_key()
+    }
+
+    /// Returns the secrets that the unfinished rotation has yet to encrypt with its new key.
+    #[doc(hidden)]
+    pub fn unrotated_secrets(&self) -> Vec<Holder> {
+        let key = self.rotated_key();
+        key.map_or_else(Vec::new, |key| unrotated(&self.state(), &key))
+    }
+
+    /// Returns false if this node has too many encryption keys to store those of another rotation.
+    #[doc(hidden)]
+    pub fn has_room_for_keys(&self) -> bool {
+        let shared = self.shared();
+        let sharing = shared.key_sharing.get();
+        sharing.is_none_or(|sharing| sharing.keys.is_configured() || sharing.keys.can_rotate())
+    }
+}
+
+fn unrotated(state: &State, new_key: &str) -> Vec<Holder> {
+    let exposed = ExposedKeys::read(state.status(), "");
+    exposed.map_or_else(Vec::new, |exposed| {
+        still_sealed_with(state, &exposed.0, new_key)
+    })
 }
 
 impl Shared {
@@ -82,7 +111,9 @@ impl Shared {
         };
         let is_finishing = SoleAuthority::read(state.status(), "") == Some(SoleAuthority(new));
         let is_done = |signing: pb::Signing| {
-            signing.authority[..] == new.0 && !(is_finishing && signing.is_rotating)
+            signing.authority[..] == new.0
+                && signing.replaces_key
+                && !(is_finishing && signing.is_rotating)
         };
         waiting.retain(|&id| !(self.is_confirmed(id) && self.signing_of(id).is_some_and(is_done)));
         let step = match (is_finishing, waiting.is_empty()) {
@@ -98,13 +129,33 @@ impl Shared {
         Some(RotationProgress { step, waiting })
     }
 
+    fn rotated_key(&self) -> Option<String> {
+        let ExposedKeys(exposed) = ExposedKeys::read(self.state().status(), "")?;
+        let key = self.key_sharing.get()?.keys.keyring().sealing_id()?;
+        // The rotation may have cut ephemeral nodes off. One that returns receives the key first.
+        let is_gone = |id| self.tiers.is_ephemeral(id) && self.is_silent(id);
+        let behind = self.key_census().not_sealing_with(&key);
+        (!exposed.contains(&key) && behind.into_iter().all(is_gone)).then_some(key)
+    }
+
     pub(crate) fn rotation_trouble(&self) -> Option<Trouble> {
         self.signer()?;
         let RotationProgress { step, waiting } = self.rotation()?;
         let detail = match step {
-            RotationStep::Ready(_) => "The old CA is still trusted. Give clients and ephemeral nodes the new one, and run `raftgate cluster rotate --finish`.".to_owned(),
-            _ if waiting.is_empty() => "The cluster is replacing its encryption key and the keys of its cookies.".to_owned(),
-            _ => format!("It waits for {}. Start or remove each, and run `raftgate cluster rotate` again.", Vec::from_iter(waiting.iter().map(|id| format!("node {id}"))).join(" and ")),
+            RotationStep::Ready(_) => {
+                "The old CA is still trusted. Give clients and ephemeral nodes the new \
+                one, and run `raftgate cluster rotate --finish`."
+                    .to_owned()
+            }
+            _ if waiting.is_empty() => {
+                "The cluster is replacing its keys, and encrypting all secrets again. \
+                `raftgate cluster rotate --finish` names those that remain."
+                    .to_owned()
+            }
+            _ => format!(
+                "It waits for {}. Start, repair or remove each, and run `raftgate cluster rotate` again.",
+                Vec::from_iter(waiting.iter().map(|id| format!("node {id}"))).join(" and ")
+            ),
         };
         Some(Trouble::new(
             TroubleKind::RotationUnfinished,
@@ -231,7 +282,7 @@ impl Rotator {
         }
     }
 
-    /// Returns true once no member seals with a key that a holder of the old CA could have received.
+    /// Returns true once no member and no secret uses a key that a holder of the old CA could have received.
     async fn replace_encryption_key(&self, leader: &Leadership) -> Result<bool, Failure> {
         let shared = &self.0;
         // Only the operator can replace a `secrets.key_file`.
@@ -261,21 +312,11 @@ impl Rotator {
             shared.blocking.run(move || keys.create()).await?;
             return Ok(false);
         }
-        let Some(new) = keys
-            .keyring()
-            .sealing_id()
-            .filter(|key| !exposed.contains(key))
-        else {
+        let Some(new) = shared.rotated_key() else {
             return Ok(false);
         };
-        // Its controller encrypts the old key of logins again, which would undo an earlier removal.
-        let is_login_settled = LoginKey::read(state.status(), KEY_ID)
-            .is_none_or(|key| key.copies.iter().any(|copy| copy.key_id == new));
-        Ok(is_login_settled
-            && shared
-                .key_census()
-                .not_sealing_with(&new)
-                .iter()
-                .all(|id| !members.contains(id)))
+        // This includes the key of logins, whose controller could otherwise undo its removal.
+        let remaining = shared.blocking.run(move || Ok(unrotated(&state, &new)));
+        Ok(remaining.await?.is_empty())
     }
 }
