@@ -1,4 +1,4 @@
-//! Refuses the certificate of a node that was removed from the cluster.
+//! Refuses the certificate of a node that is no member of the cluster.
 //!
 //! A node's certificate is an admin credential if the same CA signs the clients' certificates.
 
@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 
 use super::Principal;
 use crate::Shared;
-use crate::model::upkeep::Enrolment;
 use crate::model::{NodeId, State, Timestamp};
 use crate::protocol::problem::Problem;
 use crate::tls::{Validity, node_of};
@@ -49,7 +48,7 @@ impl ClientCertificate {
             Some(node) if node.is_own && shared.admin.cluster.status().removed.is_some() => {
                 Err(node.refusal())
             }
-            Some(ClientNode { id, is_own: false }) if is_only_invited(shared, id) => {
+            Some(ClientNode { id, is_own: false }) if is_stranger(shared, id) => {
                 Err(Problem::unauthorized(format!(
                     "the certificate belongs to node {id}, which is no member"
                 )))
@@ -108,12 +107,13 @@ impl Principal {
     }
 }
 
-fn is_only_invited(shared: &Shared, id: NodeId) -> bool {
+/// Returns true for a node that is neither a member nor known as removed. It may only be invited, or
+/// belong to the cluster from which this one was recovered or restored.
+fn is_stranger(shared: &Shared, id: NodeId) -> bool {
     let cluster = &shared.admin.cluster;
-    Enrolment::by_node(&cluster.state()).any(|(enrolled, _)| enrolled == id)
-        && cluster
-            .status()
-            .members
-            .iter()
-            .all(|member| member.id != id)
+    let members = cluster.status().members;
+    // Until a cluster has formed, no node knows the members.
+    !members.is_empty()
+        && members.iter().all(|member| member.id != id)
+        && cluster.state().removed_member(id).is_none()
 }

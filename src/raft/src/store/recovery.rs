@@ -39,7 +39,8 @@ use super::sidecar::{DirectoryLock, Identity, IdentityFile};
 use super::state_machine::AppliedState;
 use super::types::{ClusterId, Incarnation, LeaderId, LogId, Member, Vote};
 use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{NodeId, Revision};
+use crate::model::upkeep::Invitation;
+use crate::model::{Command, CommandBody, NodeId, Revision, State, StatusChanges, Stored as _};
 use crate::observe::Metrics;
 
 /// The suffix of the directory that earlier versions created next to the data directory.
@@ -299,6 +300,32 @@ impl Survivor {
         })
     }
 
+    /// Returns the first state of the new cluster, in which the other members count as removed, so
+    /// that their certificates are refused.
+    fn successor_state(&self) -> State {
+        let old = &self.report.identity;
+        let mut state = self.applied.state.clone();
+        for (&id, member) in self.applied.membership.nodes() {
+            if id != old.node_id && !state.is_ephemeral(id) {
+                state.remember_removed_member(id, member.incarnation.0);
+            }
+        }
+        // A lost entry may have used or revoked any invitation.
+        let invitations = Invitation::all(state.status());
+        let documents = Vec::from_iter(invitations.map(|(id, _)| Invitation::remove(id)));
+        if !documents.is_empty() {
+            state.apply(&Command {
+                proposed_at: crate::clock::now(),
+                actor: "recover".to_owned(),
+                body: CommandBody::ChangeStatus(StatusChanges {
+                    term: None,
+                    documents,
+                }),
+            });
+        }
+        state.succeeding(&old.cluster_id.to_string())
+    }
+
     /// Writes the new contents and starts replacing the old ones.
     pub(super) fn begin(
         &self,
@@ -313,8 +340,9 @@ impl Survivor {
             ))
             .into());
         }
+        let state = self.successor_state();
         let identity = Identity {
-            cluster_id: ClusterId::random(),
+            cluster_id: ClusterId::after(&state),
             incarnation: Incarnation::random(),
             ..self.report.identity.clone()
         };
@@ -336,8 +364,6 @@ impl Survivor {
             },
             last_index + 1,
         );
-        let origin = self.report.identity.cluster_id.to_string();
-        let state = self.applied.state.clone().succeeding(&origin);
         let begun = replacement::begin(&self.dir, |new| {
             create_cluster(new, identity, member, &state, log_id)
         });
