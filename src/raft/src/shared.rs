@@ -133,6 +133,7 @@ pub(super) struct Shared {
     pub(super) writes: WriteWatch,
     /// A voter that cannot connect to this node, while this node leads.
     pub(super) unreached_by: watch::Sender<Option<NodeId>>,
+    pub(super) broken_links: crate::health::links::BrokenLinks,
     pub(super) exclusions: Arc<Exclusions>,
     /// The finding that this node has committed entries which the leader lacks.
     pub(super) further_writes: OnceLock<Trouble>,

@@ -144,6 +144,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         reception: Arc::default(),
         writes: WriteWatch::default(),
         unreached_by: watch::Sender::new(None),
+        broken_links: Default::default(),
         further_writes: OnceLock::new(),
         first_level_due: OnceLock::new(),
         other_cluster: watch::Sender::new(None),

@@ -1,6 +1,7 @@
 //! Makes a leader hand over if its disk hangs or other voters cannot connect to it.
 //!
-//! Such a leader still sends heartbeats, so no election would replace it.
+//! Such a leader still sends heartbeats, so no election would replace it. The same task watches the
+//! [links](super::links) between the other voters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let mut unreached_since = None;
         loop {
             sleep(CHECK_INTERVAL).await;
+            shared.observe_links(shared.timing.for_call(UNREACHED_MAX));
             let leads = shared.leads_with_quorum();
             // The problem outlasts the handover, so that the operator learns of its cause.
             let complainant = shared
@@ -69,7 +71,7 @@ impl Shared {
     }
 
     /// Returns true if another voter, `from`, reports that `to` does not respond.
-    fn fails_to_reach(&self, from: NodeId, to: NodeId) -> bool {
+    pub(super) fn fails_to_reach(&self, from: NodeId, to: NodeId) -> bool {
         let report = self.member_reports.report(from);
         report.is_some_and(|report| report.is_fresh() && report.unreached().contains(&to))
     }

@@ -6,6 +6,7 @@ pub(super) mod divergence;
 pub(super) mod exchange;
 pub(super) mod fitness;
 pub(super) mod further_writes;
+pub(crate) mod links;
 pub(super) mod member_reports;
 pub(super) mod member_status;
 pub(super) mod reception;

@@ -5,6 +5,7 @@
 //! in its requests, so that the others report it too.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -243,6 +244,27 @@ impl Shared {
             None => return None,
         };
         Some(Trouble::new(TroubleKind::NotReceiving, own, detail))
+    }
+
+    /// Reports an only voter whose file has a new address. No other member would notice that, but
+    /// invitations would name the old one.
+    pub(super) fn lone_address_trouble(&self) -> Option<Trouble> {
+        self.signer()?;
+        let own = self.node_id();
+        let address = &self.peer_address;
+        let registered = self.registered_address(own)?;
+        let is_wildcard = address
+            .parse()
+            .is_ok_and(|bound: SocketAddr| bound.ip().is_unspecified());
+        let has_moved =
+            registered != *address && !is_wildcard && !self.initial_members.contains_key(&own);
+        (has_moved && self.tiers.voters()[..] == [own]).then(|| {
+            let detail = format!(
+                "It runs at {address}, but other nodes would look for it at {registered}. Run `raftgate \
+                 cluster move {own} {address}`."
+            );
+            Trouble::new(TroubleKind::SecondAddress, own, detail)
+        })
     }
 
     /// Returns a trouble for each member that sends requests from another address.

@@ -26,7 +26,7 @@ pub enum TroubleKind {
     ClockSkew,
     /// A write to the member's disk does not return.
     DiskHung,
-    /// The member leads or has led, but another voter cannot connect to it.
+    /// The member is running, but another voter cannot connect to it.
     PeerPortUnreachable,
     /// The member's writes have been failing or pending for a long time.
     WritesFailing,
@@ -233,6 +233,8 @@ impl Shared {
         }
         troubles.extend(self.old_disk_troubles());
         troubles.extend(self.stray_troubles());
+        troubles.extend(self.lone_address_trouble());
+        troubles.extend(self.link_troubles());
         troubles.extend(self.clock_troubles());
         troubles.extend(self.rotation_trouble());
         troubles.sort_by_key(|trouble| (trouble.kind, trouble.node));

@@ -214,3 +214,34 @@ async fn run(seed: u64) {
     );
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_reports_a_broken_link_between_its_followers() {
+    let (cluster, [leader, second, third]) = Cluster::start_calm().await;
+    let set_both = |link| {
+        set_link(second, third, link);
+        set_link(third, second, link);
+    };
+    set_both(Link {
+        is_closed: true,
+        ..Link::default()
+    });
+    let trouble = cluster
+        .trouble(leader, TroubleKind::PeerPortUnreachable, third)
+        .await;
+    assert!(
+        trouble
+            .detail
+            .contains(&format!("node {second} gets no response"))
+    );
+    assert!(
+        cluster
+            .node(leader)
+            .broken_links()
+            .contains(&(second, third))
+    );
+    set_both(Link::default());
+    cluster.no_troubles().await;
+    assert_eq!(cluster.node(leader).broken_links(), []);
+    cluster.stop().await;
+}

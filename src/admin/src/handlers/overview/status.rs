@@ -26,7 +26,7 @@ use crate::model::{Kind, NodeId, Revision, Selection, State, Stored as _};
 use crate::protocol::body::offload;
 use crate::protocol::call::Admitted;
 use crate::protocol::render::{Reply, ok_at, time};
-use crate::raft::{ClusterStatus, MemberStatus};
+use crate::raft::{ClusterStatus, MemberStatus, Node};
 
 const PROBLEMS_MAX: usize = 100;
 
@@ -86,7 +86,13 @@ fn status(
     let cluster = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
     let mut problems = problems(shared, client, &cluster, &state, &reports, harms);
-    let tolerance = Tolerance::of(&cluster, &shared.admin.cluster.troubles());
+    let broken_links = shared
+        .admin
+        .cluster
+        .node()
+        .map(Node::broken_links)
+        .unwrap_or_default();
+    let tolerance = Tolerance::of(&cluster, &shared.admin.cluster.troubles(), broken_links);
     let voter_goal = VoterGoal::read(state.status(), "").map(|goal| goal.count);
     problems.extend(tolerance.notice().filter(|_| voter_goal.is_none()));
     let is_spare = |id: &NodeId| {
