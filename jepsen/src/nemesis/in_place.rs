@@ -46,7 +46,7 @@ pub(super) async fn restart(act: &mut Act<'_>) -> Result<(), FaultError> {
     node.begin_overlap()?;
     let mut command = Command::new(&act.cluster().settings.binary);
     command
-        .args(["restart", "--config"])
+        .args(["restart", "--unsupervised", "--config"])
         .arg(&file)
         .kill_on_drop(true);
     let (output, killed) = tokio::join!(timeout(READY_TIMEOUT, command.output()), kill);

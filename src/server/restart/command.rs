@@ -86,6 +86,7 @@ pub(crate) async fn run(arguments: &RestartArguments) -> anyhow::Result<ExitCode
     let request = Request {
         timeout: arguments.start_timeout,
         file: file.map(absolute),
+        is_unsupervised: arguments.unsupervised,
     };
     let mut node = match begin(&dir, &request).await {
         Err(error)

@@ -66,7 +66,11 @@ impl Server {
             .live
             .held()
             .map(|_| "it would keep --hold-revision; stop it, and start it without that flag");
-        let reply = if let Some(reason) = process.obstacle.or(held) {
+        let reply = if let Some(reason) = process
+            .supervision
+            .obstacle(request.is_unsupervised)
+            .or(held)
+        {
             Reply::Impossible(reason.to_owned())
         } else if request.file.is_some() && request.file != own_file {
             let own = own_file.unwrap_or_else(|| "no file".into());

@@ -20,6 +20,9 @@ pub(super) struct Request {
     pub(super) timeout: Duration,
     /// The file that the user expects the node to read.
     pub(super) file: Option<PathBuf>,
+    /// Whether the user confirms that nothing depends on the old process.
+    #[serde(default)]
+    pub(super) is_unsupervised: bool,
 }
 
 /// A message to the command.

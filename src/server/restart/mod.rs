@@ -33,6 +33,7 @@ use std::path::PathBuf;
 
 use self::command::Socket;
 use self::predecessor::Takeover;
+use self::supervisor::Supervision;
 
 /// The state of a node that is a process of its own, and not a part of another program.
 #[derive(Debug)]
@@ -40,8 +41,7 @@ pub(crate) struct Process {
     file: Option<PathBuf>,
     /// The content of the file at the start, and at the last reload if there was one. A failed restart returns to these.
     texts: Vec<String>,
-    /// The reason why this process must not be replaced.
-    obstacle: Option<&'static str>,
+    supervision: Supervision,
     pub(super) socket: Option<Socket>,
 }
 
@@ -51,7 +51,8 @@ impl Process {
         let mut process = Process {
             file,
             texts: takeover.map(Takeover::former_files).unwrap_or_default(),
-            obstacle: takeover.is_none().then(supervisor::obstacle).flatten(),
+            // The first restart has shown that the node may change its process.
+            supervision: takeover.map_or_else(Supervision::find, |_| Supervision::Harmless),
             socket: None,
         };
         if process.texts.is_empty() {
@@ -70,7 +71,8 @@ impl Process {
     /// Returns the command that restarts this node, if that is possible.
     pub(super) fn command(&self) -> Option<String> {
         let file = super::preflight::absolute(self.file.as_ref()?);
-        self.obstacle
+        self.supervision
+            .obstacle(false)
             .is_none()
             .then(|| format!("raftgate restart --config {}", file.display()))
     }

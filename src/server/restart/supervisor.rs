@@ -1,7 +1,6 @@
-//! Notifies systemd, and recognises the supervisors that would take the old process's exit for the node's end.
+//! Notifies systemd, and recognises the parents that do not take the old process's exit for the node's end.
 
 use std::convert::Infallible;
-use std::fmt::Display;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::parent_id;
@@ -9,19 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 use std::{env, fs, process};
 
-/// The process names of containers' init programs and of supervisors, cut to the kernel's 15 bytes.
-const SUPERVISORS: [&str; 10] = [
-    "tini",
-    "docker-init",
-    "dumb-init",
-    "catatonit",
-    "podman-init",
-    "runsv",
-    "s6-supervise",
-    "supervise",
-    "supervise-daemo",
-    "supervisord",
-];
+/// The process names of the shells whose interactive jobs may be replaced.
+const SHELLS: [&str; 8] = ["sh", "ash", "dash", "bash", "ksh", "zsh", "fish", "tcsh"];
+/// The link to the PID namespace in which the kernel starts, which is no container's.
+const FIRST_NAMESPACE: &str = "pid:[4026531836]";
 
 /// Sends a line of `sd_notify(3)`, if systemd expects any.
 pub(in crate::server) fn notify(state: &str) {
@@ -46,43 +36,140 @@ pub(in crate::server) async fn announce_wait(cold_start_wait: Duration) -> Infal
     std::future::pending().await
 }
 
-/// Returns the reason why this process must not be replaced. Call it early, while the parent is the original one.
-pub(super) fn obstacle() -> Option<&'static str> {
-    let has = |name| env::var_os(name).is_some();
-    let mut parent = field_of(parent_id(), "Name:").unwrap_or_default();
-    // A script ends with the old process too.
-    if ["sh", "bash", "dash"].contains(&parent.as_str()) || parent.ends_with(".sh") {
-        parent = field_of(parent_id(), "PPid:")
-            .and_then(|pid| field_of(pid, "Name:"))
-            .unwrap_or_default();
+/// The reaction of this process's parent to its exit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Supervision {
+    /// The parent follows the new process, or waits for neither.
+    Harmless,
+    /// The parent would end the node, for this reason.
+    Fatal(&'static str),
+    /// Only the user knows the reaction.
+    Unknown,
+}
+
+impl Supervision {
+    /// Examines the parent. Call it early, while that is the original one.
+    pub(super) fn find() -> Supervision {
+        let has = |name| env::var_os(name).is_some();
+        let is_main = |pid: u32| env::var("SYSTEMD_EXEC_PID") == Ok(pid.to_string());
+        let is_unit = is_main(process::id()) || parent_id() == 1 && has("INVOCATION_ID");
+        if is_unit && has("NOTIFY_SOCKET") {
+            Supervision::Harmless
+        } else if is_unit {
+            Supervision::Fatal(
+                "its systemd unit lacks Type=notify; add that, and run `systemctl restart` once",
+            )
+        } else if process::id() == 1 {
+            Supervision::Fatal(
+                "its container would end with the old process; replace the container instead",
+            )
+        } else if Facts::of(process::id())
+            .zip(Facts::of(parent_id()))
+            .is_some_and(is_interactive_job)
+        {
+            Supervision::Harmless
+        } else if is_main(parent_id()) {
+            Supervision::Fatal(
+                "its systemd unit runs it through another program; let that use `exec`",
+            )
+        } else {
+            Supervision::Unknown
+        }
     }
-    let is_main = |pid: u32| env::var("SYSTEMD_EXEC_PID") == Ok(pid.to_string());
-    let is_in_container = has("KUBERNETES_SERVICE_HOST")
-        || ["/.dockerenv", "/run/.containerenv"]
-            .iter()
-            .any(|path| Path::new(path).exists());
-    let is_unit = is_main(process::id()) || parent_id() == 1 && has("INVOCATION_ID");
-    // A job of an interactive shell has its own process group, and that shell outlives it.
-    let is_part_of_init =
-        parent_id() == 1 && field_of(process::id(), "NSpgid:") != Some(process::id().to_string());
-    if is_unit {
-        (!has("NOTIFY_SOCKET")).then_some(
-            "its systemd unit lacks Type=notify; add that, and run `systemctl restart` once",
-        )
-    } else if is_main(parent_id()) {
-        Some("its systemd unit runs it through another program; let that use `exec`")
-    } else if process::id() == 1 || is_in_container && is_part_of_init {
-        Some("its container would end with the old process; replace the container instead")
-    } else {
-        SUPERVISORS.contains(&parent.as_str()).then_some(
-            "its supervisor would take the old process's exit for the end; restart it there",
-        )
+
+    /// Returns the reason why this process must not be replaced now.
+    pub(super) fn obstacle(self, is_unsupervised: bool) -> Option<&'static str> {
+        match self {
+            Supervision::Harmless => None,
+            Supervision::Fatal(reason) => Some(reason),
+            Supervision::Unknown if is_unsupervised || is_daemon() => None,
+            Supervision::Unknown => Some(
+                "its supervisor, script or container could take the old process's exit for the node's end; \
+                 restart it there, or pass --unsupervised if nothing waits for that process",
+            ),
+        }
     }
 }
 
-/// Returns the last word of a line in a process's status.
-fn field_of(pid: impl Display, name: &str) -> Option<String> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().last().map(str::to_owned)
+/// Returns true if the machine's init has adopted this process. A container's init may wait for it.
+fn is_daemon() -> bool {
+    let namespace = fs::read_link("/proc/self/ns/pid");
+    let is_in_container = env::var_os("KUBERNETES_SERVICE_HOST").is_some()
+        || ["/.dockerenv", "/run/.containerenv"]
+            .iter()
+            .any(|path| Path::new(path).exists());
+    parent_id() == 1
+        && !is_in_container
+        && namespace.is_ok_and(|link| link == Path::new(FIRST_NAMESPACE))
+}
+
+/// The kernel's description of a process.
+#[derive(Debug)]
+struct Facts {
+    name: String,
+    group: String,
+    has_terminal: bool,
+    /// Whether an argument is no option, such as a script or the command after `-c`.
+    has_operand: bool,
+}
+
+impl Facts {
+    fn of(pid: u32) -> Option<Facts> {
+        let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
+        Facts::parse(&read("stat")?, &read("cmdline")?)
+    }
+
+    fn parse(stat: &str, command_line: &str) -> Option<Facts> {
+        let (name, rest) = stat.split_once('(')?.1.rsplit_once(')')?;
+        let [_state, _parent, group, _session, terminal, ..] =
+            Vec::from_iter(rest.split_whitespace())[..]
+        else {
+            return None;
+        };
+        let mut arguments = command_line.split_terminator('\0').skip(1);
+        Some(Facts {
+            name: name.to_owned(),
+            group: group.to_owned(),
+            has_terminal: terminal != "0",
+            has_operand: arguments.any(|argument| !argument.starts_with('-')),
+        })
+    }
+}
+
+/// Returns true if the process is a job of a shell that reads its commands from a terminal.
+fn is_interactive_job((own, parent): (Facts, Facts)) -> bool {
+    SHELLS.contains(&parent.name.as_str())
+        && parent.has_terminal
+        && !parent.has_operand
+        && own.group != parent.group
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_job_of_an_interactive_shell_is_known_to_outlive_its_process() {
+        for (parent, command_line, expected) in [
+            ("7 (bash) S 1 7 7 34816 9", "-bash\0", true),
+            ("1 (zsh) S 0 1 1 34816 9", "zsh\0-l\0", true),
+            ("7 (bash) S 1 7 7 34816 9", "bash\0start.sh\0", false),
+            (
+                "7 (sh) S 1 7 7 34816 9",
+                "sh\0-mc\0raftgate serve; exit\0",
+                false,
+            ),
+            ("7 (bash) S 1 7 7 0 -1", "bash\0", false),
+            ("9 (bash) S 1 9 7 34816 9", "bash\0", false),
+            ("1 (tini) S 0 1 1 34816 9", "tini\0--\0", false),
+        ] {
+            let own = Facts::parse("9 (raft) gate) S 7 9 7 34816 9", "").unwrap();
+            let parent = Facts::parse(parent, command_line).unwrap();
+            assert_eq!(
+                is_interactive_job((own, parent)),
+                expected,
+                "{command_line}"
+            );
+        }
+    }
 }

@@ -167,14 +167,19 @@ async fn systemd_learns_of_the_new_process_and_the_old_unit_refuses() {
 
     let unit = std::mem::replace(
         &mut site.0.nodes[0].wrapper[2],
-        r#"printf runsv > /proc/$$/comm; "$0" "$@"; exit"#.into(),
+        // An entrypoint that calls a second script without `exec`.
+        r#"sh -c '"$0" "$@"; exit' "$0" "$@"; exit"#.into(),
     );
     site.0.nodes[0].start();
     site.0.wait_ready(0).await;
-    assert!(attempt(site.node(), "").await.1.contains("its supervisor"));
-    let own = processes(site.node())
-        .into_iter()
-        .find(|pid| pid.as_raw_pid().cast_unsigned() != site.node().pid());
+    let (code, text) = attempt_unconfirmed(site.node(), "").await;
+    assert!(
+        code == Some(5) && text.contains("script or container"),
+        "{text}"
+    );
+    let own = processes(site.node()).into_iter().find(|pid| {
+        fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_pid())).unwrap() == "raftgate\n"
+    });
     kill_process(own.unwrap(), Signal::TERM).unwrap();
     assert_eq!(site.0.nodes[0].exit_code(), Some(0));
     site.0.nodes[0].wrapper[2] = unit;

@@ -96,7 +96,12 @@ fn processes(node: &Node) -> Vec<Pid> {
         .collect()
 }
 
+/// Runs `restart` with the confirmation that the test does not wait for the node's process.
 async fn attempt(node: &Node, flags: &str) -> (Option<i32>, String) {
+    attempt_unconfirmed(node, &format!("--unsupervised {flags}")).await
+}
+
+async fn attempt_unconfirmed(node: &Node, flags: &str) -> (Option<i32>, String) {
     let mut command = tokio::process::Command::from(bare(PROGRAM));
     command
         .args(["restart", "--config"])

@@ -43,6 +43,9 @@ pub struct RestartArguments {
     /// Time that the new process gets for its checks, and again for building its table
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = start_timeout)]
     pub start_timeout: Duration,
+    /// Confirm that the program that started the node neither ends nor restarts it when the old process exits
+    #[arg(long)]
+    pub unsupervised: bool,
 }
 
 /// Arguments of `keepalived`.
