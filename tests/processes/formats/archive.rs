@@ -8,7 +8,7 @@ use std::path::Path;
 use flate2::read::GzDecoder;
 
 /// Extracts a compressed tar archive of directories and regular files with short names.
-pub(super) fn extract(archive: &Path, directory: &Path) {
+pub(crate) fn extract(archive: &Path, directory: &Path) {
     const BLOCK: usize = 512;
     let mut bytes = Vec::new();
     GzDecoder::new(fs::File::open(archive).unwrap())

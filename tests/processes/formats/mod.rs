@@ -30,7 +30,7 @@
 //! - 45: the fields of levels 44 and 45, units of usage, containers and their routes, a goal of voters, a
 //!   demoted learner, invitations, exports of keys, and a finished and an unfinished rotation
 
-mod archive;
+pub(crate) mod archive;
 
 use std::fs;
 use std::path::Path;

@@ -84,6 +84,43 @@ async fn a_scheduled_backup_and_the_exported_key_restore_a_lost_cluster() {
     })
     .await;
     machines
+        .wait_for(2, "status", |text| text.contains("not been exported"))
+        .await;
+    machines.export(2).await;
+    machines
         .wait_for(2, "status", |text| !text.contains("exported"))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_without_a_quorum_is_written_but_does_not_count() {
+    let mut machines = Machines::with_learners(&[1]).await;
+    let dir = machines.0.nodes[1].dir.join("backups");
+    let revisions = || {
+        let backups = files_below(&dir)
+            .into_iter()
+            .flat_map(|file| Backup::read(&file));
+        backups.map(|backup| backup.state().revision().0).max()
+    };
+    machines.add_secret(0, "a").await;
+    machines.0.nodes[1].stop();
+    let _ = fs::remove_dir_all(&dir);
+    machines.add_secret(0, "b").await;
+    machines.0.nodes[0].stop();
+    let last_backup = |text: &str| {
+        let status: Value = serde_json::from_str(text).unwrap();
+        status["nodes"][1]["lastBackup"].clone()
+    };
+    machines.edit(1, "[backup]", "[backup]\nevery = \"2s\"");
+    machines.0.nodes[1].start();
+    raftgate_testing::wait::until("the stale backup", || revisions() == Some(1)).await;
+    assert_eq!(
+        last_backup(&machines.on(1, "status -o json").await.unwrap()),
+        Value::Null
+    );
+    machines.start(0).await;
+    machines
+        .wait_for(1, "status -o json", |text| last_backup(text).is_string())
+        .await;
+    assert_eq!(revisions(), Some(2));
 }

@@ -1,15 +1,22 @@
 //! Tests clusters that were set up with `cluster create` and `join`.
 
+mod addresses;
 mod backups;
 mod invitations;
+mod losses;
 mod members;
 mod renewal;
 mod rotation;
+mod sequences;
+mod theft;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use raftgate_base::secrets::ClusterKeys;
+use raftgate_base::secrets::rotation::unreadable;
+use raftgate_raft::store::Backup;
 use serde_json::Value;
 
 use crate::harness::{Backend, Cluster, Deadline, PROGRAM, bare, eventually};
@@ -63,12 +70,20 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Returns the IDs of the encryption keys in a data directory, starting with the one that seals.
+fn key_ids(data_dir: &Path) -> Vec<String> {
+    let keys = ClusterKeys::open(data_dir, Default::default()).unwrap();
+    let sealing = keys.keyring().sealing_id();
+    let mut ids = Vec::from_iter(keys.keyring().key_ids());
+    ids.sort_by_key(|id| Some(id) != sealing.as_ref());
+    ids
+}
+
 /// Five machines, which begin with empty directories.
 struct Machines(Cluster);
 
 impl Machines {
-    /// Starts the first node, and returns its invitation too.
-    async fn create() -> (Machines, String) {
+    fn empty() -> Machines {
         let mut cluster = Cluster::prepare();
         cluster.prepare_joining(0);
         cluster.prepare_joining(0);
@@ -76,10 +91,99 @@ impl Machines {
             .nodes
             .iter()
             .for_each(|node| fs::remove_file(node.config_file()).unwrap());
-        let mut machines = Machines(cluster);
+        Machines(cluster)
+    }
+
+    /// Starts the first node, and returns its invitation too.
+    async fn create() -> (Machines, String) {
+        let mut machines = Machines::empty();
         let invitation = invitation_in(&machines.set_up(0, "create").await.unwrap());
         machines.start(0).await;
         (machines, invitation)
+    }
+
+    /// Starts a voter, and learners that it does not promote.
+    async fn with_learners(indexes: &[usize]) -> Machines {
+        let (mut machines, _) = Machines::create().await;
+        machines.on(0, "cluster voters manual").await.unwrap();
+        for &index in indexes {
+            machines.admit(0, index).await;
+        }
+        machines
+    }
+
+    /// Lets the member `inviter` invite the machine `index`, and starts that.
+    async fn admit(&mut self, inviter: usize, index: usize) {
+        let invitation = invitation_in(&self.on(inviter, "cluster invite").await.unwrap());
+        self.join(index, &invitation).await.unwrap();
+        self.start(index).await;
+    }
+
+    /// Writes a resource with a secret, once the cluster has a key.
+    async fn add_secret(&self, index: usize, name: &str) {
+        let data_dir = self.0.nodes[index].data_dir();
+        raftgate_testing::wait::until("a key", || {
+            ClusterKeys::open(&data_dir, Default::default())
+                .unwrap()
+                .keyring()
+                .can_seal()
+        })
+        .await;
+        let spec = crate::secrets::new_certificate(&format!("{name}.test")).spec;
+        self.apply(index, "Certificate", name, spec).await;
+    }
+
+    async fn rotate(&self, index: usize) {
+        for command in ["cluster rotate --yes", "cluster rotate --finish --yes"] {
+            self.on(index, command).await.unwrap();
+        }
+    }
+
+    /// Takes a backup, and returns its file.
+    async fn back_up(&self, index: usize) -> PathBuf {
+        let file = self.0.path().join(format!("{}.backup", fastrand::u64(..)));
+        self.on(index, &format!("backup {}", file.display()))
+            .await
+            .unwrap();
+        file
+    }
+
+    /// Exports the keys, and returns their file.
+    async fn export(&self, index: usize) -> PathBuf {
+        let file = self.0.path().join(format!("{}.key", fastrand::u64(..)));
+        let data_dir = self.0.nodes[index].data_dir();
+        let command = format!(
+            "secrets export {} --data-dir {}",
+            file.display(),
+            data_dir.display()
+        );
+        raftgate(&command).await.unwrap();
+        file
+    }
+
+    async fn restore(&self, index: usize, backup: &Path, keys: &Path) -> Said {
+        let command = format!(
+            "create --from {} --key-file {}",
+            backup.display(),
+            keys.display()
+        );
+        self.set_up(index, &command).await
+    }
+
+    /// Gives a stopped machine the address `number` of the subnet.
+    fn renumber(&mut self, index: usize, number: usize) {
+        let new = self.0.host(number);
+        let old = std::mem::replace(&mut self.0.nodes[index].host, new.clone());
+        self.edit(
+            index,
+            &format!("address = \"{old}:"),
+            &format!("address = \"{new}:"),
+        );
+        self.edit(
+            index,
+            &format!("advertise = \"{old}:"),
+            &format!("advertise = \"{new}:"),
+        );
     }
 
     /// Lets two nodes join at the same moment.
@@ -214,7 +318,7 @@ impl Machines {
             serde_json::json!({"kind": kind, "name": name, "spec": spec}).to_string(),
         )
         .unwrap();
-        self.on(index, &format!("apply -f {}", file.display()))
+        self.on(index, &format!("apply --wait -f {}", file.display()))
             .await
             .unwrap();
     }

@@ -24,7 +24,7 @@ impl Machines {
         ["node1.pem", "node1-key.pem"].map(|name| dir.join(name))
     }
 
-    async fn opens_peer_port(&self, index: usize, [cert, key]: [PathBuf; 2]) -> bool {
+    pub(super) async fn opens_peer_port(&self, index: usize, [cert, key]: [PathBuf; 2]) -> bool {
         let tls = PeerTls::load(
             PeerFiles {
                 ca: self.tls(index, "ca.pem"),
@@ -158,26 +158,119 @@ async fn a_finished_rotation_locks_a_removed_node_out() {
     machines
         .apply(1, "Certificate", "new", new_certificate("a.test").spec)
         .await;
-    let backup = machines.0.path().join("backup");
-    machines
-        .on(0, &format!("backup {}", backup.display()))
-        .await
-        .unwrap();
-    let backup = raftgate_raft::store::Backup::read(&backup).unwrap();
-    let known = raftgate_base::secrets::ClusterKeys::open(
-        &machines.0.nodes[2].data_dir(),
-        Default::default(),
-    )
-    .unwrap();
-    let known = Vec::from_iter(known.keys().into_iter().map(|key| key.id));
-    let unreadable = raftgate_base::secrets::rotation::unreadable(backup.state(), &known);
+    let backup = Backup::read(&machines.back_up(0).await).unwrap();
+    let unreadable = unreadable(backup.state(), &key_ids(&machines.0.nodes[2].data_dir()));
     assert!(
         unreadable
             .iter()
             .any(|(holder, _)| holder.to_string().contains("new"))
     );
-    machines.join(3, &machines.invite("").await).await.unwrap();
-    machines.start(3).await;
+    machines.admit(0, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_that_cannot_finish_is_refused_before_it_begins() {
+    let mut machines = Machines::with_learners(&[1]).await;
+    let obstacle = machines.tls(1, "node-key.pem.next.new");
+    machines.0.nodes[1].kill();
+    fs::create_dir(&obstacle).unwrap();
+    machines.start(1).await;
+    machines
+        .wait_for(0, "status", |text| text.contains("Node 2 cannot renew"))
+        .await;
+    assert_refused(
+        machines.on(0, "cluster rotate --yes").await,
+        "own key of node 2",
+    );
+    machines.on(0, "cluster remove 2 --yes").await.unwrap();
+
+    machines.add_secret(0, "a").await;
+    machines.0.nodes[0].kill();
+    let keys = ClusterKeys::open(&machines.0.nodes[0].data_dir(), Default::default()).unwrap();
+    while keys.can_rotate() {
+        keys.confirm(&keys.create().unwrap()).unwrap();
+    }
+    machines.start(0).await;
+    assert_refused(machines.on(0, "cluster rotate --yes").await, "no room");
+
+    // The advice works.
+    let (backup, keys) = (machines.back_up(0).await, machines.export(0).await);
+    machines.restore(2, &backup, &keys).await.unwrap();
+    machines.start(2).await;
+    machines.rotate(2).await;
+    let backup = Backup::read(&machines.back_up(2).await).unwrap();
+    assert_eq!(
+        unreadable(
+            backup.state(),
+            &key_ids(&machines.0.nodes[2].data_dir())[..1]
+        ),
+        []
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_is_not_finished_while_a_trial_keeps_a_secret_under_the_old_key() {
+    let machines = Machines::with_learners(&[]).await;
+    let backend = Backend::start("in").await;
+    machines.add_route(0, &backend).await;
+    machines.add_secret(0, "a").await;
+    let mut service = backend.service();
+    service["credentials"] = serde_json::json!({"headers": {"x-key": "0123456789abcdef"}});
+    let file = machines.0.path().join("tried.json");
+    fs::write(
+        &file,
+        serde_json::json!({"kind": "Service", "name": "shop", "spec": service}).to_string(),
+    )
+    .unwrap();
+    machines
+        .on(
+            0,
+            &format!("apply --trial=1h --detach -f {}", file.display()),
+        )
+        .await
+        .unwrap();
+    machines.on(0, "cluster rotate --yes").await.unwrap();
+    let message = machines
+        .on(0, "cluster rotate --finish --yes")
+        .await
+        .unwrap_err();
+    let id = &message.split_once("such as trial ").expect(&message).1[..8];
+    machines.on(0, &format!("trial abort {id}")).await.unwrap();
+    machines
+        .on(0, "cluster rotate --finish --yes")
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_cluster_uses_no_retired_key() {
+    let mut machines = Machines::with_learners(&[]).await;
+    machines.add_secret(0, "old").await;
+    let data_dir = machines.0.nodes[0].data_dir();
+    let retired = key_ids(&data_dir);
+    let early = (machines.back_up(0).await, machines.export(0).await);
+    machines.rotate(0).await;
+    let late = (machines.back_up(0).await, machines.export(0).await);
+    // The early files cannot show that a rotation has followed.
+    for (backup, keys) in [
+        (&late.0, &late.1),
+        (&early.0, &late.1),
+        (&early.0, &early.1),
+    ] {
+        machines.0.nodes[0].kill();
+        fs::remove_dir_all(&data_dir).unwrap();
+        machines.restore(0, backup, keys).await.unwrap();
+        machines.start(0).await;
+        machines.add_secret(0, "new").await;
+        let restored = Backup::read(&machines.back_up(0).await).unwrap();
+        let safe = unreadable(restored.state(), &retired);
+        assert!(
+            safe.iter()
+                .any(|(holder, _)| holder.to_string().contains("new"))
+        );
+        assert_eq!(safe.len() == 2, *backup == late.0);
+        assert_eq!(unreadable(restored.state(), &key_ids(&data_dir)), []);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
