@@ -184,8 +184,9 @@ impl fmt::Display for Restored {
 }
 
 /// The instructions printed after a single-node cluster has been created.
-const NEXT_STEP: &str = "start this node with `raftgate serve`, then start each additional node with an empty data \
-     directory and `raftgate serve --join`, or with `raftgate cluster invite` and `join`";
+const NEXT_STEP: &str = "start this node with `raftgate serve`, and add each further node with `raftgate cluster \
+     invite` and `join`; without `cluster.tls.ca_key`, start it with an empty data directory and \
+     `raftgate serve --join` instead";
 
 /// Creates a new cluster from the file `backup`. The node that `config` describes becomes its only
 /// member. `key_files` contain the encryption keys for the backup's secrets. Blocks on disk I/O.
@@ -278,6 +279,11 @@ pub(super) fn found(
         .flat_map(|kind| backup.state().resources_after(kind, None));
     let mut warnings = Vec::from_iter(unopened);
     warnings.extend(others.filter_map(|resource| unopened_secret(resource, &keyring)));
+    if !warnings.is_empty() {
+        let fix =
+            "if you have that key, move the new data directory away, and restore with --key-file";
+        warnings.push(fix.to_owned());
+    }
     warnings.extend(lost_keys(&backup, &keyring));
     warnings.extend(
         import
@@ -301,7 +307,8 @@ fn import_warnings(import: Import, keyring: &Keyring) -> impl Iterator<Item = St
     let of_new = (keyring.sealing_id().as_ref() == Some(&new_key)).then(|| {
         format!(
             "a rotation may have retired the backup's keys, so new secrets get the new key {new_key}; \
-             save it with `raftgate secrets export`"
+             save it with `raftgate secrets export`, and if the backup is older than a rotation, run \
+             `raftgate cluster rotate` again"
         )
     });
     let of_dropped = (dropped_count > 0).then(|| {

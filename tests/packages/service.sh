@@ -15,7 +15,11 @@ page() { outside curl -fsS --noproxy '*' -o /dev/null --cacert site/ca.pem --res
 SECONDS=0
 invitation=$(on 1 /root/raftgate cluster create --host 10.79.0.1 --service | invitation_in)
 on 2 raftgate cluster join "$invitation" --service
-prints 'survives one failure' on 3 /root/raftgate cluster join "$invitation" --service
+ip -n "$net-3" route add unreachable 10.79.0.2
+on 3 /root/raftgate cluster join "$invitation" --service >joined 2>&1
+for words in 'cannot reach node 2' '3 voters, but survives no failure' 'Node 2 is unreachable'; do prints "$words" cat joined; done
+ip -n "$net-3" route delete unreachable 10.79.0.2
+within 20 prints 'survives the failure of 1 voter' on 1 raftgate status
 echo "three voters in $SECONDS s"
 "$new" certs ca --dir site >/dev/null
 "$new" certs node 1 --dir site --host shop.test >/dev/null
@@ -27,6 +31,22 @@ is 'root 755' on 1 stat -c '%U %a' /usr/local/bin/raftgate
 prints 'already set up' on 2 raftgate cluster join "$invitation" --service
 prints 'no server responded' on 2 env RAFTGATE_SERVER=127.0.0.1:1 raftgate status
 on 2 systemctl reload raftgate
+
+on 2 test -f /etc/needrestart/conf.d/raftgate.conf
+
+# The unit's sandbox.
+move_backups() { on 1 sh -ec "sed -i 's|^dir = .*|dir = \"$1\"|' /etc/raftgate/node.toml; systemctl reload raftgate"; }
+move_backups /srv/backups
+within 20 prints ReadWritePaths on 1 raftgate status
+move_backups /var/tmp/backups
+within 20 prints PrivateTmp on 1 raftgate status
+move_backups /var/lib/raftgate-backups
+on 1 sh -ec 'install -m 600 /dev/null /run/docker.sock; cp /etc/raftgate/node.toml /root
+    printf "[docker]\nsocket = \"/run/docker.sock\"\n" >>/etc/raftgate/node.toml; raftgate restart'
+on 1 raftgate apply -f - <<<'{kind: Discovery, name: docker, spec: {type: Docker, hostnames: [a.test]}}'
+within 20 prints SupplementaryGroups=docker on 1 raftgate status
+on 1 raftgate delete discovery docker --yes
+on 1 sh -ec 'cat /root/node.toml >/etc/raftgate/node.toml; raftgate restart'
 
 # Upgrades in place under load. systemd must follow the new process, and notice its crash.
 main_pid() { on 2 systemctl show -P MainPID raftgate; }

@@ -89,8 +89,9 @@ pub struct Rotation {
     pub authority: Option<String>,
     /// The secrets that a rotation does not replace.
     pub secrets: Vec<String>,
-    /// The secrets that the last step has yet to encrypt with the new key.
-    pub unrotated_secrets: Vec<String>,
+    /// The secrets that the last step has yet to encrypt with the new key. Version 0.6.0 lacks this field,
+    /// and replaces neither that encryption nor the members' keys.
+    pub unrotated_secrets: Option<Vec<String>>,
     /// Whether the encryption key is a `secrets.key_file`, which a rotation does not replace.
     pub has_key_file: bool,
     /// Whether the current CA lets all its clients accept the next one until the rotation is finished.

@@ -135,6 +135,9 @@ pub struct NewAuthority {
     pub id: Digest,
     /// Whether the leader has found it in use, and so does not know who has its key.
     pub is_inherited: bool,
+    /// Whether it has certified only new keys of the members. Version 0.6.0 certified their old ones.
+    #[serde(default)]
+    pub has_only_new_keys: bool,
 }
 
 impl Stored for NewAuthority {

@@ -65,7 +65,8 @@ impl Supervision {
             )
         } else if Facts::of(process::id())
             .zip(Facts::of(parent_id()))
-            .is_some_and(is_interactive_job)
+            .is_some_and(is_background_job)
+            && !may_be_in_container()
         {
             Supervision::Harmless
         } else if is_main(parent_id()) {
@@ -84,23 +85,27 @@ impl Supervision {
             Supervision::Fatal(reason) => Some(reason),
             Supervision::Unknown if is_unsupervised || is_daemon() => None,
             Supervision::Unknown => Some(
-                "its supervisor, script or container could take the old process's exit for the node's end; \
+                "its supervisor, script or container could mistake the old process's exit for the node's end; \
                  restart it there, or pass --unsupervised if nothing waits for that process",
             ),
         }
     }
 }
 
-/// Returns true if the machine's init has adopted this process. A container's init may wait for it.
+/// Returns true if the machine's init has adopted this process.
 fn is_daemon() -> bool {
-    let namespace = fs::read_link("/proc/self/ns/pid");
-    let is_in_container = env::var_os("KUBERNETES_SERVICE_HOST").is_some()
+    parent_id() == 1 && !may_be_in_container()
+}
+
+/// Returns true unless this is the machine's own PID namespace. A container ends with its first
+/// process, which may wait for this one.
+fn may_be_in_container() -> bool {
+    let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
+    namespace != Path::new(FIRST_NAMESPACE)
+        || env::var_os("KUBERNETES_SERVICE_HOST").is_some()
         || ["/.dockerenv", "/run/.containerenv"]
             .iter()
-            .any(|path| Path::new(path).exists());
-    parent_id() == 1
-        && !is_in_container
-        && namespace.is_ok_and(|link| link == Path::new(FIRST_NAMESPACE))
+            .any(|path| Path::new(path).exists())
 }
 
 /// The kernel's description of a process.
@@ -108,7 +113,8 @@ fn is_daemon() -> bool {
 struct Facts {
     name: String,
     group: String,
-    has_terminal: bool,
+    /// The process group that reads from the terminal, if there is a terminal.
+    foreground: Option<String>,
     /// Whether an argument is no option, such as a script or the command after `-c`.
     has_operand: bool,
 }
@@ -121,7 +127,7 @@ impl Facts {
 
     fn parse(stat: &str, command_line: &str) -> Option<Facts> {
         let (name, rest) = stat.split_once('(')?.1.rsplit_once(')')?;
-        let [_state, _parent, group, _session, terminal, ..] =
+        let [_state, _parent, group, _session, terminal, foreground, ..] =
             Vec::from_iter(rest.split_whitespace())[..]
         else {
             return None;
@@ -130,16 +136,16 @@ impl Facts {
         Some(Facts {
             name: name.to_owned(),
             group: group.to_owned(),
-            has_terminal: terminal != "0",
+            foreground: (terminal != "0").then(|| foreground.to_owned()),
             has_operand: arguments.any(|argument| !argument.starts_with('-')),
         })
     }
 }
 
-/// Returns true if the process is a job of a shell that reads its commands from a terminal.
-fn is_interactive_job((own, parent): (Facts, Facts)) -> bool {
+/// Returns true if the process is a background job of a shell that reads its commands from a terminal.
+fn is_background_job((own, parent): (Facts, Facts)) -> bool {
     SHELLS.contains(&parent.name.as_str())
-        && parent.has_terminal
+        && parent.foreground.is_some_and(|group| group != own.group)
         && !parent.has_operand
         && own.group != parent.group
 }
@@ -149,24 +155,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_job_of_an_interactive_shell_is_known_to_outlive_its_process() {
+    fn only_a_background_job_of_an_interactive_shell_is_known_to_outlive_its_process() {
         for (parent, command_line, expected) in [
-            ("7 (bash) S 1 7 7 34816 9", "-bash\0", true),
-            ("1 (zsh) S 0 1 1 34816 9", "zsh\0-l\0", true),
-            ("7 (bash) S 1 7 7 34816 9", "bash\0start.sh\0", false),
+            ("7 (bash) S 1 7 7 34816 7", "-bash\0", true),
+            ("1 (zsh) S 0 1 1 34816 7", "zsh\0-l\0", true),
+            ("7 (bash) S 1 7 7 34816 7", "bash\0start.sh\0", false),
             (
-                "7 (sh) S 1 7 7 34816 9",
+                "7 (sh) S 1 7 7 34816 7",
                 "sh\0-mc\0raftgate serve; exit\0",
                 false,
             ),
+            ("7 (bash) S 1 7 7 34816 9", "bash\0", false),
             ("7 (bash) S 1 7 7 0 -1", "bash\0", false),
-            ("9 (bash) S 1 9 7 34816 9", "bash\0", false),
-            ("1 (tini) S 0 1 1 34816 9", "tini\0--\0", false),
+            ("9 (bash) S 1 9 7 34816 7", "bash\0", false),
+            ("1 (tini) S 0 1 1 34816 7", "tini\0--\0", false),
         ] {
-            let own = Facts::parse("9 (raft) gate) S 7 9 7 34816 9", "").unwrap();
+            let own = Facts::parse("9 (raft) gate) S 7 9 7 34816 7", "").unwrap();
             let parent = Facts::parse(parent, command_line).unwrap();
             assert_eq!(
-                is_interactive_job((own, parent)),
+                is_background_job((own, parent)),
                 expected,
                 "{command_line}"
             );

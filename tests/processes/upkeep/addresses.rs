@@ -62,7 +62,13 @@ async fn all_machines_are_renumbered_and_the_lost_nodes_are_refused() {
         assert_refused(machines.on(1, &command).await, "was removed");
         let data_dir = machines.0.nodes[index].data_dir();
         fs::rename(&data_dir, data_dir.with_extension("old")).unwrap();
-        machines.admit(1, index).await;
+        // The node's file has its host.
+        let invitation = invitation_in(&machines.on(1, "cluster invite").await.unwrap());
+        let dir = machines.0.nodes[index].dir.display();
+        raftgate(&format!("cluster join {invitation} --dir {dir}"))
+            .await
+            .unwrap();
+        machines.start(index).await;
     }
     assert_eq!(machines.view(0).await["nodeId"], 4);
     machines

@@ -77,7 +77,7 @@ async fn each_mistake_has_its_sentence_and_leaves_no_member() {
                 &format!("token create admin --server {}:9081", machines.0.host(1)),
             )
             .await,
-        "is no member",
+        "is not a member",
     );
     assert_refused(machines.join(2, &text).await, "has been used");
     // The machine can still join, so the used invitation stays in the list.

@@ -180,7 +180,7 @@ async fn a_rotation_that_cannot_finish_is_refused_before_it_begins() {
         .await;
     assert_refused(
         machines.on(0, "cluster rotate --yes").await,
-        "own key of node 2",
+        "private key of node 2",
     );
     machines.on(0, "cluster remove 2 --yes").await.unwrap();
 
@@ -352,4 +352,79 @@ async fn a_removal_during_a_rotation_causes_another() {
             .unwrap();
     }
     assert!(!machines.opens_peer_port(0, machines.forge(1).await).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ephemeral_node_follows_a_rotation_and_a_backup_has_its_result() {
+    let mut machines = Machines::with_learners(&[]).await;
+    machines.add_secret(0, "a").await;
+    let tls = machines.tls(0, "").display().to_string();
+    let issue = format!("certs proxy --force --dir {tls}");
+    raftgate(&issue).await.unwrap();
+    let (voter, node) = (machines.0.host(1), &machines.0.nodes[1]);
+    let text = format!(
+        "data_dir = {:?}\n[cluster]\nephemeral = true\njoin = '{voter}:7081'\npeer_address = 'HOST:7081'\n\
+         tls = {{ ca = '{tls}ca.pem', cert = '{tls}proxy.pem', key = '{tls}proxy-key.pem' }}\n\
+         [admin]\naddress = 'HOST:9081'\n[[listener]]\naddress = 'HOST:8081'",
+        node.data_dir()
+    );
+    fs::write(node.config_file(), text.replace("HOST", &node.host)).unwrap();
+    machines.0.nodes[1].start();
+    machines
+        .wait_for(0, "status", |text| text.contains("live on 2 of 2"))
+        .await;
+    let backups = machines.0.nodes[0].dir.join("backups");
+    let has_backup = |keys: &[String]| {
+        let mut all = files_below(&backups)
+            .into_iter()
+            .flat_map(|file| Backup::read(&file));
+        all.any(|backup| unreadable(backup.state(), keys).is_empty())
+    };
+    let data_dir = machines.0.nodes[0].data_dir();
+    raftgate_testing::wait::until("the first backup", || has_backup(&key_ids(&data_dir))).await;
+
+    machines.on(0, "cluster rotate --yes").await.unwrap();
+    raftgate(&issue).await.unwrap();
+    raftgate_testing::wait::until("the new certificate", || {
+        machines.0.nodes[1]
+            .log()
+            .contains("using the changed certificates")
+    })
+    .await;
+    machines
+        .on(0, "cluster rotate --finish --yes")
+        .await
+        .unwrap();
+    machines
+        .wait_for(0, "status --check", |text| {
+            text.contains("revision 2 is live on 2 of 2")
+        })
+        .await;
+    raftgate_testing::wait::until("a backup with the new key", || {
+        has_backup(&key_ids(&data_dir)[..1])
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_in_which_a_member_has_certified_its_old_key_causes_another() {
+    let machines = Machines::with_learners(&[1]).await;
+    let obstacle = machines.tls(1, "node-key.pem.next.new");
+    fs::create_dir(&obstacle).unwrap();
+    let file = machines.0.nodes[0].config_file();
+    let command = format!("cluster rotate --yes --node-config {}", file.display());
+    let running = tokio::spawn(async move { raftgate(&command).await });
+    raftgate_testing::wait::until("the leader notices the old key", || {
+        machines.0.nodes[0]
+            .log()
+            .contains("another rotation will follow")
+    })
+    .await;
+    fs::remove_dir(&obstacle).unwrap();
+    running.await.unwrap().unwrap();
+    assert_refused(
+        machines.on(0, "cluster rotate --finish --yes").await,
+        "another rotation has begun",
+    );
+    machines.rotate(0).await;
 }

@@ -1,4 +1,4 @@
-//! Refuses the certificate of a node that is no member of the cluster.
+//! Refuses the certificate of a node that is not a member of the cluster.
 //!
 //! A node's certificate is an admin credential if the same CA signs the clients' certificates.
 
@@ -50,7 +50,7 @@ impl ClientCertificate {
             }
             Some(ClientNode { id, is_own: false }) if is_stranger(shared, id) => {
                 Err(Problem::unauthorized(format!(
-                    "the certificate belongs to node {id}, which is no member"
+                    "the certificate belongs to node {id}, which is not a member"
                 )))
             }
             node => Ok(node),

@@ -33,12 +33,20 @@ pub(super) async fn run(weak: Weak<Shared>, node: Node) {
     let mut scheduled = None;
     let mut due = Instant::now();
     let mut has_saved_stale = false;
+    let mut was_rotating = false;
+    let mut is_urgent = false;
     while let Some(shared) = weak.upgrade() {
         let config = shared.admin.settings.get().backup.clone();
         if config != scheduled {
             scheduled.clone_from(&config);
             due = Instant::now();
             shared.schedule.send_replace(Outcome::default());
+        }
+        // Earlier backups have their secrets under the retired key, so one follows each rotation.
+        let is_rotating = node.rotation().is_some();
+        if std::mem::replace(&mut was_rotating, is_rotating) && !is_rotating {
+            due = Instant::now();
+            is_urgent = true;
         }
         // The wait for a quorum must not keep the admin API alive.
         drop(shared);
@@ -52,7 +60,8 @@ pub(super) async fn run(weak: Weak<Shared>, node: Node) {
                 .upgrade()
                 .filter(|_| !is_stale || has_waited && !has_saved_stale)
             {
-                let result = back_up(&shared, &node, &config, is_stale).await;
+                let result = back_up(&shared, &node, &config, is_stale, is_urgent).await;
+                is_urgent &= is_stale || result.is_err();
                 has_saved_stale = is_stale && result.is_ok();
                 due = Instant::now()
                     + result.unwrap_or_else(|error| {
@@ -75,6 +84,7 @@ async fn back_up(
     node: &Node,
     config: &BackupConfig,
     is_stale: bool,
+    is_urgent: bool,
 ) -> io::Result<Duration> {
     if node.status().diverged.is_some() {
         return Err(io::Error::other(
@@ -82,7 +92,14 @@ async fn back_up(
         ));
     }
     let shelf = BackupShelf {
-        config: config.clone(),
+        config: BackupConfig {
+            every: if is_urgent && !is_stale {
+                Duration::ZERO
+            } else {
+                config.every
+            },
+            ..config.clone()
+        },
         cluster: node.cluster_id().unwrap_or_default().to_string(),
         node: node.node_id(),
         is_stale,

@@ -48,7 +48,9 @@ pub(crate) async fn create(Admitted(shared, call): Admitted, request: Request) -
     if let Some(id) = replaces.filter(|&id| members.iter().all(|member| member.id != id)) {
         return Err(Problem::invalid_at(
             "/replaces",
-            format!("node {id} is no permanent member; see `raftgate cluster status`"),
+            format!(
+                "node {id} is not a permanent member; if it was removed, invite without --replace"
+            ),
         ));
     }
     let is_replaced_learner =

@@ -28,7 +28,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
             Holder::Status(key) if key.starts_with(crate::model::login::LoginKey::PREFIX) => None,
             _ => Some(holder.to_string()),
         });
-
+    let unrotated = node.into_iter().flat_map(Node::unrotated_secrets);
     let body = api::Rotation {
         step: match progress.as_ref().map(|progress| progress.step) {
             None => api::RotationStep::None,
@@ -45,11 +45,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
             .and_then(Node::signing_key)
             .map(|key| key.certificate()),
         secrets: stored.unique().collect(),
-        unrotated_secrets: node
-            .iter()
-            .flat_map(|node| node.unrotated_secrets())
-            .map(|holder| holder.to_string())
-            .collect(),
+        unrotated_secrets: Some(unrotated.map(|holder| holder.to_string()).collect()),
         has_key_file: !shared.admin.live.keyring().file_ids().is_empty(),
         has_transition: node
             .and_then(Node::signing_key)
@@ -106,7 +102,7 @@ fn check_can_finish(node: &Node) -> Result<(), Problem> {
         return Ok(());
     } else if let unable @ [_, ..] = &node.members_keeping_key()[..] {
         format!(
-            "the rotation would not replace the own key of {}; upgrade to this version, or fix the \
+            "the rotation could not replace the private key of {}; upgrade raftgate there, or fix the \
              renewal that `raftgate status` reports",
             node_list(unable)
         )

@@ -59,7 +59,7 @@ pub enum OpenError {
     /// The secret was sealed with a key that this node does not have.
     #[error(
         "it is sealed with the key {key_id}, which this node does not have: add the key's file \
-         to `secrets.key_file` or `secrets.previous_key_files`"
+         to `secrets.key_file` or, if that has another key, to `secrets.previous_key_files`"
     )]
     UnknownKey {
         /// The ID of the missing key.

@@ -57,8 +57,8 @@ pub(super) async fn run(
         .peer_address
         .map(|address| address.ip())
         .filter(|ip: &IpAddr| !ip.is_unspecified());
-    let host = match host {
-        Some(host) => host.to_owned(),
+    let host = match host.map(str::to_owned).or_else(|| layout.earlier_host()) {
+        Some(host) => host,
         None => bound.map_or_else(|| host::lasting(source), Ok)?.to_string(),
     };
     let file = NodeFile::new(layout, machine, &host)?;

@@ -10,6 +10,7 @@ use anyhow::{Context as _, ensure};
 use super::{quoted, service};
 use crate::arguments::MachineArguments;
 use crate::certs::{KEY_MODE, PUBLIC_MODE, write};
+use crate::config::NodeConfig;
 
 /// The first line of a file that these commands have written.
 pub(super) const MARK: &str =
@@ -108,7 +109,7 @@ impl Layout {
         if self.has_node() {
             let file = quoted(&self.config);
             steps += &format!(
-                "\n  raftgate backup --local BACKUP --node-config {file}   # then stop the node"
+                "\n  raftgate backup --local BACKUP --node-config {file}   # start the node for this, and then stop it"
             );
         }
         if !self.is_unused() {
@@ -118,6 +119,12 @@ impl Layout {
             );
         }
         steps
+    }
+
+    /// Returns the host in the earlier file.
+    pub(super) fn earlier_host(&self) -> Option<String> {
+        let config = NodeConfig::parse(self.earlier.as_ref()?, &self.config).ok()?;
+        Some(config.cluster.advertise?.rsplit_once(':')?.0.to_owned())
     }
 
     pub(super) fn tls(&self, name: &str) -> PathBuf {

@@ -24,7 +24,7 @@ pub(super) async fn begin(
     yes: bool,
 ) -> anyhow::Result<()> {
     let (ephemeral, permanent) = members(client).await?;
-    let before: Rotation = client.get(PATH).await?;
+    let before = current(client).await?;
     if !before.has_transition {
         warning(
             "the old CA cannot vouch for a successor, so clients such as curl and Prometheus fail from now until they have the new CA",
@@ -79,7 +79,7 @@ pub(super) async fn finish(
     connection: &Connection,
     yes: bool,
 ) -> anyhow::Result<()> {
-    let before: Rotation = client.get(PATH).await?;
+    let before = current(client).await?;
     if before.has_key_file {
         warning(
             "a rotation does not replace `secrets.key_file`; change that key first, or a removed node can still decrypt new secrets",
@@ -97,7 +97,10 @@ pub(super) async fn finish(
         );
     }
     if before.step == RotationStep::None {
-        out("No rotation is unfinished. `raftgate cluster rotate` begins one.");
+        out(
+            "No rotation is running. `raftgate cluster rotate` begins one. If one has just finished, export \
+             the new encryption key with `raftgate secrets export`, and continue below.",
+        );
     } else {
         client
             .remove::<Rotation>(&format!("{PATH}/old-authority"))
@@ -105,7 +108,8 @@ pub(super) async fn finish(
         let after = wait(connection, |step| step != RotationStep::Finishing).await?;
         ensure!(
             after.step == RotationStep::None,
-            "a removed node may have the new CA too, so another rotation has begun; run `raftgate cluster rotate` again"
+            "a removed node or an old key may still have access, so another rotation has begun; run \
+             `raftgate cluster rotate` again"
         );
         out("The rotation is finished.");
         if !before.has_key_file {
@@ -116,7 +120,8 @@ pub(super) async fn finish(
         }
     }
     out(
-        "A holder of the old CA could have created tokens and accounts. Revoke those that you do not know:",
+        "A holder of the old CA could have changed resources, which `raftgate history` shows, and created \
+         tokens and accounts. Revoke those that you do not know:",
     );
     print_tokens(connection).await?;
     let secrets = before
@@ -125,10 +130,21 @@ pub(super) async fn finish(
         .map(String::as_str)
         .chain(["any token or credential in the nodes' files"]);
     out(format!(
-        "A removed node knows these secrets, which only you can replace:\n  {}",
+        "A copy of a node's disk reveals these secrets, which only you can replace:\n  {}",
         secrets.format("\n  ")
     ));
     Ok(())
+}
+
+/// Returns the state of the rotation, unless the node's version would not complete one.
+async fn current(client: &Client) -> anyhow::Result<Rotation> {
+    let rotation: Rotation = client.get(PATH).await?;
+    ensure!(
+        rotation.unrotated_secrets.is_some(),
+        "this node's version would keep the members' private keys in a rotation, so nothing was changed; \
+         upgrade all members first"
+    );
+    Ok(rotation)
 }
 
 /// Returns the ephemeral and the permanent members.
@@ -169,10 +185,13 @@ async fn wait(
         // A node's own files change meanwhile.
         let obstacle = match Client::new(connection)?.get::<Rotation>(PATH).await {
             Ok(rotation) if is_reached(rotation.step) => return Ok(rotation),
-            Ok(rotation) if !rotation.unrotated_secrets.is_empty() => format!(
-                "{} secret(s) still need the old key, such as {}; end any trial of these, or replace them",
-                rotation.unrotated_secrets.len(),
-                rotation.unrotated_secrets.iter().take(5).format(", ")
+            Ok(Rotation {
+                unrotated_secrets: Some(secrets),
+                ..
+            }) if !secrets.is_empty() => format!(
+                "some secrets still need the old key, such as {}; end a trial with `raftgate trial promote` \
+                 or `abort`, and upload any other secret again",
+                secrets.iter().take(5).format(", ")
             ),
             Ok(rotation) if rotation.waiting_for.is_empty() => {
                 "the keys have not been replaced yet".to_owned()
@@ -186,7 +205,7 @@ async fn wait(
                 if std::mem::replace(&mut shown, rotation.waiting_for) != shown {
                     note(format!("waiting for {nodes}"));
                 }
-                format!("start, repair or remove {nodes}")
+                format!("start, upgrade or remove {nodes}")
             }
             Err(error) => error.to_string(),
         };

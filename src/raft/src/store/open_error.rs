@@ -103,8 +103,9 @@ pub(crate) fn replace(node_id: Option<NodeId>) -> String {
     format!(
         "this node must not vote again under this id: remove the member (raftgate cluster remove {id}), start a node with an empty data \
          directory under a new id (serve --join ADDRESS, without cluster.initial_members and the old node_id), and promote it (raftgate \
-         cluster promote with the new id). Keep the old directory until then, because it may have the \
-         only encryption key"
+         cluster promote with the new id). For a node from `cluster create` or `join`, run `raftgate cluster \
+         invite --replace {id}` instead. Keep the old directory until then, because it may have the only \
+         encryption key"
     )
 }
 

@@ -123,6 +123,12 @@ impl Shared {
             (true, true) => {
                 waiting = self.permanent_members();
                 waiting.retain(|&id| id != self.node_id() && !self.is_reachable(id));
+                let key = self
+                    .key_sharing
+                    .get()
+                    .and_then(|sharing| sharing.keys.keyring().sealing_id());
+                let behind = key.iter().flat_map(|key| self.members_behind(key));
+                waiting.extend(behind.filter(|&id| self.tiers.is_ephemeral(id)));
                 RotationStep::Rekeying
             }
         };
@@ -132,10 +138,19 @@ impl Shared {
     fn rotated_key(&self) -> Option<String> {
         let ExposedKeys(exposed) = ExposedKeys::read(self.state().status(), "")?;
         let key = self.key_sharing.get()?.keys.keyring().sealing_id()?;
-        // The rotation may have cut ephemeral nodes off. One that returns receives the key first.
-        let is_gone = |id| self.tiers.is_ephemeral(id) && self.is_silent(id);
-        let behind = self.key_census().not_sealing_with(&key);
-        (!exposed.contains(&key) && behind.into_iter().all(is_gone)).then_some(key)
+        (!exposed.contains(&key) && self.members_behind(&key).is_empty()).then_some(key)
+    }
+
+    /// Returns the members that do not use the encryption key `key` yet.
+    fn members_behind(&self, key: &str) -> Vec<NodeId> {
+        let census = self.key_census();
+        let lacking = census.lacking(key);
+        let mut behind = census.not_sealing_with(key);
+        // Ephemeral nodes only decrypt. The rotation may have cut one off, which receives the key if it returns.
+        behind.retain(|&id| {
+            !self.tiers.is_ephemeral(id) || lacking.contains(&id) && !self.is_silent(id)
+        });
+        behind
     }
 
     pub(crate) fn rotation_trouble(&self) -> Option<Trouble> {
@@ -153,7 +168,8 @@ impl Shared {
                     .to_owned()
             }
             _ => format!(
-                "It waits for {}. Start, repair or remove each, and run `raftgate cluster rotate` again.",
+                "It waits for {}. If that lasts, start, upgrade or remove each, and run `raftgate \
+                 cluster rotate` again.",
                 Vec::from_iter(waiting.iter().map(|id| format!("node {id}"))).join(" and ")
             ),
         };
@@ -202,6 +218,13 @@ impl Rotator {
                 .write_status(vec![new.put("")], WRITE_TIMEOUT)
                 .await?;
             self.0.audit("create a new CA", []);
+        } else if let Some(spoiled) = self.spoiled(&state) {
+            leader
+                .write_status(vec![spoiled.put("")], WRITE_TIMEOUT)
+                .await?;
+            tracing::warn!(
+                "a member has not replaced its private key, so another rotation will follow"
+            );
         } else {
             *candidate = None;
             if self
@@ -214,7 +237,8 @@ impl Rotator {
                 let confirmed_count = rotation.members.len();
                 rotation.members.retain(|&id, _| self.0.is_confirmed(id));
                 let is_exposed = rotation.members.len() < confirmed_count
-                    || NewAuthority::read(state.status(), "").is_some_and(|new| new.is_inherited);
+                    || NewAuthority::read(state.status(), "")
+                        .is_some_and(|new| new.is_inherited || !new.has_only_new_keys);
                 let documents = vec![
                     // Its controller creates another.
                     LoginKey::remove(KEY_ID),
@@ -238,6 +262,19 @@ impl Rotator {
         Ok(())
     }
 
+    /// Returns the new CA's corrected document, if a member may have certified its old key with that CA.
+    fn spoiled(&self, state: &State) -> Option<NewAuthority> {
+        let new = NewAuthority::read(state.status(), "").filter(|new| new.has_only_new_keys)?;
+        let members = self.0.permanent_members().into_iter();
+        let mut signings = members.filter_map(|id| self.0.signing_of(id));
+        signings
+            .any(|signing| signing.authority[..] == new.id.0 && !signing.replaces_key)
+            .then_some(NewAuthority {
+                has_only_new_keys: false,
+                ..new
+            })
+    }
+
     async fn stage(&self, candidate: &mut Option<String>) -> Result<NewAuthority, Failure> {
         let shared = &self.0;
         let own = shared
@@ -247,6 +284,7 @@ impl Rotator {
             return Ok(NewAuthority {
                 id: own.id,
                 is_inherited: true,
+                has_only_new_keys: false,
             });
         }
         let text = &*match candidate {
@@ -276,6 +314,7 @@ impl Rotator {
             Ok(NewAuthority {
                 id: new,
                 is_inherited: false,
+                has_only_new_keys: true,
             })
         } else {
             Err(format!("no majority has stored the new CA: {stored:?}").into())
