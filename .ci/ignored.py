@@ -4,6 +4,7 @@
 Usage: .ci/ignored.py LOG    LOG is the output of a whole `cargo test`.
 
 A test whose reason starts with "slow" needs a filter in .ci/long. All other ignored tests belong to .ci/run.
+The steps of .ci/long must run their tests through .ci/cargo-test, which checks the filters.
 """
 
 import re
@@ -39,14 +40,22 @@ def problems(commands: str, slow: list[tuple[str, str]], scenarios: set[tuple[st
     )
 
 
+def unchecked_filters(plan: str) -> list[str]:
+    """Returns a problem for each command of .ci/long that would pass if its filter matched no test."""
+    commands = [line for line in plan.splitlines() if "cargo test" in line and "--no-run" not in line]
+    return [f"use .ci/cargo-test instead of cargo test in: {command}" for command in commands]
+
+
 def main() -> None:
     if len(sys.argv) != 2 or not Path(sys.argv[1]).is_file():
         sys.exit(__doc__)
     root = Path(__file__).resolve().parent.parent
     tests = ignored_tests(Path(sys.argv[1]).read_text())
-    commands = (root / ".ci/run").read_text() + subprocess.check_output([root / ".ci/long", "--plan"], text=True)
+    plan = subprocess.check_output([root / ".ci/long", "--plan"], text=True)
+    commands = (root / ".ci/run").read_text() + plan
     scenarios = {(path.parts[-3], path.stem) for path in root.glob("tests/*/scenarios/*") if path.is_file()}
-    if found := problems(commands, [(target, name) for target, name, is_slow in tests if is_slow], scenarios):
+    slow = [(target, name) for target, name, is_slow in tests if is_slow]
+    if found := problems(commands, slow, scenarios) + unchecked_filters(plan):
         sys.exit("\n".join([*found, "correct .ci/run or .ci/long-steps.sh"]))
     print("\n".join(name for _, name, is_slow in tests if not is_slow))
 

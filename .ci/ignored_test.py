@@ -1,6 +1,6 @@
 """Tests that ignored.py finds the checks that no step runs."""
 
-from ignored import ignored_tests, problems
+from ignored import ignored_tests, problems, unchecked_filters
 
 LOG = """
      Running unittests src/lib.rs (target/debug/deps/a)
@@ -20,3 +20,6 @@ assert problems("cargo test --lib -- --ignored b::\n# tests/run acme limits\ntes
     "no step runs the test b::flood",
     "there is no scenario http3 limits",
 ]
+
+assert unchecked_filters("cargo test --no-run\nenv A=1 .ci/cargo-test --lib -- a") == []
+assert len(unchecked_filters("env A=1 cargo test --lib -- a")) == 1

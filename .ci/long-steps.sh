@@ -11,8 +11,8 @@ export PROGRAM=$PWD/target/long/raftgate
 next=target/long/raftgate-next
 suite=target/long/raftgate-jepsen
 # Followed by filters, these commands run the tests whose reason starts with "slow".
-slow_units=(cargo test --locked --lib -- --ignored)
-slow_processes=(cargo test "${optimised[@]}" --test processes -- --ignored)
+slow_units=(.ci/cargo-test --locked --lib -- --ignored)
+slow_processes=(.ci/cargo-test "${optimised[@]}" --test processes -- --ignored)
 
 # The words of which the steps consist. A failed check does not end its step, so that one run finds all failures.
 after() { [ "$mode" != --plan ] || echo "after $*"; }
@@ -75,9 +75,9 @@ step_large-inputs() {
 
 step_fuzz() {
     after debug build-tests
-    check env RAFTGATE_FUZZ_SECONDS=120 cargo test "${optimised[@]}" --test in_process fuzz
-    check env RAFTGATE_FUZZ_SECONDS=120 cargo test --locked -p raftgate-upstream http1::tests::fuzz
-    check env RAFTGATE_TRANSACTIONS=10000 cargo test "${optimised[@]}" --test in_process agreement
+    check env RAFTGATE_FUZZ_SECONDS=120 .ci/cargo-test "${optimised[@]}" --test in_process fuzz
+    check env RAFTGATE_FUZZ_SECONDS=120 .ci/cargo-test --locked -p raftgate-upstream http1::tests::fuzz
+    check env RAFTGATE_TRANSACTIONS=10000 .ci/cargo-test "${optimised[@]}" --test in_process agreement
 }
 
 step_schemathesis() {
@@ -88,14 +88,14 @@ step_schemathesis() {
 
 step_simulation() {
     after build-tests
-    check env RAFTGATE_SIMULATION_SECONDS=300 cargo test "${optimised[@]}" --test simulation lasting
-    check env RAFTGATE_SIMULATION_SEEDS=0..400 cargo test "${optimised[@]}" --test simulation
+    check env RAFTGATE_SIMULATION_SECONDS=300 .ci/cargo-test "${optimised[@]}" --test simulation lasting
+    check env RAFTGATE_SIMULATION_SEEDS=0..400 .ci/cargo-test "${optimised[@]}" --test simulation
 }
 
 # Usage: seeds VARIABLE=SEEDS CRATE FILTER...
 seeds() {
     after build
-    check env "RAFTGATE_$1" cargo test "${optimised[@]}" -p "raftgate-$2" --lib -- "${@:3}"
+    check env "RAFTGATE_$1" .ci/cargo-test "${optimised[@]}" -p "raftgate-$2" --lib -- "${@:3}"
 }
 
 step_table-seeds() {
@@ -297,7 +297,7 @@ step_known-bugs() {
     for bug in counts-not-sent counts-added-twice silence-unnoticed restart-forgets watch-skips-backlog revocation-unchecked purge-misses-fetches usage-counted-twice; do
         check "$suite" bugs --only "$bug" --time 12 --binary "$next"
     done
-    check cargo test --locked --features known-bugs --test processes trials::held::a_change_that_crashes
+    check .ci/cargo-test --locked --features known-bugs --test processes trials::held::a_change_that_crashes
 }
 
 # The limit on elections applies to five minutes, which is longer than a test of the matrix.
