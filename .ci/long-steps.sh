@@ -52,12 +52,13 @@ step_level-18() { build_old 108c8a2b level-18; }
 step_level-27() { build_old bf99c33c level-27; }
 step_level-36() { build_old b786f3c4 level-36; }
 step_level-42() { build_old 2245c0c5 level-42; }
+step_level-45() { build_old 3f1cacf6 level-45; }
 
 # ---- the sources, and the tests in Rust
 
 # .ci/run lints the default features.
 step_lint() { check cargo clippy --locked --features known-bugs,crash-points --target-dir target/clippy --workspace --all-targets -- -D warnings; }
-step_released() { check .ci/released-tests a0c6888 108c8a2b bf99c33c b786f3c4 2245c0c5; }
+step_released() { check .ci/released-tests a0c6888 108c8a2b bf99c33c b786f3c4 2245c0c5 3f1cacf6; }
 
 repeat() {
     after debug
@@ -206,9 +207,9 @@ step_http3() {
 }
 
 step_upgrades() {
-    after build-tests build-next level-11 level-18 level-27 level-36 level-42
+    after build-tests build-next level-11 level-18 level-27 level-36 level-42 level-45
     needs haproxy acme
-    for level in 11 18 27 36 42; do check env OLD="target/level-$level/bin/raftgate" tests/run upgrade rolling; done
+    for level in 11 18 27 36 42 45; do check env OLD="target/level-$level/bin/raftgate" tests/run upgrade rolling; done
     check env OLD=target/level-18/bin/raftgate tests/run acme upgrade
     check "${slow_processes[@]}" versions::
     check "$suite" test --workload traffic --nemesis rolling-upgrade --time 30 --seed 1 \
