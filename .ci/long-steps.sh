@@ -291,13 +291,18 @@ step_faults() {
     check "$suite" test --workload register --nemesis crash-point --time 120 --seed 1 --binary "$next"
 }
 
+# The parts include every bug that the suite has.
+bugs() {
+    before_faults
+    check "$suite" bugs --time 15 --part "$1" --parts 3 --binary "$next"
+}
+step_bugs-1() { bugs 1; }
+step_bugs-2() { bugs 2; }
+step_bugs-3() { bugs 3; }
+
+# These bugs crash a node, and are not in the suite.
 step_known-bugs() {
     after debug
-    before_faults
-    check "$suite" bugs --only grant-never-expires --time 25 --binary "$next"
-    for bug in counts-not-sent counts-added-twice silence-unnoticed restart-forgets watch-skips-backlog revocation-unchecked purge-misses-fetches usage-counted-twice; do
-        check "$suite" bugs --only "$bug" --time 12 --binary "$next"
-    done
     check .ci/cargo-test --locked --features known-bugs --test processes trials::held::a_change_that_crashes
 }
 

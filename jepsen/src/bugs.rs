@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use clap::Args;
 
 use crate::check;
+use crate::matrix::part_of;
 use crate::request::Request;
 use crate::runner::{self, TestEnvironment};
 use crate::terminal::say;
@@ -28,7 +29,7 @@ const DELAY_VARIABLE: &str = "RAFTGATE_SYNC_DELAY_MS";
 #[derive(Debug, Args)]
 pub(crate) struct Bugs {
     /// Run only the bug with this name.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "parts")]
     only: Option<String>,
     /// The maximum number of seeds to try per bug. The seed that catches a bug can vary between
     /// runs.
@@ -40,6 +41,12 @@ pub(crate) struct Bugs {
     /// The duration of each test, in seconds.
     #[arg(long, default_value_t = 20)]
     time: u64,
+    /// The number of parts into which the bugs are divided.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    parts: u16,
+    /// The part to run, starting at 1.
+    #[arg(long, default_value_t = 1)]
+    part: u16,
 }
 
 /// A known bug and the test that exposes it.
@@ -224,8 +231,7 @@ impl Case {
 impl Bugs {
     /// Runs the selected cases, prints a table of results, and saves the table in the store.
     pub(crate) async fn run(&self, test_env: &TestEnvironment) -> anyhow::Result<ExitCode> {
-        let cases: Vec<&Case> = CASES
-            .iter()
+        let cases: Vec<&Case> = part_of(&CASES, self.part, self.parts)?
             .filter(|case| self.only.as_ref().is_none_or(|only| only == case.bug))
             .collect();
         let names = || CASES.map(|case| case.bug).join(", ");
@@ -328,6 +334,8 @@ impl Bugs {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::nemesis::Fault;
     use crate::test::Verdict;
@@ -357,6 +365,22 @@ mod tests {
                 [case.by[0]]
             );
         }
+    }
+
+    #[test]
+    fn every_bug_of_the_gateway_has_a_case() {
+        let source = include_str!("../../src/base/src/observe/known_bugs.rs");
+        // `leader-restore` has no effect, and the tests of the processes cover the two crashes.
+        let others = ["known-bugs", "leader-restore", "abort-", "panic-"];
+        let is_name = |text: &&str| text.contains('-') && !text.contains(' ');
+        let literals = source.split('"').skip(1).step_by(2);
+        let names = literals
+            .filter(is_name)
+            .filter(|name| !others.contains(name));
+        assert_eq!(
+            BTreeSet::from_iter(names),
+            BTreeSet::from(CASES.map(|case| case.bug))
+        );
     }
 
     #[test]

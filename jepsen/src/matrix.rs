@@ -298,15 +298,7 @@ impl Matrix {
             });
         let requests: Vec<Request> = requests.map(complete).collect();
         let all: Vec<String> = requests.iter().map(Request::name).collect();
-        anyhow::ensure!(
-            (1..=self.parts).contains(&self.part),
-            "--part must be between 1 and --parts"
-        );
-        let part = requests
-            .into_iter()
-            .skip(usize::from(self.part) - 1)
-            .step_by(self.parts.into());
-        let chosen = part.filter(|request| {
+        let chosen = part_of(requests, self.part, self.parts)?.filter(|request| {
             self.only
                 .as_ref()
                 .is_none_or(|only| request.name().contains(only))
@@ -320,6 +312,20 @@ impl Matrix {
         );
         Ok(chosen)
     }
+}
+
+/// Returns one part of the tests. The parts 1 to `parts` together have each test once.
+pub(crate) fn part_of<T>(
+    tests: impl IntoIterator<Item = T>,
+    part: u16,
+    parts: u16,
+) -> anyhow::Result<impl Iterator<Item = T>> {
+    anyhow::ensure!(
+        (1..=parts).contains(&part),
+        "--part must be between 1 and --parts"
+    );
+    let rest = tests.into_iter().skip(usize::from(part) - 1);
+    Ok(rest.step_by(parts.into()))
 }
 
 /// Adds the leader's death to a lasting fault, and the time that a long fault needs.

@@ -3,6 +3,8 @@
 //!
 //! A build with the `known-bugs` feature enables the bug named in `RAFTGATE_KNOWN_BUG`, and logs a
 //! warning at startup. Other builds contain none of this code.
+//!
+//! Each bug needs a case in `jepsen/src/bugs.rs`. A test there reads the names from this file.
 
 /// A deliberate bug. Each one breaks an invariant in docs/internals/fault-testing.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
