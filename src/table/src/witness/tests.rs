@@ -156,6 +156,7 @@ const CASES: &str = "\
 /admin +keys | /admin +keys, /admin POST | Loss -X POST /admin
 / >locked | / >t | Loss /any
 / >placed | / >t | Loss /staff
+/ >placed, /staff >t | / >t | Loss /STAFF
 /a +closed | /a | Loss /a
 /a +pause | /a |
 /a +gone | /a | Loss /a

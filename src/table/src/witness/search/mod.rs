@@ -298,6 +298,34 @@ impl<'a> Search<'a> {
                     &mut witness,
                 )?;
             }
+            if let [area] = areas {
+                witness.method.clone_from(&request.method);
+                self.try_spellings(area, &borders, witness)?;
+            }
+        }
+        Some(())
+    }
+
+    /// Records the losses of the borders in upper case. A place covers that spelling too, and `area`
+    /// gets it even if a narrower rule takes the path as it is written.
+    fn try_spellings(
+        &mut self,
+        area: &Area<'_>,
+        borders: &[PathMatch],
+        mut witness: Witness,
+    ) -> Option<()> {
+        let rests = borders
+            .iter()
+            .filter_map(|border| border.value.strip_prefix(area.start));
+        for rest in rests.filter(|rest| rest.contains(char::is_lowercase)) {
+            self.solver.spend(WITNESS_COST)?;
+            witness.path = [area.start, &rest.to_ascii_uppercase()].concat();
+            let both = self.old.receive(&witness).zip(self.new.receive(&witness));
+            if let Some((before, after)) = both {
+                for loss in after.losses(&after.decisions(), &before, self.solver) {
+                    self.record(loss, &witness)?;
+                }
+            }
         }
         Some(())
     }
