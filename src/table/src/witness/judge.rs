@@ -115,16 +115,37 @@ impl Arrival<'_> {
                     Obstacle::Detached(rule, policy) | Obstacle::GuardedCall(rule, policy),
                 ) = decision.obstacle()
                     && class == Class::Loss
-                    && after.policies.iter().all(|attached| {
-                        !self.matched.snapshot.can_refuse(attached)
-                            || decision.policies.contains(attached)
-                    })
                 {
-                    findings.push(self.finding(class, policy, after, rule));
+                    let has_new_guard = after.policies.iter().any(|attached| {
+                        self.matched.snapshot.can_refuse(attached)
+                            && !decision.policies.contains(attached)
+                    });
+                    let gate = self.gate(&after.policies);
+                    if !has_new_guard || former.is_opened_by(gate, rule, policy, solver) {
+                        findings.push(self.finding(class, policy, after, rule));
+                    }
                 }
             }
         }
         findings
+    }
+
+    /// Returns true if `after` admits a caller whom a policy of `rule` refuses in this table.
+    fn is_opened_by(
+        &self,
+        after: Gate<'_>,
+        rule: &CompiledRule,
+        policy: &Name,
+        solver: &Solver,
+    ) -> bool {
+        let table = &self.matched.snapshot;
+        let mut policies = table.policy_chains(rule, self.request.listener).concat();
+        policies.retain(|attached| attached.name == *policy);
+        let spend = || solver.spend(1).is_some();
+        let opened = self
+            .gate(&policies)
+            .opened(after, self.request.method, &spend);
+        !opened.is_empty()
     }
 
     /// Returns the guarded rules that match the witness, but from which an open rule takes it.

@@ -226,6 +226,20 @@ fn a_call_in_another_protocol_can_lose_its_guard() {
 }
 
 #[test]
+fn a_refused_call_is_a_loss_if_it_gets_a_weaker_guard() {
+    // The older route makes the gRPC route inactive, so only calls in other protocols show its guard.
+    let calls = json!({"policies": ["desk"], "rules": [{"backendRefs": [{"name": "s"}]}]});
+    let site = json!({"rules": [{"backendRefs": [{"name": "s"}]}]});
+    let older = changed(&basics(), &json!({"Route/site": site})).0;
+    let old = changed(&older, &json!({"GRPCRoute/calls": calls})).0;
+    for (route, is_loss) in [("/ +office", true), ("/ +desk", false)] {
+        let findings = examine(&table(&old), &table(&with_routes(&old, route)), &[]);
+        let found = summary(&findings);
+        assert_eq!(found.contains("Loss"), is_loss, "{route}: {found}");
+    }
+}
+
+#[test]
 fn a_place_that_no_rule_serves_is_reported() {
     for (routes, expected) in [
         ("/", ""),
