@@ -132,6 +132,22 @@ fn a_fallback_that_loses_its_response_is_predicted_although_the_files_are_refuse
 }
 
 #[test]
+fn rare_seeds_show_their_situations() {
+    for (seed, situation) in [
+        // A wider rule gets another spelling of a place.
+        (172, "loss"),
+        (300, "call with the same guards"),
+        (814, "found file"),
+        // A refused call gets a weaker guard.
+        (868, "loss"),
+    ] {
+        let mut counts = Counts::new();
+        run(seed, &mut counts);
+        assert!(counts.contains_key(situation), "seed {seed}: {counts:?}");
+    }
+}
+
+#[test]
 #[expect(clippy::print_stdout, reason = "the shares are figures for a reader")]
 pub(super) fn decisions_and_findings_agree_with_real_requests() {
     Generator::check_examples();

@@ -1,5 +1,6 @@
 //! The properties of one exchange. Each returns the situation that it has found, or its violation.
 
+use std::slice;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -8,12 +9,12 @@ use serde_json::{Value, json};
 
 use super::request::{Observed, Outcome, Request, STRANGER};
 use crate::model::spec::{Guard, Sections};
-use crate::model::{Kind, ResourceKey};
-use crate::policy::{Checks, Question, Section, explain_passed};
-use crate::table::decision::{Decision, Ending, Facts};
+use crate::model::{Kind, Name, ResourceKey};
+use crate::policy::{Checks, Question, Section, Step, explain_passed};
+use crate::table::decision::{Decision, Ending, Facts, Obstacle};
 use crate::table::impact::{Amount, Comparison, Effect, Shape, Source};
-use crate::table::witness::Findings;
-use crate::table::{AcceptedRoutes, Matched, Snapshot};
+use crate::table::witness::{Class, Finding, Findings};
+use crate::table::{AcceptedRoutes, AttachedPolicy, Matched, Snapshot};
 use crate::tests::gateway::{field, status};
 
 type Checked = Result<&'static str, String>;
@@ -119,33 +120,32 @@ impl Exchange<'_> {
         })
     }
 
-    fn explains(&self, matched: &Matched, decision: &Decision<'_>) -> Option<&'static str> {
-        let Request {
-            method,
-            headers,
-            query,
-            host,
-            path,
-            ..
-        } = self.request;
+    /// Returns the verdicts of `explain` on a chain of policies.
+    fn steps(&self, matched: &Matched, chain: &[AttachedPolicy]) -> Vec<Step> {
         let question = Question {
-            method,
-            headers,
-            query: *query,
-            host,
+            method: &self.request.method,
+            headers: &self.request.headers,
+            query: self.request.query,
+            host: self.request.host,
             matched,
             client: self.request.address().parse().ok(),
             certificate: None,
             consumers: self.table.consumers(),
         };
+        let (steps, _) = explain_passed(chain, &question, &Checks::default(), true)
+            .now_or_never()
+            .unwrap();
+        steps
+    }
+
+    fn explains(&self, matched: &Matched, decision: &Decision<'_>) -> Option<&'static str> {
+        let Request { host, path, .. } = self.request;
         let chain = if decision.meets_guards {
             &decision.policies[..]
         } else {
             &[]
         };
-        let (steps, _) = explain_passed(chain, &question, &Checks::default(), true)
-            .now_or_never()
-            .unwrap();
+        let steps = self.steps(matched, chain);
         let refusal = steps
             .iter()
             .find(|step| step.verdict.starts_with("refuses"))
@@ -219,7 +219,7 @@ impl Exchange<'_> {
                 samples: 1.0,
             },
         )];
-        let lines = Comparison::new(edit.old, self.table, std::slice::from_ref(&edit.key))
+        let lines = Comparison::new(edit.old, self.table, slice::from_ref(&edit.key))
             .assess(&samples, |_| true)
             .lines;
         let has = |test: fn(&Effect) -> bool| lines.iter().any(|line| test(&line.effect));
@@ -344,46 +344,101 @@ impl Exchange<'_> {
             })
     }
 
+    /// Returns the policies of a decision that refuse the request, each with the route that has it.
+    fn refusers(&self, matched: &Matched, decision: &Decision<'_>) -> Vec<(Name, Name)> {
+        if let Some(Obstacle::GuardedCall(rule, policy)) = decision.obstacle() {
+            return vec![(policy.clone(), rule.route.clone())];
+        }
+        let steps = self.steps(matched, &decision.policies);
+        let refuses = |(index, attached): &(usize, &AttachedPolicy)| {
+            let has_verdict = |start| {
+                let mut own = steps.iter().filter(|step| step.policy == *index);
+                own.any(|step| step.verdict.starts_with(start))
+            };
+            // The authorization service and the script refuse exactly the stranger.
+            let has_script = !self.table.scripts(slice::from_ref(attached)).is_empty();
+            has_verdict("refuses")
+                || (self.request.caller == STRANGER && (has_verdict("not asked") || has_script))
+        };
+        let refusing = decision.policies.iter().enumerate().filter(refuses);
+        refusing
+            .map(|(_, attached)| (attached.name.clone(), matched.rule.route.clone()))
+            .collect()
+    }
+
     /// Returns true if an edit of the files has found one, whose policies are the same as before. The
     /// refusal was then that of the fallback, and no table knows which files exist.
-    fn has_found_file(&self, edit: &Edit<'_>) -> bool {
-        let policies_of_files = |table: &Arc<Snapshot>| {
-            let matched = table.find(&self.request.view())?;
-            let first = self.decisions(&matched).into_iter().next()?;
-            matches!(first.ending, Ending::Files(_)).then_some(first.policies)
+    fn has_found_file(&self, edit: &Edit<'_>, former: &Exchange<'_>) -> bool {
+        let Some((old, new)) = former.matched().zip(self.matched()) else {
+            return false;
         };
-        let both = policies_of_files(edit.old).zip(policies_of_files(self.table));
+        let before = former.decisions(&old);
+        let after = self.decisions(&new);
+        let ([files, fallbacks @ ..], [found, ..]) = (&before[..], &after[..]) else {
+            return false;
+        };
+        let has_refused = |decision| !former.refusers(&old, decision).is_empty();
         edit.key.name.as_str() == "files"
-            && self.received().is_none()
-            && both.is_some_and(|(before, after)| before == after)
+            && self.observed.is_file()
+            && matches!(files.ending, Ending::Files(_))
+            && files.policies == found.policies
+            && !has_refused(files)
+            && fallbacks.iter().any(has_refused)
+    }
+
+    /// Returns true if a finding names the rule that now takes the request, a policy that has refused
+    /// the request, and the route that had this policy. Its own request is only an example.
+    fn is_described_by(&self, finding: &Finding, former: &Exchange<'_>) -> bool {
+        let Some((old, new)) = former.matched().zip(self.matched()) else {
+            return false;
+        };
+        let decisions = former.decisions(&old);
+        let mut refusers = decisions
+            .iter()
+            .filter(|decision| former.explains(&old, decision).is_some())
+            .flat_map(|decision| former.refusers(&old, decision));
+        finding.open.name == new.rule.route.as_str()
+            && finding.rule == new.rule.rule_index
+            && refusers.any(|(policy, route)| {
+                finding.policy == policy && finding.guarded.name == route.as_str()
+            })
     }
 
     /// Checks that a request which a guard has refused, and which now gets through, was reported.
     pub(super) fn loss(&self, edit: &Edit<'_>, before: &Observed) -> Checked {
+        let former = Exchange {
+            table: edit.old,
+            observed: before,
+            ..*self
+        };
+        let was_call = before.response.contains("only with gRPC");
         // A call is refused only on its way to the guarded backend.
-        let has_left = before.response.contains("only with gRPC") && self.received().is_none();
-        // Once the guards of the gRPC route apply to it, they admit the same callers as before.
-        let is_guarded_alike =
-            before.response.contains("only with gRPC") && self.meets_guards_of_calls();
+        let has_left = was_call && self.received().is_none();
         // The edit of a policy or a consumer is meant to admit its callers.
         let has_gained = !matches!(edit.key.kind, Kind::Policy | Kind::Consumer)
-            && !is_guarded_alike
             && before.is_refused()
             && self.observed.outcome == Outcome::Reached;
-        if !(self.has_opened(before) || has_gained)
-            || has_left
-            || self.is_weighted(edit.old)
-            || self.has_found_file(edit)
-        {
+        if !(self.has_opened(before) || has_gained) || has_left || self.is_weighted(edit.old) {
             return Ok("");
         }
-        let is_reported =
-            edit.findings.all.iter().any(|finding| {
-                finding.is_new && (finding.class.is_loss() || finding.class.is_hole())
-            });
-        is_reported
-            .then_some("loss")
-            .ok_or("no hole and no loss was reported".to_owned())
+        let is_reported = edit.findings.all.iter().any(|finding| {
+            finding.is_new
+                && (finding.class == Class::Loss || finding.class.is_hole())
+                && self.is_described_by(finding, &former)
+        });
+        if is_reported {
+            Ok("loss")
+        } else if was_call && !self.has_opened(before) && self.meets_guards_of_calls() {
+            // Once the guards of the gRPC route apply to it, they admit the same callers as before.
+            Ok("call with the same guards")
+        } else if self.has_found_file(edit, &former) {
+            Ok("found file")
+        } else {
+            Err(format!(
+                "no hole and no loss describes the request: {:?}",
+                edit.findings.all
+            ))
+        }
     }
 
     /// Checks that an open template or expression which takes a request from a guarded rule for the same
@@ -409,14 +464,14 @@ impl Exchange<'_> {
         if !(is_wider && is_same && is_plain(&open) && open.rule.listeners().is_empty()) {
             return Ok("");
         }
-        let is_reported = edit
-            .findings
-            .all
-            .iter()
-            .any(|finding| finding.class.is_hole());
+        let is_reported = edit.findings.all.iter().any(|finding| {
+            finding.class.is_hole()
+                && finding.open.name == open.rule.route.as_str()
+                && finding.guarded.name == guarded.rule.route.as_str()
+        });
         is_reported
             .then_some("hole")
-            .ok_or("no hole was reported".to_owned())
+            .ok_or("no hole between these two routes was reported".to_owned())
     }
 
     /// Checks that no caller gets another's response, unless it is shared and the key has no credential.

@@ -58,6 +58,11 @@ impl Observed {
     pub(super) fn is_refused(&self) -> bool {
         matches!(self.outcome, Outcome::Own(401 | 403 | 429))
     }
+
+    /// Returns true if the response is one of the files, which all have the same text.
+    pub(super) fn is_file(&self) -> bool {
+        status(&self.response) == 200 && self.response.ends_with("\r\n\r\nfile")
+    }
 }
 
 impl Outcome {
