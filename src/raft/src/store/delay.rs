@@ -49,6 +49,10 @@ impl Delay {
         // Operations that overlap have waited for the same stall.
         if self.once.0.is_some_and(|(_, ended)| ended <= began) {
             self.repeated.raise(delay.min(self.once.at(now)), now);
+        } else if delay < self.once.at(now).mul_f64(1.25) {
+            // On a slow link, each call overlaps another. If each one counted as the latest stall,
+            // none would ever count as a repetition.
+            return;
         }
         self.once.raise(delay, now);
     }
@@ -80,5 +84,16 @@ mod tests {
             }
             assert_eq!(delay.at(at(now)).as_millis(), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_constant_delay_counts_although_all_operations_overlap() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut delay = Delay::default();
+        for began in 0..60 {
+            delay.note(at(began), at(began + 2));
+        }
+        assert!(delay.at(at(61)) > Duration::from_millis(1_900));
     }
 }
