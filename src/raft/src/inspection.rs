@@ -54,7 +54,7 @@ impl Node {
         let mut client = self.shared().member(id).map_err(describe)?.bulk();
         let shared = self.shared();
         let limit = if shared.is_reachable(id) {
-            shared.timing.for_call(limit)
+            shared.timing.for_call_to(id, limit)
         } else {
             limit
         };

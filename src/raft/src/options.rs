@@ -12,7 +12,8 @@ use crate::store::Opened;
 
 /// The Raft timing settings. All nodes of a cluster should use the same values.
 ///
-/// A node stretches the election timeouts up to 20 times while its machine or network is slow.
+/// A node stretches the election timeouts up to 20 times on a slow machine, and 40 on a slow
+/// network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftSettings {
     /// The interval between a leader's heartbeats. The default is 50 ms.

@@ -61,7 +61,7 @@ impl Shared {
             };
             let mut client = peer.control();
             is_acknowledged &= call(
-                self.timing.for_call(CALL_TIMEOUT),
+                self.timing.for_call_to(leader, CALL_TIMEOUT),
                 client.renew_endpoints(request),
             )
             .await

@@ -314,7 +314,9 @@ impl Shared {
             .filter(|&id| id != self.node_id())
             .ok_or_else(|| "no leader".to_owned())?;
         let peer = self.member(leader).map_err(|error| error.to_string())?;
-        let timeout = self.timing.for_call(ROUND_TIMEOUT);
+        // The call may have to wait for the end of one of the leader's rounds, and then for the
+        // next.
+        let timeout = ROUND_TIMEOUT.max(self.timing.for_call_to(leader, Duration::ZERO) * 2);
         let wait_ms = timeout.as_millis() as u64;
         let request = pb::ReadIndexRequest {
             header: Some(self.identity.header(leader)),

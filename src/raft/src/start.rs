@@ -103,7 +103,10 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         exclusions: Arc::new(Exclusions::new(tiers.clone(), opened.closer.clone())),
         tiers,
         identity,
-        peers: Arc::new(Peers::new(options.transport.dialer(&options.metrics))),
+        peers: Arc::new(Peers::new(
+            options.transport.dialer(&options.metrics),
+            Arc::clone(&timing),
+        )),
         tls: options.transport.tls(),
         host: OnceLock::new(),
         failed_promotion: watch::Sender::default(),

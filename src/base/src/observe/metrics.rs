@@ -267,7 +267,7 @@ families! {
     /// Raft terms started. `starved` is true if, just before, this process got no CPU time for more
     /// than half of the shortest election timeout.
     raft_elections: CounterVec = "raftgate_raft_elections_total" ["starved"];
-    /// Raft's timeouts relative to the configured ones: 100, or up to 2,000 on a slow machine.
+    /// Raft's timeouts relative to the configured ones: 100, or up to 4,000 on a slow network.
     raft_timing_stretch: Gauge = "raftgate_raft_timing_stretch_percent";
     /// Wake-up delay of a thread that only sleeps; shows CPU starvation of this process.
     scheduling_gap: Histogram = "raftgate_scheduling_gap_seconds";

@@ -3,6 +3,7 @@
 //! | source | measurement | stretches |
 //! |---|---|---|
 //! | network | the round trip to the nearest majority of the voters | a leader's lease, and elections |
+//! | link | the round trip to one member | only the calls that involve this member |
 //! | scheduler | the lateness of this node's timer | the lease and elections |
 //! | leader | its own figure for both, which each append carries | the lease and elections |
 //! | disk | the time of a sync | only elections, because heartbeats need no disk |
@@ -19,16 +20,20 @@ use openraft::Instant as _;
 use openraft::type_config::alias::InstantOf;
 use tokio::time::Instant;
 
-use crate::model::NodeId;
+use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::options::RaftSettings;
-use crate::store::delay::{DELAY_MAX, Delay, Peak};
+use crate::store::delay::{DELAY_MAX, Delay, Peak, ROUND_TRIP_MAX};
 use crate::store::{DiskWatch, TypeConfig};
 
-/// The largest factor for the configured timeouts.
-pub(crate) const STRETCH_MAX: u32 = 20;
+/// The largest factor for the configured timeouts, which only a slow network reaches.
+pub(crate) const STRETCH_MAX: u32 = 40;
+/// The largest factor for all other causes.
+const LOCAL_STRETCH_MAX: u32 = 20;
 /// The number of delays that a timeout allows for. Heartbeats are sent one at a time, so the latest
 /// acknowledged one can be over two round trips old.
 const MARGIN: u32 = 3;
+/// The number of round trips in a change that needs a new connection, a probe and several commits.
+const COMMIT_ROUND_TRIPS: u32 = 15;
 /// The round trip that is assumed while a large message may fill the queue of a link.
 const CONGESTED_ROUND_TRIP: Duration = Duration::from_millis(330);
 
@@ -51,8 +56,9 @@ pub(crate) struct Timing {
 
 #[derive(Debug, Default)]
 struct Delays {
-    /// The links to the other voters.
+    /// The links to the other members.
     links: BTreeMap<NodeId, Link>,
+    other_voters: Vec<NodeId>,
     scheduler: Delay,
     /// A token of which each large transfer has a clone.
     transfers: Arc<()>,
@@ -68,18 +74,27 @@ struct Link {
     round_trip: Delay,
     /// The time of the first response after the last failure.
     working_since: Option<Instant>,
+    /// The duration of the last call, unless it has failed.
+    last_call: Option<Duration>,
+    /// A learner's own figure, because only the leader calls learners regularly.
+    reported: Peak,
+}
+
+impl Link {
+    fn round_trip(&self, now: Instant) -> Duration {
+        self.round_trip.at(now).max(self.reported.at(now))
+    }
 }
 
 impl Delays {
     /// Returns the round trip to the nearest majority, so that one distant voter slows no other.
     fn network(&self, now: Instant) -> Duration {
-        let working = self
-            .links
-            .values()
+        let working = (self.other_voters.iter())
+            .filter_map(|id| self.links.get(id))
             .filter(|link| link.working_since.is_some());
         let mut round_trips = Vec::from_iter(working.map(|link| link.round_trip.at(now)));
         round_trips.sort_unstable();
-        round_trips.truncate(self.links.len().div_ceil(2));
+        round_trips.truncate(self.other_voters.len().div_ceil(2));
         let assumed = (Arc::strong_count(&self.transfers) > 1).then_some(CONGESTED_ROUND_TRIP);
         round_trips.pop().max(assumed).unwrap_or_default()
     }
@@ -109,12 +124,15 @@ impl Timing {
         Arc::clone(&self.delays().transfers)
     }
 
-    /// Sets the other voters, whose round trips are measured.
-    pub(crate) fn follow(&self, others: &[NodeId]) {
-        let links = &mut self.delays().links;
-        links.retain(|id, _| others.contains(id));
+    /// Sets the other members, which are sorted, and the voters among them.
+    pub(crate) fn follow(&self, others: &[NodeId], voters: Vec<NodeId>) {
+        let mut delays = self.delays();
+        delays.other_voters = voters;
+        delays
+            .links
+            .retain(|id, _| others.binary_search(id).is_ok());
         for &id in others {
-            links.entry(id).or_default();
+            delays.links.entry(id).or_default();
         }
     }
 
@@ -129,12 +147,37 @@ impl Timing {
         let now = Instant::now();
         if let Some(link) = self.delays().links.get_mut(&id) {
             link.working_since = result.is_ok().then(|| link.working_since.unwrap_or(now));
+            link.last_call = result.is_ok().then(|| now - sent);
             // An earlier call has waited for the end of an outage.
             if link.working_since.is_some_and(|since| since <= sent) {
-                link.round_trip.note(sent, now);
+                link.round_trip.note_within(ROUND_TRIP_MAX, sent, now);
             }
         }
         result
+    }
+
+    /// Returns the round trip to the nearest majority of the voters.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.delays().network(Instant::now())
+    }
+
+    /// Records the [`Timing::round_trip`] of learner `id`.
+    pub(crate) fn note_learner(&self, id: NodeId, round_trip: Duration) {
+        if let Some(link) = self.delays().links.get_mut(&id) {
+            link.reported = Peak::new(round_trip.min(ROUND_TRIP_MAX), Instant::now());
+        }
+    }
+
+    /// Stretches the timeout of a ping to node `id`. A link that becomes slow loses its connections
+    /// once, and its failed call then lets the next ones last long enough to measure it.
+    pub(crate) fn for_ping(&self, id: NodeId, timeout: Duration) -> Duration {
+        let last_call = self.delays().links.get(&id).and_then(|link| link.last_call);
+        let needed = self.for_call_to(id, last_call.unwrap_or_default() * MARGIN);
+        if last_call.is_some() && needed <= timeout {
+            timeout
+        } else {
+            needed.max(ROUND_TRIP_MAX)
+        }
     }
 
     /// Records that a timer has fired which was set for `due`.
@@ -144,7 +187,8 @@ impl Timing {
 
     /// Records the leader's [`Timing::own_allowance`].
     pub(super) fn note_leader(&self, allowance: Duration) {
-        self.delays().leader_allowance = Peak::new(self.capped(allowance), Instant::now());
+        let allowance = self.capped_at(STRETCH_MAX, allowance);
+        self.delays().leader_allowance = Peak::new(allowance, Instant::now());
     }
 
     /// Records that a suspected leader has sent an append after this `silence`. Measurements count
@@ -162,19 +206,21 @@ impl Timing {
     }
 
     fn capped(&self, allowance: Duration) -> Duration {
-        allowance.min(
-            self.settings
-                .election_timeout_max
-                .saturating_mul(STRETCH_MAX),
-        )
+        self.capped_at(LOCAL_STRETCH_MAX, allowance)
+    }
+
+    fn capped_at(&self, factor: u32, allowance: Duration) -> Duration {
+        allowance.min(self.settings.election_timeout_max.saturating_mul(factor))
     }
 
     /// Returns the lease that this node's own measurements require.
     pub(crate) fn own_allowance(&self) -> Duration {
         let now = Instant::now();
         let delays = self.delays();
-        let measured = self.capped(delays.network(now).max(delays.scheduler.at(now)) * MARGIN);
-        measured.max(delays.false_alarm_allowance.at(now))
+        let of_network = self.capped_at(STRETCH_MAX, delays.network(now) * MARGIN);
+        let of_pauses = self.capped(delays.scheduler.at(now) * MARGIN);
+        let of_false_alarms = delays.false_alarm_allowance.at(now);
+        of_network.max(of_pauses).max(of_false_alarms)
     }
 
     /// Stretches the timeout of a call that needs no disk.
@@ -183,9 +229,44 @@ impl Timing {
         timeout.max(of_leader).max(self.own_allowance())
     }
 
-    /// Stretches the timeout of an election or a commit, which need several syncs and calls.
+    /// Stretches the timeout of such a call to node `id`, which may be more distant than the
+    /// majority.
+    pub(crate) fn for_call_to(&self, id: NodeId, timeout: Duration) -> Duration {
+        self.for_call(timeout.max(self.round_trip_to(id) * MARGIN))
+    }
+
+    /// Stretches the timeout of an election or a commit, which need several syncs and calls. It may
+    /// involve any numbered member that responds, as a promotion does.
     pub(crate) fn for_commit(&self, timeout: Duration) -> Duration {
-        timeout.max(self.allowance_with_disk().saturating_mul(MARGIN))
+        let now = Instant::now();
+        let longest = (self.delays().links.range(..EPHEMERAL_IDS.start))
+            .filter(|(_, link)| link.working_since.is_some())
+            .map(|(_, link)| link.round_trip(now))
+            .max();
+        self.for_commit_across(longest.unwrap_or_default(), timeout)
+    }
+
+    /// Stretches the timeout for node `id` to store entries, which no other distant node affects.
+    pub(crate) fn for_commit_at(&self, id: NodeId, timeout: Duration) -> Duration {
+        self.for_commit_across(self.round_trip_to(id), timeout)
+    }
+
+    /// Stretches the time after which slowness is a problem, if a round trip exceeds a second.
+    pub(crate) fn for_problem(&self, limit: Duration) -> Duration {
+        limit.mul_f64(self.round_trip().as_secs_f64().max(1.0))
+    }
+
+    fn for_commit_across(&self, round_trip: Duration, timeout: Duration) -> Duration {
+        let of_elections = self.allowance_with_disk().saturating_mul(MARGIN);
+        timeout
+            .max(of_elections)
+            .max(round_trip * COMMIT_ROUND_TRIPS)
+    }
+
+    fn round_trip_to(&self, id: NodeId) -> Duration {
+        let delays = self.delays();
+        let link = delays.links.get(&id);
+        link.map_or(Duration::ZERO, |link| link.round_trip(Instant::now()))
     }
 
     fn allowance_with_disk(&self) -> Duration {
@@ -259,7 +340,7 @@ mod tests {
 
     fn timing() -> Timing {
         let timing = Timing::new(RaftSettings::default(), DiskWatch::default());
-        timing.follow(&[2, 3]);
+        timing.follow(&[2, 3], vec![2, 3]);
         timing
     }
 
@@ -285,6 +366,11 @@ mod tests {
             call(&timing, 3, 300, Ok(())).await;
         }
         assert_eq!(shown(&timing), None);
+        let limits = [2, 3].map(|id| timing.for_call_to(id, Duration::from_millis(100)));
+        assert_eq!(
+            limits.map(|limit| limit.as_millis().next_multiple_of(10)),
+            [100, 900]
+        );
         call(&timing, 2, 1, Err(())).await;
         assert_eq!(shown(&timing), Some((3.6, "network")));
         assert_eq!(timing.silence_max(), Duration::from_millis(250));
@@ -325,6 +411,6 @@ mod tests {
             assert_eq!(timing.factor(), factor);
         }
         timing.note_leader(Duration::MAX);
-        assert_eq!(timing.lease(), Duration::from_secs(5));
+        assert_eq!(timing.lease(), Duration::from_secs(10));
     }
 }

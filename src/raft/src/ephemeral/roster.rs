@@ -141,7 +141,7 @@ impl Shared {
         &self,
         changes: &[Change],
     ) -> Result<Vec<Result<NodeId, MemberError>>, MemberError> {
-        let deadline = Instant::now() + BATCH_TIMEOUT;
+        let deadline = Instant::now() + self.timing.for_commit(BATCH_TIMEOUT);
         let raft = self.raft_to_propose()?;
         let turn = timeout_at(deadline, Arc::clone(&self.membership_queue).lock_owned()).await;
         let turn = turn

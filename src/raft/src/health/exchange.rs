@@ -4,20 +4,26 @@
 //! list of silent members. Voters pass their learners' status on to each other. The status of all
 //! learners goes to a learner only on demand, because that would be quadratic work.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::report::{ago, millis_since};
 use crate::model::NodeId;
 use crate::pb::peer as pb;
+use crate::peers::transport::FIRST_CALL_TIMEOUT;
 use crate::peers::{CallError, call};
 use crate::shared::{Raft, Shared};
+use crate::store::delay::ROUND_TRIP_MAX;
 
 /// The interval between exchanges, and the timeout of one.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while this node knows of no leader with a quorum.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The duration of an exchange above which the link is measured.
+const SLOW_EXCHANGE: Duration = Duration::from_millis(300);
 
 /// A learner's choice of its voter.
 #[derive(Debug, Default)]
@@ -25,6 +31,9 @@ pub(super) struct Uplink {
     switch_count: u64,
     /// The time since which the current voter has not shown a leader with a quorum.
     leaderless_since: Option<Instant>,
+    /// The measurement of a slow link. It runs in the background, because it must wait longer than
+    /// a dead voter may delay the switch to the next one.
+    measurement: JoinSet<()>,
 }
 
 impl Uplink {
@@ -32,7 +41,7 @@ impl Uplink {
     /// one fails, or has shown no leader for a second.
     pub(super) async fn exchange(
         &mut self,
-        shared: &Shared,
+        shared: &Arc<Shared>,
         raft: &Raft,
         log: impl FnOnce(NodeId, Option<&CallError>),
     ) -> Duration {
@@ -44,6 +53,11 @@ impl Uplink {
         let voter = voters[index as usize];
         let sent = Instant::now();
         let exchanged = shared.exchange_status(raft, voter, false).await;
+        self.measurement.try_join_next();
+        if sent.elapsed() > SLOW_EXCHANGE && self.measurement.is_empty() {
+            self.measurement
+                .spawn(Arc::clone(shared).measure_link(voter));
+        }
         log(voter, exchanged.as_ref().err());
         shared.choose_sealing_key();
         shared
@@ -82,6 +96,17 @@ impl Uplink {
 }
 
 impl Shared {
+    /// Calls `voter` until the round trip counts: once to connect, and twice to see it repeat.
+    async fn measure_link(self: Arc<Self>, voter: NodeId) {
+        let Ok(peer) = self.member(voter) else { return };
+        for limit in [FIRST_CALL_TIMEOUT, ROUND_TRIP_MAX, ROUND_TRIP_MAX] {
+            let hello = self.say_hello(peer.control(), voter, limit);
+            if self.timing.measure(voter, hello).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Fetches the status of all members, if this node is a learner. After a failure, the status
     /// shows the earlier reports.
     pub(crate) async fn refresh_reports(&self) {

@@ -98,11 +98,12 @@ impl MemberReports {
 
     /// Returns the learners that exchange their status with this node.
     pub(crate) fn attached(&self) -> Vec<NodeId> {
-        let is_recent = |at: Instant| at.elapsed() <= RELAYED_REACHABLE_FOR;
         let members = self.members();
-        let attached = members
-            .iter()
-            .filter(|(_, it)| it.exchanged_at.is_some_and(is_recent));
+        let attached = members.iter().filter(|(_, known)| {
+            let round_trip = known.report.as_ref().map(|report| report.round_trip());
+            let limit = RELAYED_REACHABLE_FOR + round_trip.unwrap_or_default();
+            known.exchanged_at.is_some_and(|at| at.elapsed() <= limit)
+        });
         attached.map(|(id, _)| *id).collect()
     }
 
@@ -119,7 +120,7 @@ impl MemberReports {
 impl Shared {
     /// Returns the silence after which a member counts as unreachable.
     pub(crate) fn reachable_for(&self, id: NodeId) -> Duration {
-        let polled = self.timing.for_call(POLLED_REACHABLE_FOR);
+        let polled = self.timing.for_call_to(id, POLLED_REACHABLE_FOR);
         if self.involves_learner(id) {
             polled + (RELAYED_REACHABLE_FOR - POLLED_REACHABLE_FOR)
         } else {
@@ -156,6 +157,9 @@ impl Shared {
         age: Duration,
     ) -> Result<Arc<Report>, WireError> {
         let report = Arc::new(Report::read(status, age, self.reachable_for(id))?);
+        if self.tiers.is_learner(id) {
+            self.timing.note_learner(id, report.round_trip());
+        }
         // Voters watch the learners, so a learner compares itself only with voters.
         if !(self.tiers.is_learner(id) && self.tiers.is_learner(self.node_id())) {
             self.compare(id, &report.samples);

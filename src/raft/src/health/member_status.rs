@@ -23,7 +23,7 @@ use crate::observe::LogThrottle;
 use crate::pb::peer as pb;
 use crate::peers::{CallError, call};
 use crate::shared::{Raft, Shared};
-use crate::store::delay::DELAY_MAX;
+use crate::store::delay::ROUND_TRIP_MAX;
 
 /// The interval between status requests to one member, while there is no leader and below feature
 /// level 18.
@@ -91,7 +91,7 @@ async fn collect(shared: &Arc<Shared>, raft: &Raft) {
                 if !shared.tiers.is_learner(id) && in_flight.insert(id) {
                     let shared = Arc::clone(shared);
                     polls.spawn(async move {
-                        let poll = shared.timing.measure(id, shared.poll(id, DELAY_MAX));
+                        let poll = shared.timing.measure(id, shared.poll(id, ROUND_TRIP_MAX));
                         (id, poll.await.err())
                     });
                 }
@@ -168,7 +168,7 @@ impl Shared {
         let others = self.other_members();
         let is_member = |id| others.binary_search(&id).is_ok();
         self.member_reports.follow(&others);
-        self.timing.follow(&self.other_voters());
+        self.timing.follow(&others, self.other_voters());
         // The bootstrap needs its connections before there is a membership.
         if self.is_formed() {
             self.peers.retain(is_member);
@@ -186,7 +186,7 @@ impl Shared {
             stray_address: self.stray_address(),
         };
         let mut client = self.member(id)?.control();
-        let response = call(self.timing.for_call(limit), client.status(request)).await;
+        let response = call(self.timing.for_call_to(id, limit), client.status(request)).await;
         let mut status = response.inspect_err(|error| self.note_refusal(error))?;
         let stored = self.store_relayed(std::mem::take(&mut status.learners));
         let stored = stored.and_then(|()| self.store_status(id, status, Duration::ZERO));
@@ -256,7 +256,6 @@ impl Shared {
         {
             clock::agree(time);
         }
-        self.peers.adapt_pings(self.timing.for_call(Duration::ZERO));
         self.metrics
             .raft_timing_stretch
             .set((self.timing.factor() * 100.0) as i64);

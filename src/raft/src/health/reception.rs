@@ -178,13 +178,13 @@ impl Shared {
         let is_busy = self.receiving.available_permits() == 0 || self.leads_with_quorum();
         let leader = leaders.next().filter(|_| !is_busy);
         let applied = self.applied.borrow().log_id.map_or(0, |id| id.index);
-        let silence_max = SILENCE_MAX.max(self.timing.lease());
         let now = Instant::now();
         let mut findings = self.reception.findings();
         let Some((leader, report)) = leader else {
             (findings.unreached, findings.stalled) = (None, None);
             return;
         };
+        let silence_max = (self.timing).for_call_to(leader, SILENCE_MAX.max(self.timing.lease()));
         if findings
             .heard_at
             .is_none_or(|at| at.elapsed() > silence_max)
@@ -236,7 +236,9 @@ impl Shared {
                  node has moved, run `raftgate cluster move {own} HOST:PORT`.",
                 registered()
             ),
-            None if stalled.is_some_and(|(_, since)| since.elapsed() > STALL_MAX) => {
+            None if stalled
+                .is_some_and(|(_, since)| since.elapsed() > self.timing.for_problem(STALL_MAX)) =>
+            {
                 "It is behind the leader, and has applied nothing for several seconds. Check its \
                  disk and its network."
                     .to_owned()

@@ -15,6 +15,7 @@ use crate::peers::wire::{self, WireError};
 use crate::reports::{self, RegistryStatus};
 use crate::server::VERSION;
 use crate::shared::{Raft, Shared};
+use crate::store::delay::ROUND_TRIP_MAX;
 use crate::store::{LogId, Sample};
 
 /// The maximum number of samples read from one response.
@@ -116,6 +117,11 @@ impl Report {
         &self.message.unreached
     }
 
+    /// Returns the round trip between the member and the voters.
+    pub(super) fn round_trip(&self) -> Duration {
+        Duration::from_millis(self.message.round_trip_ms).min(ROUND_TRIP_MAX)
+    }
+
     pub(crate) fn zone(&self) -> &str {
         &self.message.zone
     }
@@ -196,6 +202,7 @@ impl Shared {
             troubles: self.told_troubles(),
             strays: self.strays(),
             zone: self.zone(),
+            round_trip_ms: self.timing.round_trip().as_millis() as u64,
             signing: self.signing_of(self.node_id()),
             unreached: self
                 .other_voters()

@@ -65,7 +65,6 @@ impl Shared {
 
     /// Returns true if a majority of each set of voters has all entries, or is receiving them.
     fn advances(&self, seen: &mut Acknowledgements) -> bool {
-        let limit = self.timing.for_commit(STALL_MAX);
         let mut advancing = vec![self.node_id()];
         for id in self.other_voters() {
             let matched = self.tiers.matched(id);
@@ -76,6 +75,7 @@ impl Shared {
                 .filter(|(before, _)| *before == matched && !has_all);
             let since = unchanged.map_or_else(Instant::now, |(_, since)| *since);
             seen.insert(id, (matched, since));
+            let limit = self.timing.for_commit_at(id, STALL_MAX);
             if since.elapsed() < limit || self.tiers.progress.is_flowing(id) {
                 advancing.push(id);
             }
@@ -126,7 +126,7 @@ impl Shared {
             padding: vec![0; SMALL_BYTES_MAX].into(),
             ..HelloRequest::default()
         };
-        let limit = self.timing.for_commit(PROBE_TIMEOUT);
+        let limit = self.timing.for_commit_at(id, PROBE_TIMEOUT);
         peer.call_large(
             limit,
             |mut client| async move { client.hello(request).await },

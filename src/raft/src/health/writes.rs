@@ -80,12 +80,12 @@ impl WriteWatch {
     }
 
     /// Returns the writes that have been without an outcome for too long.
-    fn overdue(&self) -> Option<Unfinished> {
+    fn overdue(&self, limit: Duration) -> Option<Unfinished> {
         let streaks = self.streaks();
         let all = streaks
             .all
             .as_ref()
-            .filter(|writes| writes.since.elapsed() >= FAILING_MAX);
+            .filter(|writes| writes.since.elapsed() >= limit);
         let lost = streaks.lost.as_ref().filter(|(writes, end)| {
             *end >= writes.since + FAILING_MAX && end.elapsed() < FAILING_MAX
         });
@@ -98,13 +98,14 @@ pub(crate) async fn run(node: Node) {
     let shared = node.shared();
     let probes = async {
         loop {
+            let probe_after = shared.timing.for_problem(PROBE_AFTER);
             sleep(
-                PROBE_AFTER
+                probe_after
                     .saturating_sub(shared.writes.age())
                     .max(PROBE_INTERVAL),
             )
             .await;
-            if shared.writes.age() < PROBE_AFTER || shared.leader_with_quorum().is_none() {
+            if shared.writes.age() < probe_after || shared.leader_with_quorum().is_none() {
                 continue;
             }
             // Probes must not pile up in a log that commits nothing.
@@ -135,7 +136,7 @@ impl Shared {
         // An ephemeral node may not propose the write that would end the problem.
         let writes = self
             .writes
-            .overdue()
+            .overdue(self.timing.for_problem(FAILING_MAX))
             .filter(|_| !self.tiers.is_own_ephemeral)?;
         let detail = format!(
             "None has succeeded for {} seconds ({}). The node keeps proxying. Check the disks of the \
@@ -167,13 +168,13 @@ mod tests {
             let reason = "no response".to_owned();
             watch.note_end(started, false, Some(&ProposeError::Unknown { reason }));
             watch.note_end(Instant::now(), true, None);
-            watch.overdue().is_some()
+            watch.overdue(FAILING_MAX).is_some()
         };
         assert_eq!([lose_write().await, lose_write().await], [false, true]);
         advance(FAILING_MAX).await;
-        assert!(watch.overdue().is_none());
+        assert!(watch.overdue(FAILING_MAX).is_none());
         assert_eq!([lose_write().await, lose_write().await], [false, true]);
         watch.note_end(Instant::now(), false, None);
-        assert!(watch.overdue().is_none());
+        assert!(watch.overdue(FAILING_MAX).is_none());
     }
 }

@@ -31,16 +31,16 @@ use crate::observe::KnownBug;
 use crate::pb::peer as pb;
 use crate::pb::peer::peer_client::PeerClient;
 use crate::peers::identity::PROTOCOL;
-use crate::peers::transport::RESOLVE_TIMEOUT;
+use crate::peers::transport::{FIRST_CALL_TIMEOUT, RESOLVE_TIMEOUT};
 use crate::peers::{CallError, Peer, call, wire};
 use crate::server::VERSION;
 use crate::shared::{Raft, Shared};
-use crate::store::delay::DELAY_MAX;
+use crate::store::delay::ROUND_TRIP_MAX;
 use crate::store::{ClusterId, Incarnation, Member};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for a hello request.
-pub(crate) const HELLO_TIMEOUT: Duration = DELAY_MAX;
+pub(crate) const HELLO_TIMEOUT: Duration = ROUND_TRIP_MAX;
 /// The number of polls between log lines that explain the wait.
 const POLLS_PER_LOG_LINE: u32 = 50;
 
@@ -128,7 +128,11 @@ impl Shared {
             protocol: PROTOCOL,
             ..pb::HelloRequest::default()
         };
-        call(self.timing.for_call(limit), client.hello(request)).await
+        call(
+            self.timing.for_call_to(receiver, limit),
+            client.hello(request),
+        )
+        .await
     }
 
     /// Opens new connections to `address`, and returns them with the identity of the node there. If
@@ -140,7 +144,7 @@ impl Shared {
     ) -> Result<(Peer, pb::HelloResponse), CallError> {
         let peer = self.peers.at(address, node)?;
         // A connection with TLS needs about four round trips, and an election needs one.
-        let mut limit = HELLO_TIMEOUT.max(self.settings.election_timeout_min * 2);
+        let mut limit = FIRST_CALL_TIMEOUT.max(self.settings.election_timeout_min * 2);
         if address.parse::<SocketAddr>().is_err() {
             limit += RESOLVE_TIMEOUT;
         }

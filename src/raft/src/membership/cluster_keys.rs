@@ -198,9 +198,12 @@ impl Shared {
             generation,
         };
         let mut client = self.member(id)?.control();
-        call(CALL_TIMEOUT, client.share_key(request))
-            .await
-            .map(drop)
+        call(
+            self.timing.for_call_to(id, CALL_TIMEOUT),
+            client.share_key(request),
+        )
+        .await
+        .map(drop)
     }
 
     /// Returns true if messages to the member are encrypted or stay on this machine.

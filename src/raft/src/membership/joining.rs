@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::join::{Invitation, read_response, send_join};
 use crate::NOT_A_PEER_ADDRESS;
@@ -21,7 +22,7 @@ use crate::store::ClusterId;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The interval at which an ephemeral node without a voter checks that it is still a member.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
-/// The timeout for a single join request.
+/// The timeout for a single join request on a fast link.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of join requests between log lines that explain the wait.
 const ATTEMPTS_PER_LOG_LINE: usize = 25;
@@ -116,7 +117,7 @@ pub(crate) async fn request_join(
 ) -> Result<(ClusterId, NodeId), MemberError> {
     let own = Some(shared.node_id()).filter(|&id| id != 0);
     let cluster = shared.identity.cluster_id().or(shared.former_cluster);
-    let request = pb::JoinRequest {
+    let request = |limit: Duration| pb::JoinRequest {
         node_id: own.or(node_id).unwrap_or(0),
         cluster_name: shared.cluster_name.to_string(),
         peer_address: shared.peer_address.clone(),
@@ -124,16 +125,20 @@ pub(crate) async fn request_join(
         incarnation: Bytes::copy_from_slice(&shared.identity.incarnation().0),
         protocol: PROTOCOL,
         forwarded: false,
-        wait_ms: u64::try_from(JOIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
+        wait_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
         feature_level_max: FEATURE_LEVEL_MAX,
         cluster_id: cluster.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0)),
     };
     let is_valid = shared.peers.at(address, None);
     is_valid.map_err(|error| MemberError::Refused(error.to_string()))?;
     let sent = async {
+        let started = Instant::now();
         // An unresponsive member must not delay the attempt at the next address for long.
         let (peer, _) = shared.greet(address, None).await?;
-        send_join(&peer, request, shared.tiers.is_own_ephemeral, JOIN_TIMEOUT).await
+        // The member forwards the request, and the leader greets this node and commits. Each of
+        // these steps may take as long as this greeting.
+        let limit = JOIN_TIMEOUT + started.elapsed() * 3;
+        send_join(&peer, request(limit), shared.tiers.is_own_ephemeral, limit).await
     };
     match sent.await {
         Err(CallError::Broken(reason))

@@ -66,7 +66,7 @@ impl Readmission<'_> {
         member: Excluded,
     ) -> Result<(), StepError> {
         let shared = &self.0;
-        let deadline = Instant::now() + STEP_TIMEOUT;
+        let deadline = Instant::now() + shared.timing.for_commit(STEP_TIMEOUT);
         let is_member = shared.tiers.membership().get_node(&id).is_some();
         if is_member && !member.is_cleared {
             let was_voter = member.was_voter;

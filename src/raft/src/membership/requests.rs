@@ -113,7 +113,9 @@ impl Shared {
                 .map(|(peer, _)| Arc::new(peer))
                 .map_err(|error| CallError::NotSent(error.to_string()))
         } else {
-            self.connected(leader, deadline.saturating_duration_since(Instant::now()))
+            // The retry finds the successor of a leader that has died.
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            self.connected(leader, time_left.min(MEMBER_POLL_TIMEOUT))
                 .await
         };
         let wait = deadline.saturating_duration_since(Instant::now());

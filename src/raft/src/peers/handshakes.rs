@@ -1,36 +1,30 @@
 //! TLS handshakes for outgoing peer connections.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tower::Service as _;
 
-use super::plaintext::connector;
 use super::rejected_peers::RejectedPeers;
+use super::tcp;
 use super::transport::{CONNECT_TIMEOUT, Connection, Dialer, RESOLVE_TIMEOUT};
 use crate::observe::Metrics;
+use crate::store::delay::ROUND_TRIP_MAX;
 use crate::tls::PeerTls;
 
-/// The handshake timeout for both incoming and outgoing peer connections.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The handshake timeout for both incoming and outgoing peer connections. The client waits for a
+/// second round trip, to learn whether its certificate was accepted.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = ROUND_TRIP_MAX.saturating_mul(2);
 
 /// Returns a dialer that connects only to authenticated peers.
 pub(crate) fn dialer(identity: Arc<PeerTls>, metrics: &Metrics) -> Dialer {
     let rejected_peers = Arc::new(RejectedPeers::new("peer_out", metrics));
-    let connector = connector();
     let timeout = RESOLVE_TIMEOUT + CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT;
     Dialer::new(timeout, move |uri, node| {
-        let mut connector = connector.clone();
         let rejected_peers = Arc::clone(&rejected_peers);
         let identity = Arc::clone(&identity);
         async move {
-            let stream = connector
-                .call(uri.clone())
-                .await
-                .map_err(io::Error::other)?
-                .into_inner();
+            let stream = tcp::connect(&uri).await?;
             let host = uri.host().unwrap_or_default();
             let handshake = identity
                 .connect(stream, host, node, HANDSHAKE_TIMEOUT)

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use super::transport::FIRST_CALL_TIMEOUT;
 use super::{CallError, PING_INTERVAL, PING_TIMEOUT, Peer, call, client, endpoint, slowdown};
 use crate::pb::peer::HelloRequest;
 use crate::pb::peer::peer_client::PeerClient;
@@ -22,8 +23,6 @@ pub(crate) const SMALL_BYTES_MAX: usize = 16 * 1024;
 const BYTES_PER_SECOND_MIN: u32 = 8 * 1024;
 /// The time for which a connection can be reused. Later, the receiver's ping could cross the message.
 const IDLE_MAX: Duration = Duration::from_secs(2);
-/// The time for a slow DNS lookup and the handshakes.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection of the last successful transfer, and the time of its end.
 #[derive(Debug, Default)]
@@ -54,7 +53,7 @@ impl Peer {
         let spare = self.spare.slot().take();
         let client = match spare {
             Some((client, since)) if since.elapsed() < IDLE_MAX => client,
-            _ => Box::pin(self.connect(limit.min(CONNECT_TIMEOUT))).await?,
+            _ => Box::pin(self.connect(limit.min(FIRST_CALL_TIMEOUT))).await?,
         };
         let response = tokio::select! {
             biased;
@@ -78,7 +77,11 @@ impl Peer {
 
     /// Waits until the peer has not responded for some time, and returns that time.
     async fn fall_silent(&self) -> Duration {
+        let ping_timeout = self
+            .timing
+            .for_ping(self.node.unwrap_or_default(), PING_TIMEOUT);
         let limit = 2 * (PING_INTERVAL + PING_TIMEOUT) * slowdown(self.is_relaxed);
+        let limit = limit.max(2 * (PING_INTERVAL + ping_timeout));
         let next_response = || async {
             loop {
                 sleep(PING_INTERVAL).await;

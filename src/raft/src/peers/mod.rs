@@ -5,7 +5,7 @@
 //! so that they cause no election on a slow link.
 //!
 //! Connections are established on first use and again after a failure. HTTP/2 pings detect a dead
-//! connection within [`PING_INTERVAL`] + [`PING_TIMEOUT`], long before TCP would. Idle
+//! connection long before TCP would, with a timeout that adapts to the link ([`watchdog`]). Idle
 //! connections to and from learners send no pings, because there may be hundreds of them.
 
 mod append_stream;
@@ -20,14 +20,15 @@ pub(super) mod port;
 pub(super) mod progress;
 mod read_ahead;
 pub(super) mod rejected_peers;
+mod tcp;
 pub(super) mod transport;
+pub(super) mod watchdog;
 pub(super) mod wire;
 pub(super) mod wire_outcome;
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -38,15 +39,19 @@ use tonic::{Code, Response, Status};
 
 use self::identity::says_removed;
 use self::transport::{Dialer, LiveConnections};
+use self::watchdog::{PING_TIMEOUT_MAX, Watchdog};
+use crate::election::timing::Timing;
 use crate::model::NodeId;
 use crate::pb::peer::peer_client::PeerClient;
+use crate::store::delay::ROUND_TRIP_MAX;
 
 /// The maximum size of a decoded peer message.
 pub(super) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of a ping on a link that is known to be fast.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
-/// The factor for both ping times on connections to and from learners, and on slow machines.
+/// The factor for the interval on connections to and from learners.
 const RELAXED_SLOWDOWN: u32 = 3;
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
@@ -57,8 +62,11 @@ pub(super) struct Peer {
     address: String,
     node: Option<NodeId>,
     dialer: Dialer,
+    timing: Arc<Timing>,
     spare: large::Spare,
     is_relaxed: bool,
+    /// The fixed timeout that hyper has for the pings.
+    ping_timeout: Duration,
     control: PeerClient<Channel>,
     bulk: PeerClient<Channel>,
     /// The number of live connections of the `bulk` client.
@@ -70,24 +78,56 @@ impl Peer {
         address: &str,
         node: Option<NodeId>,
         is_relaxed: bool,
-        dialer: &Dialer,
+        peers: &Peers,
     ) -> Result<Peer, CallError> {
+        let Peers { dialer, timing, .. } = peers;
+        let is_distant =
+            node.is_some_and(|id| timing.for_call_to(id, Duration::ZERO) > ROUND_TRIP_MAX);
+        // A watchdog would end the idle connections of learners, which send no pings.
+        let ping_timeout = if is_relaxed && !is_distant {
+            ROUND_TRIP_MAX
+        } else {
+            PING_TIMEOUT_MAX
+        };
         let endpoint = endpoint(address)?
             .http2_keep_alive_interval(PING_INTERVAL * slowdown(is_relaxed))
-            .keep_alive_timeout(PING_TIMEOUT * slowdown(is_relaxed))
+            .keep_alive_timeout(ping_timeout)
             .keep_alive_while_idle(!is_relaxed);
-        let (control, _) = dialer.channel(endpoint.clone(), node);
-        let (bulk, connections) = dialer.channel(endpoint, node);
+        let pinged = if is_relaxed {
+            dialer.clone()
+        } else {
+            let timing = Arc::clone(timing);
+            let timeout = move || timing.for_ping(node.unwrap_or_default(), PING_TIMEOUT);
+            dialer.watched(move || Watchdog::new(PING_INTERVAL, timeout.clone()))
+        };
+        let (control, _) = pinged.channel(endpoint.clone(), node);
+        let (bulk, connections) = pinged.channel(endpoint, node);
         Ok(Peer {
             address: address.to_owned(),
             node,
             dialer: dialer.clone(),
+            timing: Arc::clone(timing),
             spare: large::Spare::default(),
             is_relaxed,
+            ping_timeout,
             control: client(control),
             bulk: client(bulk),
             connections,
         })
+    }
+
+    /// Returns true if the pings suit a member in this role, and the link to it.
+    fn has_suitable_pings(&self, id: NodeId, is_relaxed: bool) -> bool {
+        if !(is_relaxed && self.is_relaxed) {
+            return is_relaxed == self.is_relaxed;
+        }
+        // Each change opens new connections, so the two thresholds are far apart.
+        let allowance = self.timing.for_call_to(id, Duration::ZERO);
+        if self.ping_timeout == PING_TIMEOUT_MAX {
+            allowance > PING_TIMEOUT
+        } else {
+            allowance <= ROUND_TRIP_MAX
+        }
     }
 
     /// Returns the client for small, urgent messages.
@@ -128,8 +168,7 @@ fn endpoint(address: &str) -> Result<Endpoint, CallError> {
 #[derive(Debug)]
 pub(super) struct Peers {
     known: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
-    /// Whether delays are so long that all connections need the relaxed pings.
-    is_slow: AtomicBool,
+    timing: Arc<Timing>,
     dialer: Dialer,
     /// The runtime that drives all connections, regardless of which runtime first requests them.
     runtime: Handle,
@@ -137,21 +176,12 @@ pub(super) struct Peers {
 
 impl Peers {
     /// Creates an empty set of peers. `dialer` opens the connections on the caller's runtime.
-    pub(super) fn new(dialer: Dialer) -> Peers {
+    pub(super) fn new(dialer: Dialer, timing: Arc<Timing>) -> Peers {
         Peers {
             known: Mutex::default(),
-            is_slow: AtomicBool::new(false),
+            timing,
             dialer,
             runtime: Handle::current(),
-        }
-    }
-
-    /// Relaxes the pings while a call needs an `allowance` above their timeout.
-    pub(super) fn adapt_pings(&self, allowance: Duration) {
-        // Each change opens new connections, so the two thresholds are far apart.
-        if !(PING_TIMEOUT / 4..=PING_TIMEOUT).contains(&allowance) {
-            self.is_slow
-                .store(allowance > PING_TIMEOUT, Ordering::Relaxed);
         }
     }
 
@@ -163,16 +193,15 @@ impl Peers {
         address: &str,
         is_relaxed: bool,
     ) -> Result<Arc<Peer>, CallError> {
-        let is_relaxed = is_relaxed || self.is_slow.load(Ordering::Relaxed);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(peer) = known
             .get(&id)
-            .filter(|peer| peer.address == address && peer.is_relaxed == is_relaxed)
+            .filter(|peer| peer.address == address && peer.has_suitable_pings(id, is_relaxed))
         {
             return Ok(Arc::clone(peer));
         }
         let _entered = self.runtime.enter();
-        let peer = Arc::new(Peer::new(address, Some(id), is_relaxed, &self.dialer)?);
+        let peer = Arc::new(Peer::new(address, Some(id), is_relaxed, self)?);
         known.insert(id, Arc::clone(&peer));
         Ok(peer)
     }
@@ -186,12 +215,7 @@ impl Peers {
     /// Creates uncached, lazy connections to `address`. If `node` is `None`, any node may respond.
     pub(super) fn at(&self, address: &str, node: Option<NodeId>) -> Result<Peer, CallError> {
         let _entered = self.runtime.enter();
-        Peer::new(
-            address,
-            node,
-            self.is_slow.load(Ordering::Relaxed),
-            &self.dialer,
-        )
+        Peer::new(address, node, false, self)
     }
 }
 
@@ -263,10 +287,13 @@ mod tests {
     use super::plaintext;
     use super::*;
     use crate::observe::Metrics;
+    use crate::options::RaftSettings;
     use crate::pb::peer::HelloRequest;
+    use crate::store::DiskWatch;
 
     fn peers() -> Peers {
-        Peers::new(plaintext::dialer(&Metrics::new()))
+        let timing = Timing::new(RaftSettings::default(), DiskWatch::default());
+        Peers::new(plaintext::dialer(&Metrics::new()), Arc::new(timing))
     }
 
     #[tokio::test]

@@ -6,63 +6,27 @@
 //! cause.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::vec;
 
 use futures_util::FutureExt as _;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::connect::dns::{GaiAddrs, GaiResolver};
 use tokio::net::TcpStream;
-use tower::Service as _;
-use tower::util::MapResponse;
 
 use super::rejected_peers::RejectedPeers;
+use super::tcp;
 use super::transport::{CONNECT_TIMEOUT, Connection, Dialer, RESOLVE_TIMEOUT};
 use crate::observe::Metrics;
 
 /// The possible first bytes of a TLS record (RFC 8446 §5.1).
 const TLS_RECORDS: std::ops::RangeInclusive<u8> = 20..=23;
 
-/// A resolver that shuffles the addresses of a name, so that one unresponsive voter behind
-/// `cluster.join` does not get every attempt.
-type Resolver = MapResponse<GaiResolver, fn(GaiAddrs) -> vec::IntoIter<SocketAddr>>;
-
-fn shuffled(found: GaiAddrs) -> vec::IntoIter<SocketAddr> {
-    let mut addresses: Vec<_> = found.collect();
-    // The system's preferred address family stays first.
-    if let Some(preferred) = addresses
-        .chunk_by_mut(|a, b| a.is_ipv4() == b.is_ipv4())
-        .next()
-    {
-        fastrand::shuffle(preferred);
-    }
-    addresses.into_iter()
-}
-
-/// Returns a TCP connector for peers, which accepts hostnames and IP addresses.
-pub(crate) fn connector() -> HttpConnector<Resolver> {
-    let mut connector =
-        HttpConnector::new_with_resolver(Resolver::new(GaiResolver::new(), shuffled));
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    connector
-}
-
 /// Returns a dialer for unencrypted peer connections.
 pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
     let rejected_peers = Arc::new(RejectedPeers::new("peer_out", metrics));
-    let connector = connector();
     Dialer::new(RESOLVE_TIMEOUT + CONNECT_TIMEOUT, move |uri, _| {
-        let mut connector = connector.clone();
         let rejected_peers = Arc::clone(&rejected_peers);
         async move {
             let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-            let stream = connector
-                .call(uri)
-                .await
-                .map_err(io::Error::other)?
-                .into_inner();
+            let stream = tcp::connect(&uri).await?;
             Ok(checked(stream, address, rejected_peers))
         }
         .boxed()

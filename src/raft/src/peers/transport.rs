@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use futures_util::stream::BoxStream;
-use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -23,13 +23,17 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::port::Applicants;
 use super::read_ahead::ReadAhead;
+use super::watchdog::Watchdog;
 use super::{handshakes, plaintext, port};
 use crate::model::NodeId;
 use crate::observe::Metrics;
+use crate::store::delay::ROUND_TRIP_MAX;
 use crate::tls::PeerTls;
 
 /// The timeout for establishing a connection, excluding name resolution and the TLS handshake.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CONNECT_TIMEOUT: Duration = ROUND_TRIP_MAX;
+/// The timeout for the first call on a connection, which follows the handshakes of TCP and TLS.
+pub(crate) const FIRST_CALL_TIMEOUT: Duration = ROUND_TRIP_MAX.saturating_mul(4);
 /// The timeout for resolving a peer's name. The system tries its second name server after 5 s.
 pub(crate) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -161,6 +165,19 @@ impl Dialer {
         })
     }
 
+    /// Returns a dialer that gives each connection a watchdog.
+    pub(super) fn watched(
+        &self,
+        watchdog: impl Fn() -> Watchdog + Clone + Send + Sync + 'static,
+    ) -> Dialer {
+        let connect = Arc::clone(&self.connect);
+        Dialer::new(self.timeout, move |uri, node| {
+            let watchdog = watchdog.clone();
+            let watch = move |connection: Connection| connection.watched(watchdog());
+            connect(uri, node).map_ok(watch).boxed()
+        })
+    }
+
     /// Returns a channel to `node` that connects on first use, and a counter of its live
     /// connections.
     pub(crate) fn channel(
@@ -243,6 +260,7 @@ pub struct Connection {
     check: Option<Box<dyn FnOnce(u8) -> io::Result<()> + Send>>,
     /// The wait for the peer's certificate to become untrusted.
     distrusted: Option<MaybeDone<BoxFuture<'static, ()>>>,
+    watchdog: Option<Watchdog>,
 }
 
 /// The authenticated node at the other end of a connection, or `None` if the transport does not
@@ -260,11 +278,17 @@ impl Connection {
             permit: None,
             check: None,
             distrusted: None,
+            watchdog: None,
         }
     }
 
     pub(super) fn holding(mut self, permit: OwnedSemaphorePermit) -> Connection {
         self.permit = Some(permit);
+        self
+    }
+
+    pub(crate) fn watched(mut self, watchdog: Watchdog) -> Connection {
+        self.watchdog = Some(watchdog);
         self
     }
 
@@ -327,6 +351,14 @@ impl AsyncRead for Connection {
             self.check.take().map_or(Ok(()), |check| check(first))?;
             if let Some(live_guard) = &mut self.live_guard {
                 live_guard.begin();
+            }
+        }
+        if let Some(watchdog) = &mut self.watchdog {
+            if read.is_ready() {
+                watchdog.note_read();
+            } else if watchdog.has_expired(context) {
+                let error = io::Error::new(io::ErrorKind::TimedOut, "no response to a ping");
+                return Poll::Ready(Err(error));
             }
         }
         read

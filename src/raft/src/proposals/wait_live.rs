@@ -112,7 +112,7 @@ impl Shared {
             .filter(|_| !self.involves_learner(id) || self.is_silent(id))
             .unwrap_or_else(Instant::now);
         let mut failures = 0;
-        let silence_max = self.timing.for_call(SILENCE_MAX);
+        let silence_max = self.timing.for_call_to(id, SILENCE_MAX);
         let mut last_try = responded_at.elapsed() >= silence_max;
         loop {
             responded_at =

@@ -165,9 +165,12 @@ impl CountSharing {
             Vec::new()
         };
         let response = match shared.member(id) {
-            Ok(peer) => call(CALL_TIMEOUT, peer.control().share_counts(request))
-                .await
-                .ok(),
+            Ok(peer) => call(
+                shared.timing.for_call_to(id, CALL_TIMEOUT),
+                peer.control().share_counts(request),
+            )
+            .await
+            .ok(),
             Err(_) => None,
         };
         if let Some(response) = &response {
@@ -261,9 +264,12 @@ impl Shared {
             ..pb::ShareCountsRequest::default()
         };
         let mut client = self.member(voter).ok()?.bulk();
-        let response = call(CALL_TIMEOUT, client.share_counts(request))
-            .await
-            .ok()?;
+        let response = call(
+            self.timing.for_call(CALL_TIMEOUT),
+            client.share_counts(request),
+        )
+        .await
+        .ok()?;
         self.update_member_counts(&sharing.limits);
         // The buckets need memory only once there is a level.
         if !response.keys.is_empty() {

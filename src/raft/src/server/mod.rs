@@ -20,6 +20,7 @@ use super::ephemeral::roster::Change;
 use super::ephemeral::{LEAVE_TIMEOUT, logouts};
 use super::membership::join;
 use super::peers::transport::{Connection, Proved, Transport};
+use super::peers::watchdog::{PING_TIMEOUT_MAX, Watchdog};
 use super::peers::wire::{self, WireError};
 use super::peers::{MESSAGE_BYTES_MAX, wire_outcome};
 use super::proposals::batches::BATCH_COUNT_MAX;
@@ -81,11 +82,14 @@ async fn serve(
     })
     .max_decoding_message_size(MESSAGE_BYTES_MAX)
     .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let watch =
+        |connection: Connection| connection.watched(Watchdog::new(PING_INTERVAL, || PING_TIMEOUT));
+    let incoming = futures_util::TryStreamExt::map_ok(incoming, watch);
     Server::builder()
         .max_concurrent_streams(Some(STREAMS_MAX))
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
         .http2_keepalive_interval(Some(PING_INTERVAL))
-        .http2_keepalive_timeout(Some(PING_TIMEOUT))
+        .http2_keepalive_timeout(Some(PING_TIMEOUT_MAX))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .add_service(service)

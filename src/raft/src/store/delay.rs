@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The longest delay. A longer one is an outage, which timeouts should not wait for.
+/// The longest sync or pause. A longer one is an outage, which timeouts should not wait for.
 pub(crate) const DELAY_MAX: Duration = Duration::from_millis(2_500);
+/// The longest round trip between nodes: three seconds, and one more for queues on the way.
+pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(4);
 
 /// The largest recent duration, which halves every `HALF_LIFE_SECONDS`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -42,8 +44,13 @@ pub(crate) struct Delay {
 impl Delay {
     /// Records an operation that has lasted from `began` until `now`.
     pub(crate) fn note(&mut self, began: Instant, now: Instant) {
+        self.note_within(DELAY_MAX, began, now);
+    }
+
+    /// Records an operation, unless it has lasted longer than `limit`.
+    pub(crate) fn note_within(&mut self, limit: Duration, began: Instant, now: Instant) {
         let delay = now - began;
-        if delay > DELAY_MAX {
+        if delay > limit {
             return;
         }
         // Operations that overlap have waited for the same stall.

@@ -262,7 +262,7 @@ async fn a_request_waiting_for_a_dead_leader_is_not_applied_and_never_unknown() 
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_campaigns_again_if_its_successor_never_does() {
-    // The core's own timeout is 20 times as long, and so exceeds the test's limit.
+    // The core's own timeout is 40 times as long, and so exceeds the test's limit.
     let settings = RaftSettings {
         election_timeout_min: Duration::from_millis(1_600),
         election_timeout_max: Duration::from_millis(1_700),

@@ -13,6 +13,7 @@ mod failures;
 mod leadership;
 mod learners;
 mod links;
+mod long_round_trips;
 mod members;
 mod network;
 mod old_disks;

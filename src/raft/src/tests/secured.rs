@@ -1,6 +1,7 @@
 //! Tests of peer connections over TLS.
 
 use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::*;
 use crate::peers::transport::Transport;
@@ -185,5 +186,34 @@ async fn idle_connections_do_not_lock_a_peer_out() {
         .unwrap();
     assert!(tls_failures(&cluster.running[&1], "peer_in", "crowded") > 0);
     drop(silent);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handshake_survives_a_round_trip_of_three_seconds() {
+    async fn delay(mut source: OwnedReadHalf, mut sink: OwnedWriteHalf) {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(count @ 1..) = source.read(&mut buffer).await {
+            sleep(Duration::from_millis(1_500)).await;
+            // Bytes that have followed immediately must not wait for a second delay.
+            let count = count + source.try_read(&mut buffer[count..]).unwrap_or(0);
+            let _ = sink.write_all(&buffer[..count]).await;
+        }
+    }
+
+    let mut cluster = Cluster::prepare_real(1);
+    let pki = Pki::new();
+    cluster.identities.insert(1, identity(&pki, 1));
+    cluster.start_node(1).await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = relay.local_addr().unwrap().to_string();
+    let node_address = cluster.members.insert(1, address).unwrap();
+    tokio::spawn(async move {
+        let near = relay.accept().await.unwrap().0.into_split();
+        let far = TcpStream::connect(node_address).await.unwrap().into_split();
+        tokio::join!(delay(near.0, far.1), delay(far.0, near.1));
+    });
+    let mut client = client(&cluster, &pki, 2).await;
+    client.hello(pb::HelloRequest::default()).await.unwrap();
     cluster.stop().await;
 }

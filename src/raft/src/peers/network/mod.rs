@@ -40,7 +40,7 @@ use crate::election::timing::Timing;
 use crate::health::reception::Reception;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
-use crate::store::delay::DELAY_MAX;
+use crate::store::delay::ROUND_TRIP_MAX;
 use crate::store::{
     Blocking, Entry, Member, Snapshot, SnapshotFile, SnapshotTrigger, TypeConfig, Vote,
 };
@@ -183,7 +183,7 @@ impl Network {
                 APPEND_TIMEOUT
             } else {
                 // A response that is too late for the lease shows how long the lease must be.
-                timing.lease().max(DELAY_MAX)
+                timing.lease().max(ROUND_TRIP_MAX)
             };
             let append = call(limit, self.streams[0].send(peer, peer.control(), request));
             return if self.is_for_heartbeats {
@@ -193,14 +193,14 @@ impl Network {
             };
         }
         let progress = &self.node.tiers.progress;
-        let limit = timing.for_commit(APPEND_TIMEOUT);
+        let limit = timing.for_commit_at(self.target, APPEND_TIMEOUT);
         let byte_count = request.encoded_len();
         if byte_count <= SMALL_BYTES_MAX {
             let append = call(limit, self.streams[1].send(peer, peer.bulk(), request));
             return progress.track(self.target, append).await;
         }
         let _congestion = (byte_count > 8 * SMALL_BYTES_MAX).then(|| timing.expect_congestion());
-        let due = Instant::now() + timing.for_commit(APPEND_DURATION_GOAL);
+        let due = Instant::now() + timing.for_commit_at(self.target, APPEND_DURATION_GOAL);
         let append = peer.call_large(
             limit + time_for(byte_count as u64),
             |mut client| async move { client.append(request).await },

@@ -38,7 +38,7 @@ impl Network {
         self.check_standing()?;
         let peer = self.peer()?;
         let permit = if self.is_learner() {
-            let limit = self.node.timing.for_call(PROBE_TIMEOUT);
+            let limit = self.node.timing.for_call_to(self.target, PROBE_TIMEOUT);
             let probed = call(limit, peer.bulk().hello(pb::HelloRequest::default())).await;
             probed.map_err(|error| self.rpc_error(RPCTypes::InstallSnapshot, error))?;
             let kind = usize::from(self.node.tiers.is_ephemeral(self.target));
