@@ -25,6 +25,8 @@ const PAUSE_MS: std::ops::Range<u64> = 1..110;
 const DEADLINE_MS: std::ops::Range<u64> = 300..2_500;
 /// The factor by which clients pause and wait longer during a lasting fault.
 const SLOWDOWN: u64 = 8;
+/// The timeout with round trips of seconds, which is the longest that the admin API accepts.
+const DISTANT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time after which a node must report that its writes fail.
 const FAILING_MAX: Duration = Duration::from_secs(15);
 /// The padding size for large writes, which make the log grow and trigger snapshots.
@@ -70,8 +72,11 @@ pub(crate) async fn run(context: Arc<NodeContext>, node: Node, start: u64, numbe
             return;
         }
         count += 1;
-        let deadline =
-            Instant::now() + Duration::from_millis((random.u64(DEADLINE_MS) * slowdown).min(5_000));
+        let mut timeout = Duration::from_millis((random.u64(DEADLINE_MS) * slowdown).min(5_000));
+        if context.lasting == Some(Lasting::LongRoundTrips) {
+            timeout = DISTANT_TIMEOUT;
+        }
+        let deadline = Instant::now() + timeout;
         let tag = format!("t{}-{start}-{number}-{count}", context.id);
         let first = random.u64(..KEYS);
         // Idempotency keys cause the writes that expire them, so an idle cluster has none.

@@ -14,6 +14,8 @@ use crate::world::{NODES, World};
 
 /// The time within which writes must succeed again.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
+/// The corresponding time with round trips of seconds, of which an election needs about ten.
+const DISTANT_OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// The time within which a fault must be reported.
 const UNNOTICED_MAX: Duration = Duration::from_secs(10);
 /// The time within which a healthy cluster has a new leader.
@@ -37,9 +39,11 @@ pub(crate) enum Lasting {
     ClosedLeader,
     /// A follower is cut off several times, which must not slow the next failover.
     CutOffFollower,
+    /// All round trips take one to three seconds, from the start or after the first write.
+    LongRoundTrips,
 }
 
-pub(crate) const FAULTS: [Lasting; 9] = [
+pub(crate) const FAULTS: [Lasting; 10] = [
     Lasting::Syncs(80),
     Lasting::Syncs(500),
     Lasting::RoundTrip(300),
@@ -49,6 +53,7 @@ pub(crate) const FAULTS: [Lasting; 9] = [
     Lasting::HungIdleDisk,
     Lasting::ClosedLeader,
     Lasting::CutOffFollower,
+    Lasting::LongRoundTrips,
 ];
 
 /// A run with one lasting fault.
@@ -99,20 +104,24 @@ impl Run<'_, '_> {
             disks.for_each(|disk| disk.set_delay(Duration::from_millis(millis)));
         }
         if let Lasting::RoundTrip(millis) = self.fault {
-            for (one, other) in links() {
-                self.world.sim.set_link_latency(
-                    host(one),
-                    host(other),
-                    Duration::from_millis(millis / 2),
-                );
+            self.set_round_trip(millis);
+        }
+        if self.fault == Lasting::LongRoundTrips {
+            if self.random.bool() {
+                self.expect_write()?;
             }
+            // A third of the runs have the longest round trip.
+            let millis = self.random.u64(1_000..4_000).min(3_000);
+            self.set_round_trip(millis);
         }
         self.expect_write()?;
         let leader = self.expect_leader()?;
         let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
         match self.fault {
             Lasting::Syncs(_) => self.fail_over(leader, "disk"),
-            Lasting::RoundTrip(_) | Lasting::Pauses(_) => self.fail_over(leader, "network"),
+            Lasting::RoundTrip(_) | Lasting::LongRoundTrips | Lasting::Pauses(_) => {
+                self.fail_over(leader, "network")
+            }
             Lasting::HungLeader => {
                 self.world.contexts[&leader].disk.set_hung(true);
                 self.expect_report(
@@ -176,6 +185,15 @@ impl Run<'_, '_> {
                 self.world.apply(&Event::Crash(leader));
                 self.expect_successor(leader, QUICK_FAILOVER)
             }
+        }
+    }
+
+    fn set_round_trip(&self, millis: u64) {
+        let latency = Duration::from_millis(millis / 2);
+        for (one, other) in links() {
+            self.world
+                .sim
+                .set_link_latency(host(one), host(other), latency);
         }
     }
 
@@ -254,7 +272,11 @@ impl Run<'_, '_> {
     /// Waits for the success of a write that has not begun yet.
     fn expect_write(&mut self) -> Result<(), String> {
         let since = self.world.sim.elapsed();
-        self.until("a write", OUTAGE_MAX, |run| {
+        let limit = match self.fault {
+            Lasting::LongRoundTrips => DISTANT_OUTAGE_MAX,
+            _ => OUTAGE_MAX,
+        };
+        self.until("a write", limit, |run| {
             run.world.record.has_write_since(since)
         })
     }

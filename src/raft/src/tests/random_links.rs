@@ -11,24 +11,35 @@ use super::*;
 const SEEDS_VARIABLE: &str = "RAFTGATE_LINK_SEEDS";
 /// The time within which a small write must succeed, without that of the queued bytes.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
+/// The further time for new connections, measurements and elections, in round trips.
+const ROUND_TRIPS_MAX: u32 = 30;
 const STEPS: usize = 4;
 
 #[test]
 fn a_majority_that_can_exchange_data_writes() {
+    run_seeds(24, false);
+}
+
+#[test]
+fn a_majority_writes_with_round_trips_of_up_to_three_seconds() {
+    run_seeds(16, true);
+}
+
+fn run_seeds(count: u64, is_distant: bool) {
     let fails = |&seed: &u64| {
         // Each thread has its own network.
         let thread =
             std::thread::Builder::new().name(format!("{SEEDS_VARIABLE}={seed}..{}", seed + 1));
-        thread.spawn(move || run(seed)).unwrap().join().is_err()
+        thread.spawn(move || run(seed, is_distant)).unwrap().join().is_err()
     };
-    let failed = raftgate_testing::seeds(SEEDS_VARIABLE, 24)
+    let failed = raftgate_testing::seeds(SEEDS_VARIABLE, count)
         .filter(fails)
         .collect_vec();
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn run(seed: u64) {
+async fn run(seed: u64, is_distant: bool) {
     fastrand::seed(seed);
     let mut random = Rng::with_seed(seed);
     let size = random.choice([1, 3, 3, 3, 5]).unwrap();
@@ -39,7 +50,8 @@ async fn run(seed: u64) {
     .start_all()
     .await;
     let spare = cluster.add_learner(size + 1).await;
-    let mut story = draw_links(&mut random, spare);
+    let mut story = draw_links(&mut random, spare, is_distant);
+    let for_distance = Duration::from_secs(3) * ROUND_TRIPS_MAX * u32::from(is_distant);
     let rates = iproduct!(1..=spare, 1..=spare).map(|(from, to)| link(from, to).bytes_per_second);
     let slowest = rates.min().unwrap();
     let mut drained_at = Instant::now();
@@ -77,7 +89,7 @@ async fn run(seed: u64) {
             tokio::spawn(async move { node.propose(command, deadline).await });
             sleep(Duration::from_millis(random.u64(..2_000))).await;
         }
-        let limit = OUTAGE_MAX + 2 * (drained_at - Instant::now());
+        let limit = OUTAGE_MAX + for_distance + 2 * (drained_at - Instant::now());
         let deadline = Instant::now() + limit;
         let writes = Vec::from_iter((1..=spare).map(|id| {
             let node = cluster.node(id);
@@ -115,8 +127,13 @@ async fn run(seed: u64) {
 }
 
 /// Sets all links, and describes them. Faults gather at some machines, as they do in practice.
-fn draw_links(random: &mut Rng, count: u64) -> String {
+fn draw_links(random: &mut Rng, count: u64, is_distant: bool) -> String {
     let delay_max = random.choice([2, 20, 150]).unwrap();
+    let delays = if is_distant {
+        random.choice([1, 500, 1_500]).unwrap()..=1_500
+    } else {
+        1..=delay_max
+    };
     let rate_min = random
         .choice([64_000, 250_000, 500_000, 10_000_000])
         .unwrap();
@@ -125,7 +142,7 @@ fn draw_links(random: &mut Rng, count: u64) -> String {
     for (from, to) in iproduct!(1..=count, 1..=count).filter(|(from, to)| from != to) {
         let stalls = random.u8(..10) < if from == stalling { 9 } else { 1 };
         let link = Link {
-            delay: Duration::from_millis(random.u64(1..=delay_max)),
+            delay: Duration::from_millis(random.u64(delays.clone())),
             bytes_per_second: rate_min * random.choice([1, 1, 2, 10]).unwrap(),
             queue: Duration::from_millis(random.choice([1, 50, 400]).unwrap()),
             stalls_above: random.choice([500, 1_450, 9_000]).filter(|_| stalls),
