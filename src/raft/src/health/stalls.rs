@@ -16,7 +16,9 @@ use super::troubles::{Trouble, TroubleKind};
 use crate::membership::MEMBER_POLL_TIMEOUT;
 use crate::model::NodeId;
 use crate::pb::peer::HelloRequest;
+use crate::peers::CallError;
 use crate::peers::large::SMALL_BYTES_MAX;
+use crate::peers::progress::Blockage;
 use crate::shared::{Raft, Shared};
 use crate::store::LogId;
 
@@ -106,11 +108,15 @@ impl Shared {
                 if !self.is_reachable(id) || !responds().await {
                     return None;
                 }
-                if self.passes_large_packets(id).await {
-                    progress.records().suspects.remove(&id);
-                    return None;
-                }
-                responds().await.then_some(id)
+                let blockage = match self.send_large_packets(id).await {
+                    Ok(()) => {
+                        progress.records().suspects.remove(&id);
+                        return None;
+                    }
+                    Err(CallError::Timeout(_) | CallError::Broken(_)) => Blockage::Size,
+                    Err(_) => Blockage::Connection,
+                };
+                responds().await.then_some((id, blockage))
             };
             let blocked = join_all(suspects.into_iter().map(probe)).await;
             progress.records().blocked = blocked.into_iter().flatten().collect();
@@ -119,9 +125,12 @@ impl Shared {
 
     /// Returns true if member `id` receives a message that is larger than a jumbo frame.
     pub(crate) async fn passes_large_packets(&self, id: NodeId) -> bool {
-        let Ok(peer) = self.member(id) else {
-            return false;
-        };
+        self.send_large_packets(id).await.is_ok()
+    }
+
+    /// Sends such a message, unless a small one fails on its connection first.
+    async fn send_large_packets(&self, id: NodeId) -> Result<(), CallError> {
+        let peer = self.member(id)?;
         let request = HelloRequest {
             padding: vec![0; SMALL_BYTES_MAX].into(),
             ..HelloRequest::default()
@@ -132,12 +141,13 @@ impl Shared {
             |mut client| async move { client.hello(request).await },
         )
         .await
-        .is_ok()
+        .map(drop)
     }
 
     pub(super) fn packet_trouble(&self) -> Option<Trouble> {
-        let blocked = self.tiers.progress.records().blocked.clone();
-        let nodes = Vec::from_iter(blocked.iter().map(|id| format!("node {id}")));
+        let mut blocked = self.tiers.progress.records().blocked.clone();
+        blocked.retain(|_, blockage| *blockage == Blockage::Size);
+        let nodes = Vec::from_iter(blocked.keys().map(|id| format!("node {id}")));
         (!nodes.is_empty()).then(|| {
             let detail = format!(
                 "Its heartbeats reach {}, but larger messages do not. Check the MTU of its network \

@@ -21,10 +21,19 @@ pub(crate) struct Records {
     /// The members whose link has not been tested since a transfer failed.
     pub(crate) suspects: BTreeSet<NodeId>,
     /// The members that receive only small messages from this node.
-    pub(crate) blocked: BTreeSet<NodeId>,
+    pub(crate) blocked: BTreeMap<NodeId, Blockage>,
     /// Whether this node leads without making progress.
     pub(crate) is_stalled: bool,
     pub(crate) last_stall: Option<Instant>,
+}
+
+/// The step at which a large message fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Blockage {
+    /// Its new connection carries nothing, for example because a certificate is refused.
+    Connection,
+    /// Its connection has carried a small message.
+    Size,
 }
 
 #[derive(Debug, Default)]
@@ -98,6 +107,6 @@ impl Progress {
         let mut records = self.records();
         records.transfers.retain(|id, _| members.contains(id));
         records.suspects.retain(|id| members.contains(id));
-        records.blocked.retain(|id| members.contains(id));
+        records.blocked.retain(|id, _| members.contains(id));
     }
 }

@@ -101,6 +101,25 @@ async fn a_leader_with_a_wrong_mtu_is_replaced_and_named_until_the_repair() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failing_handshakes_are_not_reported_as_lost_packets() {
+    let cluster = start().await;
+    let node = cluster.node(1);
+    let link = Link {
+        refuses_new: true,
+        ..Link::default()
+    };
+    set_link(1, 3, link);
+    put_bytes(&node, 50_000, 1).await.unwrap();
+    let is_probed = || !node.shared().tiers.progress.records().blocked.is_empty();
+    until("the probe has failed", is_probed).await;
+    let kinds = Vec::from_iter(node.troubles().into_iter().map(|trouble| trouble.kind));
+    assert!(!kinds.contains(&TroubleKind::LargePacketsLost), "{kinds:?}");
+    set_link(1, 3, wrong_mtu());
+    cluster.trouble(1, TroubleKind::LargePacketsLost, 1).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn leadership_moves_only_once_if_all_links_stall() {
     let cluster = start().await;
     set_links(

@@ -28,6 +28,8 @@ pub(super) struct Link {
     pub(super) stalls_above: Option<usize>,
     /// Whether the connections that are opened in this direction are reset.
     pub(super) is_closed: bool,
+    /// Whether only new connections fail, as with a certificate that has expired.
+    pub(super) refuses_new: bool,
 }
 
 impl Default for Link {
@@ -39,6 +41,7 @@ impl Default for Link {
             queue: Duration::from_millis(1),
             stalls_above: None,
             is_closed: false,
+            refuses_new: false,
         }
     }
 }
@@ -100,7 +103,7 @@ pub(super) async fn connect(from: u64, address: &str) -> io::Result<DuplexStream
     sleep(link(from, to).delay + link(to, from).delay).await;
     let (client, near) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
     let (server, far) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
-    port.filter(|_| !link(from, to).is_closed)
+    port.filter(|_| !link(from, to).is_closed && !link(from, to).refuses_new)
         .and_then(|(_, backlog)| backlog.try_send(server).ok())
         .ok_or(io::ErrorKind::ConnectionRefused)?;
     let (from_client, to_client) = tokio::io::split(near);

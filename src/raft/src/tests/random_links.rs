@@ -30,7 +30,11 @@ fn run_seeds(count: u64, is_distant: bool) {
         // Each thread has its own network.
         let thread =
             std::thread::Builder::new().name(format!("{SEEDS_VARIABLE}={seed}..{}", seed + 1));
-        thread.spawn(move || run(seed, is_distant)).unwrap().join().is_err()
+        thread
+            .spawn(move || run(seed, is_distant))
+            .unwrap()
+            .join()
+            .is_err()
     };
     let failed = raftgate_testing::seeds(SEEDS_VARIABLE, count)
         .filter(fails)
@@ -147,6 +151,7 @@ fn draw_links(random: &mut Rng, count: u64, is_distant: bool) -> String {
             queue: Duration::from_millis(random.choice([1, 50, 400]).unwrap()),
             stalls_above: random.choice([500, 1_450, 9_000]).filter(|_| stalls),
             is_closed: to == closed,
+            ..Link::default()
         };
         set_link(from, to, link);
         story += &format!("{from} to {to}: {link:?}\n");
