@@ -137,6 +137,7 @@ fn rare_seeds_show_their_situations() {
         // A wider rule gets another spelling of a place.
         (172, "loss"),
         (300, "call with the same guards"),
+        (678, "optional authentication"),
         (814, "found file"),
         // A refused call gets a weaker guard.
         (868, "loss"),

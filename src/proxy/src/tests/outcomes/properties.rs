@@ -386,6 +386,28 @@ impl Exchange<'_> {
             && fallbacks.iter().any(has_refused)
     }
 
+    /// Returns true if only policies that admit anonymous callers have refused the request, because of
+    /// its invalid credential. They guard nothing, as the caller could have omitted that credential.
+    fn had_only_optional_authentication(&self, former: &Exchange<'_>) -> bool {
+        let Some(old) = former.matched() else {
+            return false;
+        };
+        let decisions = former.decisions(&old);
+        let refusers = decisions
+            .iter()
+            .flat_map(|decision| former.refusers(&old, decision));
+        let policies = refusers
+            .map(|(policy, _)| self.document(policy.as_str()))
+            .collect_vec();
+        let is_optional = |policy: &&Value| {
+            policy["authentication"]["anonymous"] == true && !refuses_stranger(policy)
+        };
+        self.request.caller != STRANGER
+            && former.observed.outcome == Outcome::Own(401)
+            && !policies.is_empty()
+            && policies.iter().all(is_optional)
+    }
+
     /// Returns true if a finding names the rule that now takes the request, a policy that has refused
     /// the request, and the route that had this policy. Its own request is only an example.
     fn is_described_by(&self, finding: &Finding, former: &Exchange<'_>) -> bool {
@@ -433,6 +455,8 @@ impl Exchange<'_> {
             Ok("call with the same guards")
         } else if self.has_found_file(edit, &former) {
             Ok("found file")
+        } else if self.had_only_optional_authentication(&former) {
+            Ok("optional authentication")
         } else {
             Err(format!(
                 "no hole and no loss describes the request: {:?}",
