@@ -108,12 +108,15 @@ impl Shared {
                 if !self.is_reachable(id) || !responds().await {
                     return None;
                 }
+                let hangs_from = Instant::now() + self.timing.for_call_to(id, PROBE_TIMEOUT);
                 let blockage = match self.send_large_packets(id).await {
                     Ok(()) => {
                         progress.records().suspects.remove(&id);
                         return None;
                     }
                     Err(CallError::Timeout(_) | CallError::Broken(_)) => Blockage::Size,
+                    // A TLS handshake has large packets too. A refused one does not hang.
+                    Err(_) if self.tls.is_some() && Instant::now() >= hangs_from => Blockage::Size,
                     Err(_) => Blockage::Connection,
                 };
                 responds().await.then_some((id, blockage))
