@@ -409,15 +409,23 @@ async fn an_ephemeral_node_follows_a_rotation_and_a_backup_has_its_result() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_in_which_a_member_has_certified_its_old_key_causes_another() {
     let machines = Machines::with_learners(&[1]).await;
+    // The new node first replaces the key and the short-lived certificate of its enrolment.
+    raftgate_testing::wait::until("the first renewal", || {
+        let chain = fs::read_to_string(machines.tls(1, "node.pem")).unwrap();
+        let validity = raftgate_base::tls::Validity::of_pem(&chain).unwrap();
+        validity.ends_at > raftgate_base::clock::now().seconds() + 86_400
+    })
+    .await;
     let obstacle = machines.tls(1, "node-key.pem.next.new");
     fs::create_dir(&obstacle).unwrap();
     let file = machines.0.nodes[0].config_file();
     let command = format!("cluster rotate --yes --node-config {}", file.display());
     let running = tokio::spawn(async move { raftgate(&command).await });
     raftgate_testing::wait::until("the leader notices the old key", || {
-        machines.0.nodes[0]
-            .log()
-            .contains("another rotation will follow")
+        running.is_finished()
+            || machines.0.nodes[0]
+                .log()
+                .contains("another rotation will follow")
     })
     .await;
     fs::remove_dir(&obstacle).unwrap();
