@@ -333,6 +333,12 @@ impl Node {
         self.shared().timing.for_commit(timeout)
     }
 
+    /// Returns the time that a client's call may need, at most 100 s, if a member is very distant.
+    #[doc(hidden)]
+    pub fn slow_call_time(&self) -> Option<Duration> {
+        self.shared().timing.for_slow_call()
+    }
+
     /// Returns true if the voters confirm the time of [`crate::clock::now`].
     #[doc(hidden)]
     pub fn is_clock_confirmed(&self) -> bool {

@@ -172,11 +172,7 @@ mod tests {
         ] {
             let own = Facts::parse("9 (raft) gate) S 7 9 7 34816 7", "").unwrap();
             let parent = Facts::parse(parent, command_line).unwrap();
-            assert_eq!(
-                is_background_job((own, parent)),
-                expected,
-                "{command_line}"
-            );
+            assert_eq!(is_background_job((own, parent)), expected, "{command_line}");
         }
     }
 }

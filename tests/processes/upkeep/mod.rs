@@ -8,6 +8,7 @@ mod members;
 mod renewal;
 mod rotation;
 mod sequences;
+mod slow_links;
 mod theft;
 
 use std::fs;

@@ -172,7 +172,7 @@ pub(super) const HISTORY_FILTERS: [Parameter; 3] = [
 ];
 
 /// The headers that every call under `/v1` accepts.
-pub(super) const CALL_OPTIONS: [Parameter; 4] = [
+pub(super) const CALL_OPTIONS: [Parameter; 5] = [
     header(
         "Raftgate-Account",
         Values::Text,
@@ -181,7 +181,12 @@ pub(super) const CALL_OPTIONS: [Parameter; 4] = [
     header(
         "Raftgate-Timeout",
         Values::Text,
-        "The time limit for the call, from `1ms` to `30s`. The default is `5s`.",
+        "The time limit for the call, from `1ms` to `30s`. The default is `5s`, or up to `100s` on slow links.",
+    ),
+    header(
+        "Raftgate-Can-Wait",
+        Values::Text,
+        "With any value, requests a 503 before the call begins if slow links need more than `Raftgate-Timeout`.",
     ),
     header(
         "Raftgate-Min-Revision",

@@ -20,7 +20,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method};
 use tokio::time::{Instant, timeout_at};
 
-use super::headers::{CLUSTER, CallOptions, REVISION};
+use super::headers::{CLUSTER, CallOptions, REVISION, TIMEOUT_DEFAULT};
 use super::problem::{Problem, unreadable};
 use super::query::Parameters;
 use crate::Shared;
@@ -234,7 +234,15 @@ async fn prepare_call(
     let arrived = Instant::now();
     let options = options?;
     check_cluster(shared, options.cluster.as_deref())?;
-    let deadline = arrived + options.timeout;
+    let needed = shared
+        .admin
+        .cluster
+        .node()
+        .and_then(crate::raft::Node::slow_call_time);
+    if options.can_wait_longer && needed > options.timeout {
+        return Err(Problem::slow_links());
+    }
+    let deadline = arrived + options.timeout.or(needed).unwrap_or(TIMEOUT_DEFAULT);
     if let Some(revision) = options.min_revision {
         wait_published(shared, revision, deadline).await?;
     }

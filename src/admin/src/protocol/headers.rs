@@ -21,10 +21,11 @@ pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("raftgate-cluster
 const MIN_REVISION: HeaderName = HeaderName::from_static("raftgate-min-revision");
 const MESSAGE: HeaderName = HeaderName::from_static("raftgate-message");
 const TIMEOUT: HeaderName = HeaderName::from_static("raftgate-timeout");
+const CAN_WAIT: HeaderName = HeaderName::from_static("raftgate-can-wait");
 /// The header that identifies a write, so that a retry is not applied twice.
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The maximum length of an idempotency key, chosen so that the key and the client's name together
 /// stay within the peer protocol's limit.
@@ -33,8 +34,10 @@ const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
 /// The options that a request sets through headers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CallOptions {
-    /// The call timeout, which defaults to 5 s and is limited to 30 s.
-    pub(crate) timeout: Duration,
+    /// The client's time limit, of at most 30 s.
+    pub(crate) timeout: Option<Duration>,
+    /// Whether the client prefers a refusal to a time limit that is too short for the members' links.
+    pub(crate) can_wait_longer: bool,
     /// The revision that the live table must have reached.
     pub(crate) min_revision: Option<Revision>,
     /// The id of the cluster that the client expects.
@@ -48,6 +51,7 @@ impl CallOptions {
     pub(crate) fn read(headers: &HeaderMap) -> Result<CallOptions, Problem> {
         Ok(CallOptions {
             timeout: timeout(headers)?,
+            can_wait_longer: headers.contains_key(CAN_WAIT),
             min_revision: min_revision(headers)?,
             cluster: cluster(headers)?,
             message: message(headers)?,
@@ -55,12 +59,12 @@ impl CallOptions {
     }
 }
 
-fn timeout(headers: &HeaderMap) -> Result<Duration, Problem> {
+fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let Some(text) = text(headers, &TIMEOUT)? else {
-        return Ok(TIMEOUT_DEFAULT);
+        return Ok(None);
     };
     match parse_duration(text) {
-        Ok(timeout) if !timeout.is_zero() && timeout <= TIMEOUT_MAX => Ok(timeout),
+        Ok(timeout) if !timeout.is_zero() && timeout <= TIMEOUT_MAX => Ok(Some(timeout)),
         Ok(_) => Err(bad(&TIMEOUT, text, "a duration from 1ms to 30s")),
         Err(_) => Err(bad(&TIMEOUT, text, "a duration such as 5s or 250ms")),
     }
@@ -344,7 +348,8 @@ mod tests {
             options,
             CallOptions {
                 message: None,
-                timeout: TIMEOUT_DEFAULT,
+                timeout: None,
+                can_wait_longer: false,
                 min_revision: None,
                 cluster: None
             }
@@ -357,7 +362,7 @@ mod tests {
         let options = CallOptions::read(&headers(&given)).expect("terms");
         assert_eq!(
             (options.timeout, options.min_revision),
-            (Duration::from_millis(250), Some(Revision(7)))
+            (Some(Duration::from_millis(250)), Some(Revision(7)))
         );
         for (name, value) in [
             ("raftgate-timeout", "31s"),

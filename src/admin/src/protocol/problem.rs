@@ -221,6 +221,16 @@ impl Problem {
         )
     }
 
+    /// 503: the call has not begun, because its time limit is too short for the links between the members.
+    pub(crate) fn slow_links() -> Problem {
+        Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "slow-links",
+            "Not available now",
+            "the links between the members are slow; repeat the call without Raftgate-Timeout and Raftgate-Can-Wait",
+        )
+    }
+
     /// 503: nothing was changed, and the client may retry.
     pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
         Problem::new(

@@ -117,6 +117,11 @@ pub(super) struct Client {
     downloaded_from: OnceLock<HeaderValue>,
 }
 
+/// The default of `--timeout`, which grows with the request and with the round trips between the members.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time that a node allows for a call on slow links, and a margin.
+pub(crate) const SLOW_CALL_TIME_MAX: Duration = Duration::from_secs(110);
+
 /// A request that is sent to each server in turn until one responds.
 struct Call<'a> {
     method: &'a Method,
@@ -376,11 +381,28 @@ impl Client {
 
     async fn attempt(&self, server: &str, call: &Call<'_>) -> Result<Attempt, CallError> {
         let timeout = timeout_for(self.timeout, call.body.as_ref().map_or(0, Bytes::len));
+        let mut request = self.request(call.method, server, call.path, timeout);
+        if self.timeout == DEFAULT_TIMEOUT {
+            request = request.header("raftgate-can-wait", "1");
+        }
+        match self.send(request, timeout, server, call).await? {
+            Attempt::Refused(problem) if problem.r#type == "urn:raftgate:problem:slow-links" => {
+                let request = self.untimed_request(call.method, server, call.path);
+                self.send(request, SLOW_CALL_TIME_MAX, server, call).await
+            }
+            attempt => Ok(attempt),
+        }
+    }
+
+    async fn send(
+        &self,
+        request: RequestBuilder,
+        timeout: Duration,
+        server: &str,
+        call: &Call<'_>,
+    ) -> Result<Attempt, CallError> {
         // The node enforces the timeout itself. The extra two seconds allow for the round trip.
-        let time_max = timeout + call.extra_time + Duration::from_secs(2);
-        let mut request = self
-            .request(call.method, server, call.path, timeout)
-            .timeout(time_max);
+        let mut request = request.timeout(timeout + call.extra_time + Duration::from_secs(2));
         if let Some(key) = &call.key {
             request = request.header("idempotency-key", key);
         }
@@ -414,8 +436,13 @@ impl Client {
         path: &str,
         timeout: Duration,
     ) -> RequestBuilder {
-        let request = self.http.request(method.clone(), format!("{server}{path}"));
-        let mut request = request.header("raftgate-timeout", format!("{}ms", timeout.as_millis()));
+        let request = self.untimed_request(method, server, path);
+        request.header("raftgate-timeout", format!("{}ms", timeout.as_millis()))
+    }
+
+    /// Builds a request for which the node chooses the time limit.
+    fn untimed_request(&self, method: &Method, server: &str, path: &str) -> RequestBuilder {
+        let mut request = self.http.request(method.clone(), format!("{server}{path}"));
         if let Some(message) = self.message.as_ref().filter(|_| method != Method::GET) {
             request = request.header("raftgate-message", message.as_bytes());
         }
@@ -554,9 +581,8 @@ fn root_cause(error: &reqwest::Error) -> String {
 
 /// Extends the default timeout by the time that `bytes` need to reach the other nodes on a narrow link.
 fn timeout_for(timeout: Duration, bytes: usize) -> Duration {
-    const DEFAULT: Duration = Duration::from_secs(5);
     const BYTES_PER_SECOND: u64 = 64 * 1024;
-    if timeout != DEFAULT {
+    if timeout != DEFAULT_TIMEOUT {
         return timeout;
     }
     (timeout + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND)).min(Duration::from_secs(30))

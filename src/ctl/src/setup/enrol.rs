@@ -16,6 +16,7 @@ use super::host;
 use super::layout::Layout;
 use super::node_file::NodeFile;
 use crate::arguments::MachineArguments;
+use crate::client::SLOW_CALL_TIME_MAX;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Digest, Timestamp};
 use crate::print::{out, warning};
@@ -23,7 +24,9 @@ use crate::tls::enrolment::{self, Admission, Application, ConnectError, Decision
 use crate::tls::{NodeKey, Ticket};
 
 const FILE_BYTES_MAX: u64 = 64 * 1024;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for two round trips on the slowest supported link.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
+/// The time for which an attempt is repeated.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -165,7 +168,7 @@ async fn apply(ticket: &Ticket, application: &Application) -> anyhow::Result<Adm
         let dialogue = async {
             let mut stream = connect(ticket, attempt).await?;
             enrolment::send(&mut stream, application).await?;
-            anyhow::Ok(timeout(DECISION_TIMEOUT, enrolment::receive(&mut stream)).await??)
+            anyhow::Ok(timeout(SLOW_CALL_TIME_MAX, enrolment::receive(&mut stream)).await??)
         };
         match dialogue
             .await

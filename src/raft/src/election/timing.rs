@@ -34,6 +34,10 @@ const LOCAL_STRETCH_MAX: u32 = 20;
 const MARGIN: u32 = 3;
 /// The number of round trips in a change that needs a new connection, a probe and several commits.
 const COMMIT_ROUND_TRIPS: u32 = 15;
+/// The number of round trips in a client's longest call, which is a forwarded promotion.
+const CALL_ROUND_TRIPS: u32 = 25;
+/// The round trip above which clients' calls get more time.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// The round trip that is assumed while a large message may fill the queue of a link.
 const CONGESTED_ROUND_TRIP: Duration = Duration::from_millis(330);
 
@@ -238,12 +242,22 @@ impl Timing {
     /// Stretches the timeout of an election or a commit, which need several syncs and calls. It may
     /// involve any numbered member that responds, as a promotion does.
     pub(crate) fn for_commit(&self, timeout: Duration) -> Duration {
+        self.for_commit_across(self.longest_round_trip(), timeout)
+    }
+
+    /// Returns the time that a client's call may need, if the links are too slow for the usual limit.
+    pub(crate) fn for_slow_call(&self) -> Option<Duration> {
+        let round_trip = self.longest_round_trip();
+        (round_trip > SLOW_ROUND_TRIP).then(|| round_trip * CALL_ROUND_TRIPS)
+    }
+
+    fn longest_round_trip(&self) -> Duration {
         let now = Instant::now();
         let longest = (self.delays().links.range(..EPHEMERAL_IDS.start))
             .filter(|(_, link)| link.working_since.is_some())
             .map(|(_, link)| link.round_trip(now))
             .max();
-        self.for_commit_across(longest.unwrap_or_default(), timeout)
+        longest.unwrap_or_default()
     }
 
     /// Stretches the timeout for node `id` to store entries, which no other distant node affects.

@@ -142,7 +142,9 @@ impl Shared {
             header: Some(self.identity.header(id)),
             stray_address: String::new(),
         };
-        let limit = MEMBER_POLL_TIMEOUT.max(self.timing.lease());
+        let limit = self
+            .timing
+            .for_call_to(id, MEMBER_POLL_TIMEOUT.max(self.timing.lease()));
         let status = call(limit, peer.bulk().status(request)).await;
         let status = status.map_err(no_response)?;
         if status

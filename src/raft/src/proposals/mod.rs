@@ -312,7 +312,7 @@ async fn write_all(raft: &Raft, commands: Vec<Bytes>) -> Vec<Result<Outcome, Pro
 }
 
 /// The upper limit on the wait time that a peer may request.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(100);
 
 /// Returns the deadline for a peer's request with the given `wait_ms`.
 pub(super) fn deadline_of(wait_ms: u64) -> Instant {

@@ -27,13 +27,14 @@ use crate::peers::port::Applicants;
 use crate::peers::wire;
 use crate::proposals::reads;
 use crate::shared::Shared;
+use crate::store::delay::ROUND_TRIP_MAX;
 use crate::tls::enrolment::{self, Admission, Application, Decision};
 use crate::tls::{Accepted, HandshakeError, HandshakeLimit, HandshakePermit, Subject, Ticket};
 
 /// The limit on connections that have shown no valid secret. A new one evicts the oldest.
 const STRANGERS_MAX: usize = 16;
 const DIALOGUE_TIMEOUT: Duration = Duration::from_secs(15);
-const CALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
+const CALLBACK_TIMEOUT: Duration = ROUND_TRIP_MAX.saturating_mul(2);
 const CLOCK_MILLIS_MAX: u64 = 60_000;
 const REVOKED: &str = "was revoked, or its author's rights have ended";
 
@@ -48,13 +49,19 @@ pub(crate) fn start(shared: &Arc<Shared>) -> Option<Applicants> {
         let throttle = Arc::new(LogThrottle::default());
         while let Some(Some(accepted)) = own.stopping.run_until_cancelled(queue.recv()).await {
             while dialogues.try_join_next().is_some() {}
+            let limit = own
+                .timing
+                .for_slow_call()
+                .unwrap_or_default()
+                .max(DIALOGUE_TIMEOUT);
             let dialogue = serve(
                 Arc::clone(&own),
                 accepted,
                 strangers.begin_within(STRANGERS_MAX),
                 Arc::clone(&throttle),
+                Instant::now() + limit,
             );
-            dialogues.spawn(timeout(DIALOGUE_TIMEOUT + CALLBACK_TIMEOUT, dialogue));
+            dialogues.spawn(timeout(limit + CALLBACK_TIMEOUT, dialogue));
         }
     });
     Some(applicants)
@@ -65,8 +72,8 @@ async fn serve(
     accepted: Accepted,
     permit: HandshakePermit,
     throttle: Arc<LogThrottle<()>>,
+    deadline: Instant,
 ) -> std::io::Result<()> {
-    let deadline = Instant::now() + DIALOGUE_TIMEOUT;
     let mut stream = accepted.stream;
     let address = stream.get_ref().0.peer_addr()?.ip().to_canonical();
     let (application, invitation) = permit
