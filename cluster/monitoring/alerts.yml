@@ -301,6 +301,12 @@ groups:
         annotations:
           summary: "A node lacks an encryption key, or a change of the key has not finished"
           remedy: docs/operate/rotation.md#change-the-encryption-key
+      - alert: RaftgateTaskPanicked
+        expr: raftgate_tasks_panicked > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost a background task"
+          remedy: docs/operate/upgrades.md#restart-in-place
       - alert: RaftgateReloadIncomplete
         expr: raftgate_reload_incomplete > 0
         labels: {severity: warning}

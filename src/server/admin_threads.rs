@@ -12,8 +12,9 @@ use std::os::fd::AsFd as _;
 
 use raftgate_admin::{self as admin, AdminState, BLOCKING_THREADS_MAX, Secured, ServingOptions};
 use raftgate_base::observe::Metrics;
+use raftgate_base::task::Task;
 use tokio::net::TcpListener;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -46,6 +47,7 @@ pub(super) struct AdminThreads {
     /// The runtime. It is taken out on drop, because a runtime must not be dropped normally in
     /// async code.
     runtime: Option<Runtime>,
+    pub(super) handle: Handle,
     serving: JoinHandle<io::Result<()>>,
     opened: CancellationToken,
     /// The calls in flight.
@@ -54,13 +56,13 @@ pub(super) struct AdminThreads {
 }
 
 impl AdminThreads {
-    /// Starts the admin API, which accepts connections after [`AdminThreads::open`].
+    /// Starts the admin API, which accepts connections after [`AdminThreads::open`], and returns its tasks.
     pub(super) fn start(
         listener: TcpListener,
         secured: Option<Secured>,
         state: AdminState,
         options: ServingOptions,
-    ) -> io::Result<AdminThreads> {
+    ) -> io::Result<(AdminThreads, Vec<Task>)> {
         let mut builder = Builder::new_multi_thread();
         builder
             .worker_threads(ADMIN_THREADS)
@@ -74,11 +76,14 @@ impl AdminThreads {
         let running = options.running.clone();
         let opened = CancellationToken::new();
         let opening = opened.clone().cancelled_owned();
+        let dismissed = state.metrics.admin_connections_dismissed.clone();
+        let (router, tasks) = {
+            let _entered = runtime.enter();
+            admin::router_with_tasks(state, options)
+        };
         let serving = runtime.spawn(async move {
             // Register the listener with this runtime, so that new connections wake these threads.
             let listener = TcpListener::from_std(listener)?;
-            let dismissed = state.metrics.admin_connections_dismissed.clone();
-            let router = admin::router(state, options);
             if stopped.run_until_cancelled(opening).await.is_some() {
                 admin::serve(
                     listener,
@@ -91,13 +96,15 @@ impl AdminThreads {
             }
             Ok(())
         });
-        Ok(AdminThreads {
+        let threads = AdminThreads {
+            handle: runtime.handle().clone(),
             runtime: Some(runtime),
             serving,
             opened,
             running,
             stopping,
-        })
+        };
+        Ok((threads, tasks))
     }
 
     pub(super) fn open(&self) {

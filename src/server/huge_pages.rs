@@ -31,11 +31,17 @@ pub fn disable_huge_pages() {
 
 /// Re-enables huge pages once the state is large.
 pub(super) async fn enable_for_large_table(mut states: watch::Receiver<State>) {
-    if !IS_DISABLED_HERE.load(Ordering::Relaxed)
-        || states.wait_for(|state| state.len() >= LARGE).await.is_err()
+    if IS_DISABLED_HERE.load(Ordering::Relaxed)
+        && let Ok(state) = states.wait_for(|state| state.len() >= LARGE).await
     {
-        return;
+        enable_if_large(&state);
     }
-    let enabled = disable_transparent_huge_pages(false);
-    debug!(?enabled, "enabling huge pages for a large table");
+}
+
+/// Re-enables huge pages if `state` is large.
+pub(super) fn enable_if_large(state: &State) {
+    if state.len() >= LARGE && IS_DISABLED_HERE.swap(false, Ordering::Relaxed) {
+        let enabled = disable_transparent_huge_pages(false);
+        debug!(?enabled, "enabling huge pages for a large table");
+    }
 }

@@ -12,7 +12,7 @@
 //! [`cold_start`] decides when the first table is published. Until then, the kernel refuses
 //! connections to the listeners.
 //!
-//! Raft and the background tasks run on the runtime that calls [`run`]. The admin API
+//! Raft and most background [`tasks`] run on the runtime that calls [`run`]. The admin API
 //! ([`admin_threads`]), the publisher and the proxy have their own threads, so that a flood of
 //! calls or requests cannot cause an election.
 //!
@@ -44,6 +44,7 @@ mod signals;
 mod sinks;
 mod start;
 mod storage;
+mod tasks;
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -59,16 +60,16 @@ use raftgate_base::config::{
 use raftgate_base::descriptors;
 use raftgate_base::limits::Limits;
 use raftgate_base::observe::Metrics;
+use raftgate_base::task::Task;
 use raftgate_model::Revision;
 use raftgate_proxy::{self as proxy, BoundListener, Proxy, ProxyHandle, ProxyOptions};
 use raftgate_raft::Node;
 use raftgate_table::Live;
 use raftgate_table::impact::Shapes;
-use raftgate_table::policy::{IssuerKeys, LogoutQueue};
+use raftgate_table::policy::IssuerKeys;
 use raftgate_upstream::EndpointRegistry;
 use tokio::signal::unix::Signal;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{error, info};
@@ -89,7 +90,8 @@ use self::restart::predecessor::{Parts, Predecessor, Takeover};
 use self::restart::supervisor::{announce_wait, notify};
 pub use self::signals::{stdin_closed, terminated};
 use self::sinks::Sinks;
-use self::start::{Member, Usage, keyring};
+use self::start::{Member, keyring};
+use self::tasks::Tasks;
 pub use crate::released::server::*;
 
 /// The interval at which UDP ports are bound again, and their problems are reported.
@@ -163,7 +165,6 @@ struct Server {
     config: NodeConfig,
     settings: LocalSettings,
     shapes: Arc<Shapes>,
-    usage: Option<Usage>,
     process: Option<Process>,
     /// The process that this one replaces, until this one serves. Dropping the guard cancels `alone`.
     predecessor: Option<(Predecessor, DropGuard)>,
@@ -180,11 +181,12 @@ struct Server {
     metrics: Metrics,
     endpoints: Arc<EndpointRegistry>,
     issuer_keys: Arc<IssuerKeys>,
-    logouts: LogoutQueue,
     limits: Arc<Limits>,
     phase: watch::Sender<Phase>,
     admin: AdminThreads,
     callers: Callers,
+    /// The background tasks. They are declared first, because some use the store of `member`.
+    tasks: Tasks,
     member: Option<Member>,
     gate: Option<oneshot::Sender<()>>,
     /// Cancelled once no endpoint has the former address of a container on this machine.
@@ -198,8 +200,6 @@ struct Server {
     sinks: Sinks,
     addresses: addresses::Addresses,
     certificates: Certificates,
-    /// Background tasks that run for the lifetime of the node.
-    tasks: JoinSet<()>,
 }
 
 impl Server {
@@ -307,7 +307,7 @@ impl Server {
             sinks,
             endpoints: Arc::clone(&self.endpoints),
             issuer_keys: Arc::clone(&self.issuer_keys),
-            logouts: self.logouts.clone(),
+            logouts: self.tasks.logouts.clone(),
             limits: Arc::clone(&self.limits),
             settings: self.settings.clone(),
             membership: self.node.membership_lease(),
@@ -337,14 +337,15 @@ impl Server {
         }
         self.phase.send_replace(Phase::Serving);
         self.admin.open();
-        if let Some(((old, overlap), usage)) = self.predecessor.take().zip(self.usage.as_ref()) {
+        if let Some((old, overlap)) = self.predecessor.take() {
             let parts = Parts {
                 node: self.node.clone(),
                 live: Arc::clone(&self.live),
                 proxy,
-                usage: usage.inherited.clone(),
+                usage: self.tasks.inherited_usage.clone(),
+                logouts: self.tasks.logouts.clone(),
             };
-            self.tasks.spawn(old.relieve(parts, overlap));
+            self.start_tasks(vec![Task::new("predecessor", old.relieve(parts, overlap))])?;
         }
         let revision = self.live.load().revision;
         let addresses = &self.addresses;

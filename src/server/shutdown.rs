@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use raftgate_admin::Phase;
+use raftgate_base::task::End;
 use tokio::task;
 use tokio::time::Instant;
 use tracing::{error, info};
 
 use super::Server;
-use super::start::Usage;
 
 /// The time that shutdown waits for a new leader, unless the machines are slow.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
@@ -42,13 +42,14 @@ impl Server {
             tokio::time::sleep_until(accept_until.max(noticed_at)).await;
             proxy.drain().await;
         }
-        // The old process of a restart may still send counts.
+        // The old process of a restart may still send counts and logouts.
         self.predecessor = None;
         self.alone.cancelled().await;
-        self.stop_usage().await;
+        self.flush_writers().await;
         self.admin.stop().await;
         let node = self.node.node_id();
         self.leave_raft().await;
+        self.tasks.stop(End::WithProcess).await;
         self.sinks.end().await;
         info!(node, "stopped");
     }
@@ -64,24 +65,13 @@ impl Server {
         Instant::now() + TRIAL_NOTICE * self.live.trials().is_requested().into()
     }
 
-    /// Sends or saves the counts for quotas. After a cancelled restart, this happens a second time.
-    pub(super) async fn stop_usage(&mut self) {
-        let usage = self
-            .usage
-            .take()
-            .unwrap_or_else(|| Usage::start(&self.node, &self.live, &self.config));
-        drop(usage.stop);
-        if let Err(error) = usage.task.await {
-            error!(%error, "the last usage was not reported");
-        }
-    }
-
     /// Stops Raft and the threads that follow it, and closes the store.
     pub(super) async fn leave_raft(&mut self) {
         let Some(member) = self.member.take() else {
             return;
         };
         self.node.shutdown().await;
+        self.tasks.stop(End::AfterRaft).await;
         if let Err(error) = task::spawn_blocking(move || drop(member)).await {
             error!(%error, "a thread did not shut down cleanly");
         }

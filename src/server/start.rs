@@ -1,176 +1,261 @@
 //! Starts all parts of a node except the proxy, which needs a table.
+//!
+//! Each stage returns a type that the next one needs, so their order cannot change by accident.
 
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use raftgate_admin::{AdminState, AuditFile, Callers, Phase, Secured, ServingOptions};
-use raftgate_base::config::{AcmeConfig, LocalSettings, NodeConfig};
+use raftgate_base::config::{LocalSettings, NodeConfig};
 use raftgate_base::limits::Limits;
 use raftgate_base::observe::{Metrics, SchedulingMonitor, logging};
 use raftgate_base::secrets::{ClusterKeys, Keyring};
-use raftgate_controllers::acme;
-use raftgate_controllers::discovery::{self, Discovery};
-use raftgate_controllers::jwks::Issuers;
-use raftgate_controllers::usage::Reporter;
-use raftgate_model::Timestamp;
-use raftgate_model::usage::Report;
+use raftgate_base::task::Task;
+use raftgate_model::{NodeId, Revision, State, Timestamp};
 use raftgate_proxy::Publisher;
-use raftgate_raft::controller::{ControllerThread, SessionKey};
+use raftgate_raft::store::IdentityFile;
 use raftgate_raft::{Node, NodeOptions, RaftSettings};
 use raftgate_table::Live;
 use raftgate_table::impact::Shapes;
-use raftgate_table::policy::{IssuerKeys, LogoutQueue};
+use raftgate_table::policy::IssuerKeys;
 use raftgate_upstream::EndpointRegistry;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::net::TcpListener;
+use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use super::addresses::Bound;
+use super::addresses::{Addresses, Bound};
 use super::admin_threads::{self, AdminThreads};
 use super::advertised::Advertised;
 use super::certificates::Certificates;
 use super::listener_resources::Resources;
+use super::restart::Process;
+use super::restart::predecessor::{Predecessor, Takeover};
 use super::restart::supervisor::announce_wait;
 use super::sinks::Sinks;
 use super::storage::{self, Storage};
-use super::{Launch, Server, ServerError, explain, huge_pages, preflight, reload, series, system};
-
-const INHERITED_REPORTS_MAX: usize = 1024;
-
-/// The parts that end with Raft. Dropping them blocks until their threads have ended.
-pub(super) struct Member {
-    _publisher: Publisher,
-    _scheduling_monitor: SchedulingMonitor,
-    _discovery: Discovery,
-    _controllers: Vec<ControllerThread>,
-    _storage: Arc<Storage>,
-}
-
-/// The task that reports the counts for quotas, which ends when `stop` is dropped.
-pub(super) struct Usage {
-    pub(super) stop: oneshot::Sender<()>,
-    pub(super) task: JoinHandle<()>,
-    pub(super) inherited: mpsc::Sender<Report>,
-}
-
-impl Usage {
-    pub(super) fn start(node: &Node, live: &Arc<Live>, config: &NodeConfig) -> Usage {
-        let (inherited, reports) = mpsc::channel(INHERITED_REPORTS_MAX);
-        let reporter = Reporter::new(
-            node.clone(),
-            Arc::clone(live),
-            config.data_dir.join("usage.json"),
-            reports,
-        );
-        let (stop, stopped) = oneshot::channel();
-        Usage {
-            stop,
-            task: tokio::spawn(reporter.run(stopped)),
-            inherited,
-        }
-    }
-}
+use super::tasks::Tasks;
+use super::{Launch, Server, ServerError, explain, huge_pages, preflight, reload, system};
 
 impl Server {
     /// Returns `None` if `shutdown` completes while the node is waiting for its address or its store.
     pub(super) async fn start(
         config: NodeConfig,
-        Launch {
-            held,
-            process,
-            mut takeover,
-        }: Launch,
-        mut shutdown: impl Future<Output = ()> + Unpin,
+        launch: Launch,
+        shutdown: impl Future<Output = ()>,
     ) -> Result<Option<Server>, ServerError> {
+        let Some((mut server, tasks)) = Server::assemble(config, launch, shutdown).await? else {
+            return Ok(None);
+        };
+        server.start_tasks(tasks)?;
+        // During a restart, the old process responds until this one is ready.
+        if server.predecessor.is_none() {
+            server.admin.open();
+        }
+        Ok(Some(server))
+    }
+
+    /// Runs the stages, and returns the node with the background tasks that it has yet to start.
+    pub(super) async fn assemble(
+        config: NodeConfig,
+        mut launch: Launch,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<Option<(Server, Vec<Task>)>, ServerError> {
+        let (prepared, bound) = Prepared::new(config, launch.takeover.as_mut()).await?;
+        let waits = async {
+            let advertised = prepared.await_address(&bound, &launch).await?;
+            let predecessor = prepared.await_store(launch.takeover.take()).await?;
+            Ok::<_, ServerError>((advertised, predecessor))
+        };
+        let (advertised, predecessor) = tokio::select! {
+            biased;
+            waited = waits => waited?,
+            () = shutdown => return Ok(None),
+        };
+        let joined = prepared
+            .start_raft(bound.peer, advertised, predecessor, launch.held)
+            .await?;
+        let (mut server, admin_tasks) =
+            prepared.into_server(joined, bound.admin, launch.process)?;
+        server.listeners = bound.listeners;
+        server.sites = bound.sites;
+        let mut tasks = server.list_tasks();
+        tasks.extend(admin_tasks);
+        Ok(Some((server, tasks)))
+    }
+}
+
+/// A node that has read its files and bound its addresses, but has not opened its store.
+struct Prepared {
+    config: NodeConfig,
+    metrics: Metrics,
+    certificates: Certificates,
+    node_id: Option<NodeId>,
+    resources: Resources,
+    own_sockets: Vec<OwnedFd>,
+    addresses: Addresses,
+    keyring: Arc<Keyring>,
+    configured_keys: Vec<String>,
+    callers: Callers,
+}
+
+/// A node whose store is open and whose Raft runs.
+struct Joined {
+    node: Node,
+    live: Arc<Live>,
+    member: Member,
+    sinks: Sinks,
+    /// The sender that lets the publisher publish its first table.
+    gate: oneshot::Sender<()>,
+    predecessor: Option<Predecessor>,
+    /// Whether the data directory had a node before this start.
+    has_restarted: bool,
+}
+
+/// The parts that end with Raft. Dropping them blocks until their threads have ended.
+pub(super) struct Member {
+    /// The states that the publisher compiles.
+    pub(super) states: watch::Receiver<State>,
+    _publisher: Publisher,
+    _scheduling_monitor: SchedulingMonitor,
+    _storage: Arc<Storage>,
+}
+
+impl Prepared {
+    async fn new(
+        config: NodeConfig,
+        takeover: Option<&mut Takeover>,
+    ) -> Result<(Prepared, Bound), ServerError> {
         let metrics = Metrics::new();
         metrics.describe_process();
         logging::count_dropped(&metrics.log_dropped);
         let certificates = Certificates::load(&config, &metrics).await?;
         let node_id = certificates.node_id(&config)?;
         let mut resources = Resources::default();
-        if let Some(takeover) = &mut takeover {
+        if let Some(takeover) = takeover {
             resources.inherited = std::mem::take(&mut takeover.sockets);
         }
         let bound = Bound::take(&config, &mut resources.inherited).await?;
-        let own_sockets = bound.copy_own()?;
-        let addresses = bound.addresses()?;
         certificates.sign().await;
         let keyring = keyring(&config)?;
         let callers = Callers::of(&config.admin)?;
         for error in config.admin.placeholder_errors() {
             error!(%error, "an admin token will be rejected until it is replaced with a real token");
         }
-        let scheduling_monitor = if config.cluster.ephemeral {
-            SchedulingMonitor::relaxed(&metrics)
-        } else {
-            SchedulingMonitor::start(&metrics)
-        };
-        let scheduling_monitor =
-            scheduling_monitor.map_err(system("the scheduling monitor thread"))?;
         if preflight::forms_cluster(&config) {
-            info!(data_dir = %preflight::absolute(&config.data_dir).display(), "forming a new cluster: the data directory is empty");
+            let data_dir = preflight::absolute(&config.data_dir);
+            info!(data_dir = %data_dir.display(), "forming a new cluster: the data directory is empty");
         }
-        let secured = certificates.admin.clone().map(|tls| Secured {
-            tls,
-            failures: metrics.node_tls_failures.clone(),
-        });
-        let advertised = tokio::select! {
-            biased;
-            advertised = Advertised::of(&config, &addresses) => advertised,
-            error = admin_threads::serve_probes(&bound.admin, secured.clone(), &metrics), if takeover.is_none() => {
-                return Err(system("the admin API's socket")(error));
-            }
-            never = announce_wait(config.cold_start_wait), if process.is_some() && takeover.is_none() => match never {},
-            () = &mut shutdown => return Ok(None),
+        let prepared = Prepared {
+            config,
+            metrics,
+            certificates,
+            node_id,
+            resources,
+            own_sockets: bound.copy_own()?,
+            addresses: bound.addresses()?,
+            configured_keys: keyring.key_ids().collect(),
+            keyring,
+            callers,
         };
-        let configured_keys = Vec::from_iter(keyring.key_ids());
-        let mut predecessor = None;
-        if let Some(takeover) = takeover {
-            // An unwritable log must fail the restart before anything stops.
-            drop(Sinks::open(&config, &metrics)?);
-            tokio::select! {
-                released = takeover.await_store(&config, &configured_keys) => {
-                    predecessor = Some(released.map_err(system("it cannot replace the node"))?);
-                }
-                () = shutdown => return Ok(None),
+        Ok((prepared, bound))
+    }
+
+    fn secured(&self) -> Option<Secured> {
+        self.certificates.admin.clone().map(|tls| Secured {
+            tls,
+            failures: self.metrics.node_tls_failures.clone(),
+        })
+    }
+
+    /// Waits until the node knows its own address. Without an old process, it responds to probes meanwhile.
+    async fn await_address(
+        &self,
+        bound: &Bound,
+        launch: &Launch,
+    ) -> Result<Advertised, ServerError> {
+        let is_first = launch.takeover.is_none();
+        let notifies = is_first && launch.process.is_some();
+        tokio::select! {
+            biased;
+            advertised = Advertised::of(&self.config, &self.addresses) => Ok(advertised),
+            error = admin_threads::serve_probes(&bound.admin, self.secured(), &self.metrics), if is_first => {
+                Err(system("the admin API's socket")(error))
             }
+            never = announce_wait(self.config.cold_start_wait), if notifies => match never {},
         }
-        let has_restarted = raftgate_raft::store::IdentityFile::exists_in(&config.data_dir);
-        let storage = Arc::new(Storage::prepare(&config, &metrics)?);
-        let opened = storage.open(node_id).await?;
-        let ephemeral = storage.ephemeral(&bound.peer, certificates.peer.clone())?;
+    }
+
+    /// Waits until the old process of a restart has released the store.
+    async fn await_store(
+        &self,
+        takeover: Option<Takeover>,
+    ) -> Result<Option<Predecessor>, ServerError> {
+        let Some(takeover) = takeover else {
+            return Ok(None);
+        };
+        // An unwritable log must fail the restart before anything stops.
+        drop(Sinks::open(&self.config, &self.metrics)?);
+        let released = takeover
+            .await_store(&self.config, &self.configured_keys)
+            .await;
+        released
+            .map(Some)
+            .map_err(system("it cannot replace the node"))
+    }
+
+    async fn start_raft(
+        &self,
+        peer: TcpListener,
+        advertised: Advertised,
+        predecessor: Option<Predecessor>,
+        held: Option<Revision>,
+    ) -> Result<Joined, ServerError> {
+        let Prepared {
+            config,
+            metrics,
+            certificates,
+            ..
+        } = self;
+        let monitor = if config.cluster.ephemeral {
+            SchedulingMonitor::relaxed(metrics)
+        } else {
+            SchedulingMonitor::start(metrics)
+        };
+        let monitor = monitor.map_err(system("the scheduling monitor thread"))?;
+        let has_restarted = IdentityFile::exists_in(&config.data_dir);
+        let storage = Arc::new(Storage::prepare(config, metrics)?);
+        let opened = storage.open(self.node_id).await?;
+        let ephemeral = storage.ephemeral(&peer, certificates.peer.clone())?;
         let states = ephemeral
             .as_ref()
             .map_or_else(|| opened.states.clone(), |ephemeral| ephemeral.states());
-        addresses
-            .write(&config.data_dir)
-            .map_err(system("addresses.json in the data directory"))?;
-        let cluster_keys = Arc::new(ClusterKeys::open(&storage.dir, Arc::clone(&keyring))?);
-        let sinks = Sinks::open(&config, &metrics)?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(certificates.clone().watch());
-        tasks.spawn(huge_pages::enable_for_large_table(states.clone()));
-        let live = Arc::new(Live::with_keyring(keyring));
+        let written = self.addresses.write(&config.data_dir);
+        written.map_err(system("addresses.json in the data directory"))?;
+        let cluster_keys = Arc::new(ClusterKeys::open(&storage.dir, Arc::clone(&self.keyring))?);
+        let sinks = Sinks::open(config, metrics)?;
+        let live = Arc::new(Live::with_keyring(Arc::clone(&self.keyring)));
         held.into_iter().for_each(|revision| live.hold(revision));
         // Start the publisher first, so that it builds a table from the snapshot while the node
         // reads the log.
+        huge_pages::enable_if_large(&states.borrow());
         let (gate, begin) = oneshot::channel();
-        let publisher = Publisher::start(states, begin, Arc::clone(&live), metrics.clone());
+        let publisher = Publisher::start(states.clone(), begin, Arc::clone(&live), metrics.clone());
         let publisher = publisher.map_err(system("the publisher's thread"))?;
         let options = NodeOptions {
-            node_id,
+            node_id: self.node_id,
             cluster_name: config.cluster.name.clone(),
             initial_members: config.cluster.initial_members.clone(),
             join: config.cluster.join.clone(),
             peer_address: advertised.peer,
-            settings: raft_settings(&config),
+            settings: raft_settings(config),
             opened,
             admin_address: advertised.admin,
             published: predecessor
                 .as_ref()
                 .map_or_else(|| live.published(), |old| old.confirmed.subscribe()),
-            scheduling_gap: scheduling_monitor.gap(),
-            transport: storage::transport(bound.peer, certificates.peer.clone()),
+            scheduling_gap: monitor.gap(),
+            transport: storage::transport(peer, certificates.peer.clone()),
             metrics: metrics.clone(),
         };
         let node = match ephemeral {
@@ -179,161 +264,123 @@ impl Server {
         };
         node.set_ephemeral_timeout(config.cluster.ephemeral_timeout);
         node.share_keys(cluster_keys, certificates.peer.is_some());
+        let member = Member {
+            states,
+            _publisher: publisher,
+            _scheduling_monitor: monitor,
+            _storage: storage,
+        };
+        Ok(Joined {
+            node,
+            live,
+            member,
+            sinks,
+            gate,
+            predecessor,
+            has_restarted,
+        })
+    }
+
+    /// Creates the state that the proxy and the admin API share.
+    fn share(
+        &self,
+        joined: &Joined,
+        listeners: watch::Receiver<Arc<[raftgate_admin::Listener]>>,
+        phase: watch::Receiver<Phase>,
+    ) -> AdminState {
+        let config = &self.config;
         let endpoints = Arc::new(EndpointRegistry::new());
         let settings = LocalSettings::default();
         reload::apply_local(config.local.clone(), &settings, &endpoints);
-        let options = discovery::Options {
-            node: node.clone(),
-            live: Arc::clone(&live),
-            metrics: metrics.clone(),
-            settings: settings.clone(),
-        };
-        let containers_settled = CancellationToken::new();
-        tasks.spawn(discovery::docker::report(
-            options.clone(),
-            containers_settled.clone(),
-        ));
-        let discovery = Discovery::start(options, Some(raftgate_kubernetes::EXTENSION))
-            .map_err(system("the registry watcher thread"))?;
-        let acme = watch::Sender::new(config.acme.clone());
-        let controllers = start_controllers(&node, &live, &metrics, acme.subscribe())?;
-        tasks.spawn(series::maintain(
-            node.clone(),
-            Arc::clone(&live),
-            metrics.clone(),
-        ));
-        let phase = watch::Sender::new(Phase::Starting);
         let issuer_keys = Arc::new(IssuerKeys::default());
-        if let Some(source) = callers.oidc_keys() {
+        if let Some(source) = self.callers.oidc_keys() {
             issuer_keys.pin(source.clone());
         }
         let limits = Arc::new(Limits::default());
-        node.share_limits(Arc::clone(&limits));
-        let issuers = Issuers {
-            live: Arc::clone(&live),
-            keys: Arc::clone(&issuer_keys),
-            metrics: metrics.clone(),
-        };
-        tasks.spawn(issuers.follow(config.data_dir.join("issuer-keys.json")));
-        let usage = Some(Usage::start(&node, &live, &config));
-        let (logouts, queued) = LogoutQueue::new();
-        tasks.spawn(raftgate_controllers::logouts::write_all(
-            node.clone(),
-            Arc::clone(&live),
-            queued,
-            metrics.clone(),
-        ));
-        let admin_listeners = watch::Sender::new(config.listeners.iter().map(explain).collect());
+        joined.node.share_limits(Arc::clone(&limits));
         let shapes = Arc::new(Shapes::default());
         shapes.set_enabled(config.shapes, std::time::Instant::now());
-        metrics.kept().set_budget(
-            config.request_bytes(),
-            Timestamp::of(std::time::SystemTime::now()),
-        );
-        let state = AdminState {
-            shapes: Arc::clone(&shapes),
-            cluster: Arc::new(node.clone()),
-            live: Arc::clone(&live),
-            metrics: metrics.clone(),
-            endpoints: Arc::clone(&endpoints),
-            issuer_keys: Arc::clone(&issuer_keys),
-            limits: Arc::clone(&limits),
-            settings: settings.clone(),
-            callers: callers.clone(),
-            listeners: admin_listeners.subscribe(),
-            phase: phase.subscribe(),
-        };
-        let options = ServingOptions {
-            audit_file: sinks.audit_log().map(AuditFile::Records),
+        let now = Timestamp::of(std::time::SystemTime::now());
+        self.metrics.kept().set_budget(config.request_bytes(), now);
+        AdminState {
+            cluster: Arc::new(joined.node.clone()),
+            live: Arc::clone(&joined.live),
+            metrics: self.metrics.clone(),
+            callers: self.callers.clone(),
+            shapes,
+            endpoints,
+            issuer_keys,
+            limits,
+            settings,
+            listeners,
+            phase,
+        }
+    }
+
+    fn serving_options(&self, joined: &Joined) -> ServingOptions {
+        let config = &self.config;
+        ServingOptions {
+            audit_file: joined.sinks.audit_log().map(AuditFile::Records),
             has_console: config.admin.console,
             running: Default::default(),
-            has_restarted,
-            lacks_peer_tls: certificates.peer.is_none(),
+            has_restarted: joined.has_restarted,
+            lacks_peer_tls: self.certificates.peer.is_none(),
             shares_cluster_ca: config.shares_cluster_ca(),
             certificate_lifetime: config.renewal.as_ref().map(|renewal| renewal.lifetime),
             warnings: config.audit_warning().into_iter().collect(),
             data_dir: Some(config.data_dir.clone()),
-        };
-        let admin = AdminThreads::start(bound.admin, secured, state, options)
-            .map_err(system("the admin API's threads"))?;
-        // During a restart, the old process responds until this one is ready.
-        if predecessor.is_none() {
-            admin.open();
         }
+    }
+
+    /// Starts the admin API, and returns the node with that API's tasks.
+    fn into_server(
+        self,
+        joined: Joined,
+        socket: TcpListener,
+        process: Option<Process>,
+    ) -> Result<(Server, Vec<Task>), ServerError> {
+        let admin_listeners =
+            watch::Sender::new(self.config.listeners.iter().map(explain).collect());
+        let phase = watch::Sender::new(Phase::Starting);
+        let shared = self.share(&joined, admin_listeners.subscribe(), phase.subscribe());
+        let options = self.serving_options(&joined);
+        let started = AdminThreads::start(socket, self.secured(), shared.clone(), options);
+        let (admin, tasks) = started.map_err(system("the admin API's threads"))?;
         let alone = CancellationToken::new();
-        let predecessor = predecessor.zip(Some(alone.clone().drop_guard()));
-        let gate = Some(gate);
-        let listeners = bound.listeners;
-        let sites = bound.sites;
-        let proxy = None;
-        Ok(Some(Server {
-            config,
-            usage,
-            settings,
-            shapes,
-            resources,
+        let server = Server {
+            acme: watch::Sender::new(self.config.acme.clone()),
+            config: self.config,
+            resources: self.resources,
+            own_sockets: self.own_sockets,
+            configured_keys: self.configured_keys,
+            metrics: self.metrics,
+            callers: self.callers,
+            addresses: self.addresses,
+            certificates: self.certificates,
+            settings: shared.settings,
+            shapes: shared.shapes,
+            endpoints: shared.endpoints,
+            issuer_keys: shared.issuer_keys,
+            limits: shared.limits,
+            predecessor: joined.predecessor.zip(Some(alone.clone().drop_guard())),
+            node: joined.node,
+            live: joined.live,
+            member: Some(joined.member),
+            gate: Some(joined.gate),
+            sinks: joined.sinks,
             process,
-            predecessor,
             alone,
-            containers_settled,
-            own_sockets,
-            configured_keys,
-            acme,
-            node,
-            live,
-            metrics,
-            endpoints,
-            issuer_keys,
-            logouts,
-            limits,
             phase,
             admin,
-            callers,
-            member: Some(Member {
-                _publisher: publisher,
-                _scheduling_monitor: scheduling_monitor,
-                _discovery: discovery,
-                _controllers: controllers,
-                _storage: storage,
-            }),
-            gate,
-            listeners,
-            sites,
             admin_listeners,
-            proxy,
-            sinks,
-            addresses,
-            certificates,
-            tasks,
-        }))
+            containers_settled: CancellationToken::new(),
+            listeners: Vec::new(),
+            sites: Vec::new(),
+            proxy: None,
+            tasks: Tasks::new(),
+        };
+        Ok((server, tasks))
     }
-}
-
-/// Starts the controllers that only a leader runs.
-fn start_controllers(
-    node: &Node,
-    live: &Arc<Live>,
-    metrics: &Metrics,
-    acme: watch::Receiver<AcmeConfig>,
-) -> Result<Vec<ControllerThread>, ServerError> {
-    if node.is_ephemeral() {
-        return Ok(Vec::new());
-    }
-    // It would remove the certificates that a held revision does not request.
-    let start_acme = || acme::start(node.clone(), Arc::clone(live), metrics.clone(), acme);
-    let acme = live.held().is_none().then(start_acme).transpose();
-    let session_key = ControllerThread::start(node.clone(), || SessionKey);
-    let slow_start = raftgate_controllers::slow_start::start(node.clone(), Arc::clone(live));
-    let login_key = raftgate_controllers::login_key::start(node.clone(), Arc::clone(live));
-    let reseal = raftgate_controllers::reseal::start(node.clone(), live.keyring());
-    let mut controllers = vec![
-        reseal.map_err(system("the thread that encrypts secrets again"))?,
-        login_key.map_err(system("the login key thread"))?,
-        slow_start.map_err(system("the slow start thread"))?,
-        session_key.map_err(system("the session key thread"))?,
-    ];
-    controllers.extend(acme.map_err(system("the ACME thread"))?);
-    Ok(controllers)
 }
 
 /// Loads the sealing keys. This runs before the store is opened, so that a missing key fails early.

@@ -1,7 +1,5 @@
 //! Tests logins and logouts on three nodes.
 
-use std::time::{Duration, Instant};
-
 use axum::Router;
 use futures_util::future::join_all;
 use http::HeaderMap;
@@ -94,6 +92,37 @@ impl Site {
             browser: browser.build().unwrap(),
             _backend: backend,
         }
+    }
+
+    async fn accept_providers_logouts(&self) {
+        let issuer = self.provider.issuer();
+        let headers = json!({"X-User": "sub"});
+        let login = json!({"issuer": issuer, "clientId": "wiki", "claimHeaders": headers, "backChannelLogout": true});
+        let policy = json!({"listeners": ["*"], "authentication": {"oidc": login}});
+        self.cluster
+            .put(0, "/v1/policies/staff?wait=live", &policy)
+            .await;
+    }
+
+    /// Sends a provider's logout to the third node.
+    async fn log_out(&self, user: &str) -> reqwest::StatusCode {
+        let events = json!({"http://schemas.openid.net/event/backchannel-logout": {}});
+        let token = self.provider.sign(
+            "logout+jwt",
+            json!({"sub": user, "iat": 1000, "events": events}),
+        );
+        let request = self.request(2, Method::POST, "/.raftgate/logout");
+        request
+            .body(format!("logout_token={token}"))
+            .send()
+            .await
+            .unwrap()
+            .status()
+    }
+
+    async fn await_end(&self, session: &str) {
+        let has_ended = async || (self.pages("cookie", session).await == ["401"; 3]).then_some(());
+        eventually("the session has ended", has_ended).await;
     }
 
     fn request(&self, node: usize, method: Method, path: &str) -> reqwest::RequestBuilder {
@@ -248,42 +277,17 @@ async fn a_busy_provider_causes_no_session_and_a_refusal_is_logged() {
 #[ignore = "long: .ci/run runs it"]
 async fn a_providers_logout_waits_for_a_quorum_and_is_written_once() {
     let mut site = Site::start().await;
-    let login = json!({"issuer": site.provider.issuer(), "clientId": "wiki", "claimHeaders": {"X-User": "sub"}, "backChannelLogout": true});
-    let policy = json!({"listeners": ["*"], "authentication": {"oidc": login}});
-    site.cluster
-        .put(0, "/v1/policies/staff?wait=live", &policy)
-        .await;
+    site.accept_providers_logouts().await;
     let ada = cookies(&site.log_in("ada").await);
     let bob = cookies(&site.log_in("bob").await);
-    let log_out = async |site: &Site, user: &str| {
-        let events = json!({"http://schemas.openid.net/event/backchannel-logout": {}});
-        let token = site.provider.sign(
-            "logout+jwt",
-            json!({"sub": user, "iat": 1000, "events": events}),
-        );
-        let request = site.request(2, Method::POST, "/.raftgate/logout");
-        request
-            .body(format!("logout_token={token}"))
-            .send()
-            .await
-            .unwrap()
-            .status()
-    };
-    let await_end = async |site: &Site, session: &str| {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while site.pages("cookie", session).await != ["401"; 3] {
-            assert!(Instant::now() < deadline, "the session has not ended");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    assert_eq!(log_out(&site, "id-ada").await, 200);
-    await_end(&site, &ada).await;
+    assert_eq!(site.log_out("id-ada").await, 200);
+    site.await_end(&ada).await;
     assert_eq!(site.pages("cookie", &bob).await, ["id-bob"; 3]);
 
     site.cluster.nodes[0].kill();
     site.cluster.nodes[1].kill();
-    assert_eq!(log_out(&site, "id-ada").await, 200);
-    assert_eq!(log_out(&site, "id-bob").await, 400);
+    assert_eq!(site.log_out("id-ada").await, 200);
+    assert_eq!(site.log_out("id-bob").await, 400);
     site.await_log(2, "waits for a quorum").await;
     let (_, text) = site.cluster.command(2, "status").await;
     assert!(
@@ -296,7 +300,55 @@ async fn a_providers_logout_waits_for_a_quorum_and_is_written_once() {
     for node in [0, 1] {
         site.cluster.wait_ready(node).await;
     }
-    await_end(&site, &bob).await;
+    site.await_end(&bob).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_providers_logout_outlasts_a_stop_without_a_quorum() {
+    let mut site = Site::start().await;
+    site.accept_providers_logouts().await;
+    let ada = cookies(&site.log_in("ada").await);
+    // This makes the third node fetch the provider's keys.
+    assert_eq!(site.log_out("id-bob").await, 200);
+    site.cluster.nodes[..2]
+        .iter_mut()
+        .for_each(|node| node.kill());
+    assert_eq!(site.log_out("id-ada").await, 400);
+    site.cluster.nodes[2].stop();
+    site.cluster.nodes.iter_mut().for_each(|node| node.start());
+    for node in 0..3 {
+        site.cluster.wait_agreement(&[node], 4).await;
+        site.cluster.wait_ready(node).await;
+    }
+    site.await_end(&ada).await;
+    let file = site.cluster.nodes[2].data_dir().join("logouts.json");
+    until("the saved logouts are removed", || !file.exists()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_providers_logout_that_reaches_the_old_process_of_a_restart_is_written() {
+    let mut site = Site::start().await;
+    site.accept_providers_logouts().await;
+    let ada = cookies(&site.log_in("ada").await);
+    assert_eq!(site.log_out("id-bob").await, 200);
+    // This keeps the logout in the old process, wherever it arrives in the restart.
+    site.cluster.nodes[..2]
+        .iter_mut()
+        .for_each(|node| node.kill());
+    let _ending = crate::restarts::Ending(site.cluster.nodes[2].config_file());
+    let logout = async {
+        site.await_log(2, "log closed").await;
+        site.log_out("id-ada").await
+    };
+    let (_, status) = tokio::join!(crate::restarts::restart(&site.cluster.nodes[2]), logout);
+    assert_eq!(status, 400);
+    for node in [0, 1] {
+        site.cluster.nodes[node].start();
+    }
+    for node in [0, 1] {
+        site.cluster.wait_ready(node).await;
+    }
+    site.await_end(&ada).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,6 +57,7 @@ use axum::extract::Request;
 use axum::handler::Handler as _;
 use axum::middleware::from_fn_with_state;
 use axum::routing::post;
+use raftgate_base::task::{Running, Task};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::{Receiver, Sender};
@@ -216,9 +217,47 @@ pub struct ServingOptions {
     pub data_dir: Option<std::path::PathBuf>,
 }
 
-/// Builds the router of the admin API. The current runtime also handles the queries of other
-/// members.
+/// Builds the router of the admin API. The current runtime, if there is one, also runs its background
+/// work and handles the queries of other members.
 pub fn router(admin: AdminState, options: ServingOptions) -> Router {
+    let (router, tasks) = router_with_tasks(admin, options);
+    // Only a task with its own thread can fail to start.
+    let started = tasks.into_iter().flat_map(|task| task.start(|| {}));
+    started.for_each(Running::detach);
+    router
+}
+
+/// Works like [`router`], but returns the background work for the caller to start.
+pub fn router_with_tasks(admin: AdminState, options: ServingOptions) -> (Router, Vec<Task>) {
+    let has_console = options.has_console;
+    let shared = share(admin, options);
+    let tasks = Handle::try_current().map(|runtime| {
+        let responder = Responder {
+            shared: Arc::downgrade(&shared),
+            runtime,
+        };
+        shared.admin.cluster.serve_inspections(Box::new(responder));
+        tasks(&shared)
+    });
+    (routes(shared, has_console), tasks.unwrap_or_default())
+}
+
+/// Returns the background work, which also ends once the router is dropped.
+fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
+    let weak = || Arc::downgrade(shared);
+    let mut tasks = vec![
+        Task::on_admin("verdicts", judge::run(weak())),
+        Task::on_admin("zones", zones::run(weak())),
+        Task::on_admin("trials", trials::controller::run(weak())),
+        Task::on_admin("guards", impact::guards::run(weak())),
+        Task::on_admin("key-check", handlers::overview::keys::check_start(weak())),
+        Task::on_admin("losses", losses::run(weak())),
+    ];
+    tasks.extend(upkeep::tasks(shared));
+    tasks
+}
+
+fn share(admin: AdminState, options: ServingOptions) -> Arc<Shared> {
     let refusals = admin.metrics.admin_refusals.clone();
     let audit = Audit::new(options.audit_file, refusals, options.has_restarted);
     let bodies = Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX));
@@ -226,7 +265,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
     let backups = Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX));
     let watches = Budget::new(handlers::watch::WATCHES_MAX);
     let checks = Checks::new(Arc::clone(&admin.issuer_keys), Arc::clone(&admin.limits));
-    let shared = Arc::new_cyclic(|shared: &Weak<Shared>| Shared {
+    Arc::new_cyclic(|shared: &Weak<Shared>| Shared {
         members: Members {
             cluster: Arc::clone(&admin.cluster),
             own_report: {
@@ -264,23 +303,10 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         machine: observe::Machine::new(options.data_dir),
         guard_turn: Arc::default(),
         running: options.running,
-    });
-    if let Ok(runtime) = Handle::try_current() {
-        runtime.spawn(judge::run(Arc::downgrade(&shared)));
-        runtime.spawn(zones::run(Arc::downgrade(&shared)));
-        upkeep::start(&shared, &runtime);
-        runtime.spawn(trials::controller::run(Arc::downgrade(&shared)));
-        runtime.spawn(impact::guards::run(Arc::downgrade(&shared)));
-        runtime.spawn(handlers::overview::keys::check_start(Arc::downgrade(
-            &shared,
-        )));
-        runtime.spawn(losses::run(Arc::downgrade(&shared)));
-        let responder = Responder {
-            shared: Arc::downgrade(&shared),
-            runtime,
-        };
-        shared.admin.cluster.serve_inspections(Box::new(responder));
-    }
+    })
+}
+
+fn routes(shared: Arc<Shared>, has_console: bool) -> Router {
     // Only authenticated clients learn which paths and methods exist. A restricted token learns it
     // only for the endpoints of its own services.
     let admit = from_fn_with_state(
@@ -291,7 +317,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         .fallback(unknown_path.layer(admit.clone()))
         .method_not_allowed_fallback(wrong_method.layer(admit));
     let open = calls::routes(&shared, |right| right == Right::Public)
-        .merge(console::routes(options.has_console))
+        .merge(console::routes(has_console))
         .route(
             "/raftgate.peer.v1.Peer/{call}",
             post(handlers::misdirected::peer_call),

@@ -13,6 +13,7 @@ pub mod pb;
 pub mod priority;
 pub mod sandbox;
 pub mod secrets;
+pub mod task;
 pub mod testing;
 pub mod time;
 pub mod tls;

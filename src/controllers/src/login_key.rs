@@ -1,6 +1,5 @@
 //! Creates the key of the login cookies, and encrypts it again after a change of the sealing key.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
-use crate::controller::{Controller, ControllerThread, Leadership};
+use crate::controller::{self, Controller, Leadership};
 use crate::model::Status;
 use crate::model::Stored as _;
 use crate::model::login::{KEY_ID, LoginKey};
@@ -17,6 +16,7 @@ use crate::raft::Node;
 use crate::secrets::random_bytes;
 use crate::table::Live;
 use crate::table::acme::{open_copies, secret_location};
+use crate::task::Task;
 
 /// The minimum time between two checks.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -28,9 +28,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of sealing keys for which a copy is kept.
 const COPIES_MAX: usize = 3;
 
-/// Starts the thread that maintains the key while `node` is the leader.
-pub fn start(node: Node, live: Arc<Live>) -> io::Result<ControllerThread> {
-    ControllerThread::start(node, || Keeper { live })
+/// Returns the task that maintains the key while `node` is the leader.
+pub fn task(node: Node, live: Arc<Live>) -> Task {
+    controller::task(node, || Keeper { live })
 }
 
 struct Keeper {

@@ -3,28 +3,28 @@
 //! The controllers of status documents and of Kubernetes objects do that for their own secrets.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use itertools::Itertools as _;
 
-use crate::controller::{Controller, ControllerThread, Leadership};
+use crate::controller::{self, Controller, Leadership};
 use crate::model::managed::{Control, ManagedBy};
 use crate::model::trial::Running;
 use crate::model::{Operation, Precondition, State, Stored as _, Transaction};
 use crate::raft::Node;
 use crate::secrets::Keyring;
 use crate::secrets::rotation::{Holder, resealed, unreadable};
+use crate::task::Task;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size after which a revision gets no further resource.
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// Starts the thread that does this work while `node` is the leader.
-pub fn start(node: Node, keyring: Arc<Keyring>) -> io::Result<ControllerThread> {
-    ControllerThread::start(node.clone(), || Resealer { node, keyring })
+/// Returns the task that does this work while `node` is the leader.
+pub fn task(node: Node, keyring: Arc<Keyring>) -> Task {
+    controller::task(node.clone(), || Resealer { node, keyring })
 }
 
 struct Resealer {

@@ -3,17 +3,17 @@
 //! A node notices an added endpoint by itself only if it has already used the service.
 
 use std::collections::HashSet;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::controller::{Controller, ControllerThread, Leadership};
+use crate::controller::{self, Controller, Leadership};
 use crate::model::limits::SHARES_LEVEL;
 use crate::model::{Name, Status, Timestamp, slow_start};
 use crate::raft::Node;
 use crate::table::{Live, Service, Snapshot};
+use crate::task::Task;
 
 /// The minimum time between two comparisons, so that one write covers a burst of changes.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -25,9 +25,9 @@ const BATCH_MAX: usize = 1_000;
 
 type Changes = Vec<(String, Option<Bytes>)>;
 
-/// Starts the thread that records the times while `node` is the leader.
-pub fn start(node: Node, live: Arc<Live>) -> io::Result<ControllerThread> {
-    ControllerThread::start(node, || SlowStarts { live })
+/// Returns the task that records the times while `node` is the leader.
+pub fn task(node: Node, live: Arc<Live>) -> Task {
+    controller::task(node, || SlowStarts { live })
 }
 
 struct SlowStarts {

@@ -4,9 +4,7 @@
 //! under their original IDs. The file is removed before a further report is made, because that would reuse a draft's ID.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +16,9 @@ use crate::model::usage::{Entry, Report, ReportId};
 use crate::model::{Command, Outcome};
 use crate::observe::KnownBug;
 use crate::raft::Node;
+use crate::saved;
 use crate::table::Live;
+use crate::task::Task;
 
 /// The minimum time between two urgent reports.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -50,15 +50,7 @@ impl Reporter {
         file: PathBuf,
         inherited: mpsc::Receiver<Report>,
     ) -> Reporter {
-        let saved =
-            fs::read(&file).and_then(|text| Ok(serde_json::from_slice::<VecDeque<Report>>(&text)?));
-        if let Some(error) = saved
-            .as_ref()
-            .err()
-            .filter(|error| error.kind() != io::ErrorKind::NotFound)
-        {
-            tracing::error!(file = %file.display(), %error, "the saved usage cannot be read, so it is not counted");
-        }
+        let saved = saved::read::<Report>(&file);
         saved
             .iter()
             .flatten()
@@ -67,7 +59,7 @@ impl Reporter {
             node,
             live,
             file,
-            has_file: saved.is_ok(),
+            has_file: saved.is_some(),
             inherited,
             last: Reporter::new_sender(),
             unsent: saved.unwrap_or_default(),
@@ -82,8 +74,12 @@ impl Reporter {
         }
     }
 
-    /// Reports until `stop` completes, and then sends or saves the rest.
-    pub async fn run(mut self, stop: impl Future) {
+    /// Returns the task that reports until it stops, and then sends or saves the rest.
+    pub fn task(self) -> Task {
+        Task::flushing("usage", |stop| self.run(stop.cancelled_owned()))
+    }
+
+    async fn run(mut self, stop: impl Future) {
         tokio::select! { () = self.follow() => {} _ = stop => {} }
         if timeout(STOP_TIMEOUT, self.flush(true)).await != Ok(true) {
             // These are not drafts, because the proxy continues to count during a restart.
@@ -189,15 +185,11 @@ impl Reporter {
     }
 
     async fn replace_file(&mut self, reports: Vec<Report>) -> bool {
-        let file = self.file.clone();
         let is_empty = reports.is_empty();
         self.has_file = true;
-        let result = tokio::task::spawn_blocking(move || store(&file, &reports))
-            .await
-            .map_err(io::Error::other)
-            .flatten();
-        self.has_file = !is_empty || result.is_err();
-        result.inspect_err(|error| tracing::warn!(file = %self.file.display(), %error, "failed to update the saved usage")).is_ok()
+        let is_stored = saved::replace(&self.file, reports).await;
+        self.has_file = !is_empty || !is_stored;
+        is_stored
     }
 }
 
@@ -208,18 +200,4 @@ fn is_over(start: &mut Instant, interval: Duration) -> bool {
         *start = Instant::now();
     }
     is_over
-}
-
-fn store(file: &Path, reports: &[Report]) -> io::Result<()> {
-    if !reports.is_empty() {
-        let part = file.with_extension("part");
-        fs::write(&part, serde_json::to_vec(reports)?)?;
-        File::open(&part)?.sync_all()?;
-        fs::rename(part, file)?;
-    } else if file.exists() {
-        fs::remove_file(file)?;
-    } else {
-        return Ok(());
-    }
-    File::open(file.with_file_name("."))?.sync_all()
 }

@@ -9,7 +9,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::maybe_done;
 use raftgate_admin::Phase;
 use raftgate_base::secrets::rotation::unreadable;
+use raftgate_base::task::End;
 use raftgate_controllers::usage::Reporter;
+use raftgate_model::login::ProviderLogout;
 use raftgate_model::usage::ReportId;
 use raftgate_proxy::Succession;
 use raftgate_table::Live;
@@ -159,7 +161,9 @@ impl Server {
             pid = successor.pid(),
             "the new process serves, so this one drains"
         );
-        drop((self.process, self.own_sockets, self.tasks));
+        drop((self.process, self.own_sockets));
+        self.tasks.stop(End::WithProcess).await;
+        let mut logouts = self.tasks.queued_logouts.lock().await;
         let Some(proxy) = self.proxy else {
             return Ok(());
         };
@@ -183,6 +187,7 @@ impl Server {
                 () = &mut shutdown => successor.signal(Signal::TERM),
                 Some(()) = hangups.recv() => successor.signal(Signal::HUP),
                 _ = usage_due.tick() => pass_usage(&self.live, &mut last_report, &mut successor).await,
+                Some((logout, _)) = logouts.recv() => pass_logout(logout, &mut successor).await,
                 () = sleep_until(quiet_from), if must_be_quiet => {
                     must_be_quiet = false;
                     succession.refuse_requests().await;
@@ -198,6 +203,9 @@ impl Server {
             }
         };
         drop(drained);
+        while let Ok((logout, _)) = logouts.try_recv() {
+            pass_logout(logout, &mut successor).await;
+        }
         pass_usage(&self.live, &mut last_report, &mut successor).await;
         self.sinks.end().await;
         info!("the old process has stopped");
@@ -209,7 +217,7 @@ impl Server {
         self.admin.running.close();
         let _ = timeout(CALLS_TIMEOUT, self.admin.running.wait()).await;
         sleep_until(self.step_back().await).await;
-        self.stop_usage().await;
+        self.flush_writers().await;
         self.live
             .meters()
             .set_cluster(self.node.status().members.len(), true);
@@ -269,6 +277,15 @@ impl Server {
             };
             attempt = start(Program::Installed, limit).await;
         }
+    }
+}
+
+/// Sends a provider's logout to the process that can write it to the log.
+async fn pass_logout(logout: ProviderLogout, successor: &mut Successor) {
+    if !successor.channel.send(&FromOld::Logout(logout)).await {
+        error!(
+            "a provider's logout is lost, because the new process has ended; use `raftgate logout`"
+        );
     }
 }
 

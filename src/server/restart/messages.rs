@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raftgate_base::config::NodeConfig;
-use raftgate_model::login::Logout;
+use raftgate_model::login::{Logout, ProviderLogout};
 use raftgate_model::usage::Report;
 use raftgate_model::{Digest, Stored as _};
 use raftgate_table::Snapshot;
@@ -83,6 +83,8 @@ pub(super) enum FromOld {
     /// No further request starts.
     Quiet,
     Usage(Report),
+    /// A logout that has reached the old process after it released the store.
+    Logout(ProviderLogout),
 }
 
 /// A message from the new process.

@@ -14,6 +14,7 @@ use raftgate_model::{Kind, Published, Revision};
 use raftgate_proxy::Succession;
 use raftgate_raft::Node;
 use raftgate_table::Live;
+use raftgate_table::policy::LogoutQueue;
 use rustix::process::{Signal, getppid, kill_process};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, sleep_until};
@@ -148,6 +149,7 @@ pub(in crate::server) struct Parts {
     pub(in crate::server) live: Arc<Live>,
     pub(in crate::server) proxy: Succession,
     pub(in crate::server) usage: mpsc::Sender<Report>,
+    pub(in crate::server) logouts: LogoutQueue,
 }
 
 impl Predecessor {
@@ -193,6 +195,11 @@ impl Predecessor {
                         parts.live.meters().restore(&report);
                         // The reporter stops only after the old process.
                         let _ = parts.usage.send(report).await;
+                    }
+                    Some(FromOld::Logout(logout)) => {
+                        if parts.logouts.push(logout).is_none() {
+                            tracing::error!("a provider's logout is lost, because too many are waiting");
+                        }
                     }
                     Some(FromOld::Released(_)) => {}
                     None => return,

@@ -23,6 +23,8 @@ pub enum Trouble {
     Reload,
     /// The keys of an issuer cannot be renewed.
     Issuer,
+    /// A background task has panicked. The text is its name.
+    Task,
 }
 
 /// The current problems of this node.
@@ -51,6 +53,11 @@ impl Troubles {
     /// Replaces the problems of one kind.
     pub fn set(&self, kind: Trouble, texts: Vec<String>) {
         lock(&self.texts).insert(kind, texts);
+    }
+
+    /// Adds a problem that lasts until the process ends.
+    pub fn add(&self, kind: Trouble, text: String) {
+        lock(&self.texts).entry(kind).or_default().push(text);
     }
 
     /// Returns the problems of one kind.

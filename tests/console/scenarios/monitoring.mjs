@@ -56,6 +56,7 @@ const CASES = {
   CertificateExpiring: [['raftgate_certificate_expiry_seconds{certificate="a"}', FAR, SOON]],
   CertificateNotRenewed: [['raftgate_acme_certificate_expiry_seconds{certificate="a"}', FAR, '0+0x20']],
   CredentialExpiring: [['raftgate_credentials_expiring', '0+0x20', '1+0x20']],
+  TaskPanicked: [['raftgate_tasks_panicked', '0+0x20', '1+0x20']],
   ReloadIncomplete: [['raftgate_reload_incomplete', '0+0x20', '1+0x20']],
   FallbackInUse: [['raftgate_fallbacks_in_use', '0+0x20', '1+0x20']],
   HandshakesFailing: [['raftgate_tls_handshake_failures_total{reason="no_certificate"}', '0+0x20', '0+1x20']],

@@ -79,7 +79,19 @@ impl Drop for Site {
         if std::thread::panicking() {
             eprintln!("{}", self.node().log());
         }
-        while let Some(pid) = self.0.nodes.iter().flat_map(processes).next() {
+        self.0
+            .nodes
+            .iter()
+            .for_each(|node| drop(Ending(node.config_file())));
+    }
+}
+
+/// Kills the processes that were started with this file, when it is dropped.
+pub(crate) struct Ending(pub(crate) std::path::PathBuf);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        while let Some(&pid) = processes_of(&self.0).first() {
             let _ = kill_process(pid, Signal::KILL);
         }
     }
@@ -87,7 +99,11 @@ impl Drop for Site {
 
 /// Returns the processes that were started with the node's file.
 fn processes(node: &Node) -> Vec<Pid> {
-    let words = format!("serve\0--config\0{}\0", node.config_file().display());
+    processes_of(&node.config_file())
+}
+
+fn processes_of(file: &std::path::Path) -> Vec<Pid> {
+    let words = format!("serve\0--config\0{}\0", file.display());
     let all = fs::read_dir("/proc").unwrap().flatten();
     let own = all.filter(|entry| {
         fs::read_to_string(entry.path().join("cmdline")).is_ok_and(|line| line.contains(&words))
@@ -119,7 +135,7 @@ async fn attempt_unconfirmed(node: &Node, flags: &str) -> (Option<i32>, String) 
 }
 
 /// Restarts the node, and returns the new process.
-async fn restart(node: &Node) -> Pid {
+pub(crate) async fn restart(node: &Node) -> Pid {
     let (code, text) = attempt(node, "").await;
     assert_eq!(code, Some(0), "{text}");
     text.split(' ')

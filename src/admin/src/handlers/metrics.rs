@@ -37,6 +37,7 @@ pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
         for (gauge, kind) in [
             (&metrics.reload_incomplete, Trouble::Reload),
             (&metrics.issuers_failing, Trouble::Issuer),
+            (&metrics.tasks_panicked, Trouble::Task),
         ] {
             gauge.set(shared.admin.live.troubles().get(kind).len() as i64);
         }

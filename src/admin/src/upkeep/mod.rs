@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::runtime::Handle;
+use raftgate_base::task::Task;
 
 use crate::Shared;
 use crate::model::limits::UPKEEP_LEVEL;
@@ -28,21 +28,27 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 type Documents = Vec<(String, Option<Bytes>)>;
 
-/// Starts the tasks of a permanent node, which end with `shared`.
-pub(crate) fn start(shared: &Arc<Shared>, runtime: &Handle) {
-    if let Some(node) = shared
+/// Connects a permanent node to `shared`, and returns its tasks.
+pub(crate) fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
+    let Some(node) = shared
         .admin
         .cluster
         .node()
         .filter(|node| !node.is_ephemeral())
-    {
-        node.set_host(Box::new(Process(Arc::downgrade(shared))));
-        runtime.spawn(backups::run(Arc::downgrade(shared), node.clone()));
-        runtime.spawn(publish(Arc::downgrade(shared), node.clone()));
-    }
+    else {
+        return Vec::new();
+    };
+    node.set_host(Box::new(Process(Arc::downgrade(shared))));
+    vec![
+        Task::on_admin(
+            "backups",
+            backups::run(Arc::downgrade(shared), node.clone()),
+        ),
+        Task::on_admin("exports", publish(Arc::downgrade(shared), node.clone())),
+    ]
 }
 
-/// Tells the cluster what only this node's files show.
+/// Records the exports of keys and the revoked tokens that only this node's files show.
 async fn publish(shared: Weak<Shared>, node: Node) {
     while let Some(shared) = shared.upgrade() {
         let mut documents = key_export::unrecorded(&shared).await;

@@ -249,6 +249,8 @@ codes! {
         fix "{remedy}";
     log_lines_were_lost(node, log, frequency, remedy): Notice("LogLinesLost"), "Node {node} has lost lines of its {log} log" detail "{frequency}"
         fix "{remedy}";
+    task_panicked(task): Critical("TaskPanicked"), "The background task {task} has panicked"
+        fix "Restart the node, and report the panic in its log.";
     reload_incomplete(cause): Problem("ReloadIncomplete"), "The configuration file is not fully applied" detail "{cause}";
     node_setting(nodes, message): Remark, "{nodes}: {message}";
     low_feature_level(message): Remark, "{message}";

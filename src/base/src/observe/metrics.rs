@@ -205,6 +205,8 @@ families! {
     encryption_keys_differ: Gauge = "raftgate_encryption_keys_differ";
     /// 1 if the last reload was refused, or has changed a key that needs a restart.
     reload_incomplete: Gauge = "raftgate_reload_incomplete";
+    /// Background tasks that have panicked, and do no more work until the node restarts.
+    tasks_panicked: Gauge = "raftgate_tasks_panicked";
     /// Issuers whose keys could not be fetched three times in a row.
     issuers_failing: Gauge = "raftgate_issuers_failing";
     /// The amount that requests at this node have used of a quota.

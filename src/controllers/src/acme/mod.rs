@@ -42,7 +42,6 @@ mod work;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +55,7 @@ use self::http::Sender;
 use self::planner::Planner;
 use self::work::Changes;
 use crate::config::AcmeConfig;
-use crate::controller::{Controller, ControllerThread, Leadership, WriteError};
+use crate::controller::{self, Controller, Leadership, WriteError};
 use crate::model::acme::SealedCopies;
 use crate::model::spec::{Secret, ServiceTls};
 use crate::model::{Kind, Status};
@@ -65,17 +64,18 @@ use crate::raft::Node;
 use crate::secrets::SecretLocation;
 use crate::table::Live;
 use crate::table::acme::{Issuer, open_copies, secret_location};
+use crate::task::Task;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the thread that orders certificates while `node` is the leader.
-pub fn start(
+/// Returns the task that orders certificates while `node` is the leader.
+pub fn task(
     node: Node,
     live: Arc<Live>,
     metrics: Metrics,
     config: watch::Receiver<AcmeConfig>,
-) -> io::Result<ControllerThread> {
-    ControllerThread::start(node.clone(), || AcmeController {
+) -> Task {
+    controller::task(node.clone(), || AcmeController {
         node,
         live,
         metrics,

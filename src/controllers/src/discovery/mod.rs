@@ -29,10 +29,10 @@ use std::sync::Arc;
 use self::controller::DiscoveryController;
 pub use self::extension::{Extension, Following, Work};
 pub use self::target::Target;
-use crate::controller::ControllerThread;
 use crate::observe::Metrics;
 use crate::raft::Node;
 use crate::table::Live;
+use crate::task::{Running, Task};
 
 /// The dependencies of service discovery.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ pub struct Options {
 /// Discovery runs on its own thread, so that parsing large responses does not delay other work.
 #[derive(Debug)]
 pub struct Discovery {
-    _thread: ControllerThread,
+    _running: Running,
 }
 
 impl Discovery {
@@ -64,9 +64,14 @@ impl Discovery {
     ///
     /// Returns an error if the thread or its runtime cannot be created.
     pub fn start(options: Options, extension: Option<Extension>) -> io::Result<Discovery> {
-        let node = options.node.clone();
-        let _thread =
-            ControllerThread::start(node, move || DiscoveryController::new(options, extension))?;
-        Ok(Discovery { _thread })
+        let _running = task(options, extension).start(|| {})?;
+        Ok(Discovery { _running })
     }
+}
+
+/// Returns the task that follows the registries while this node is the leader.
+pub fn task(options: Options, extension: Option<Extension>) -> Task {
+    crate::controller::task(options.node.clone(), move || {
+        DiscoveryController::new(options, extension)
+    })
 }

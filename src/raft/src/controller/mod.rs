@@ -5,8 +5,8 @@
 //!                                                     -> report (by controller name)     -> Reports
 //! ```
 //!
-//! To add such work, implement [`Controller`] and pass it to [`run`] together with the Raft node,
-//! on any runtime. Nothing in `raft` changes. [`leases`] is the smallest example, and `discovery`
+//! To add such work, implement [`Controller`], and put its [`task`] into the server's list.
+//! Nothing in `raft` changes. [`leases`] is the smallest example, and `discovery`
 //! also works without a leader.
 //!
 //! This module knows Raft only through [`Replica`]. It is therefore in a layer below `raft`, which
@@ -23,7 +23,6 @@ mod runner;
 mod session_key;
 #[cfg(test)]
 mod tests;
-mod thread;
 
 use std::error::Error;
 
@@ -35,9 +34,8 @@ use crate::model::{Command, State};
 
 pub use leadership::{Leadership, WriteError};
 pub use reports::Reports;
-pub use runner::run;
+pub use runner::{run, task};
 pub use session_key::SessionKey;
-pub use thread::ControllerThread;
 
 /// Work that one node does on behalf of the cluster.
 ///

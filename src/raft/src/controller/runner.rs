@@ -3,7 +3,17 @@
 use std::future::pending;
 use std::sync::Arc;
 
+use raftgate_base::task::Task;
+
 use super::{Controller, Leadership, Replica, Role};
+
+/// Returns the task that runs a controller on its own thread, on which `build` creates it.
+pub fn task<C: Controller + 'static>(
+    replica: impl Replica,
+    build: impl FnOnce() -> C + Send + 'static,
+) -> Task {
+    Task::on_thread(C::NAME, || async { run(replica, &build()).await })
+}
 
 /// Runs `controller` according to the role of `replica`, until the future is dropped.
 pub async fn run<C: Controller>(replica: impl Replica, controller: &C) {

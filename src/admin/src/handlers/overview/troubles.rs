@@ -16,6 +16,10 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
         .get(Trouble::Issuer)
         .into_iter()
         .map(codes::issuer_failing);
+    let of_tasks = troubles
+        .get(Trouble::Task)
+        .into_iter()
+        .map(codes::task_panicked);
     let claims = troubles.claims();
     let state = shared.admin.cluster.state();
     let of_balancers = state
@@ -46,6 +50,7 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
             .caused_by(Cause::Service(name.to_string()))
     });
     of_reload
+        .chain(of_tasks)
         .chain(of_issuers)
         .chain(of_fallbacks)
         .chain(of_quotas)

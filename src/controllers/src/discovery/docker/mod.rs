@@ -20,7 +20,7 @@ mod tests;
 mod withdrawal;
 
 pub(super) use self::leader::follow;
-pub use self::reporter::report;
+pub use self::reporter::task;
 use crate::model::spec::{DockerSpec, parse_docker};
 use crate::model::{Kind, Resource, State};
 

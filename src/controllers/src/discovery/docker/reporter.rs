@@ -30,6 +30,7 @@ use crate::model::spec::{DockerSpec, Instance};
 use crate::model::{
     Command, CommandBody, EndpointSource, Kind, Name, State, StatusChanges, Stored as _, hostname,
 };
+use crate::task::{End, Task};
 
 /// The time between two lists. Events make the next one earlier, but a proxy may forbid them.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,20 +53,18 @@ struct Seen {
 
 /// Reports this node's containers until the future is dropped. Cancels `settled` once the state has no
 /// address that this process has not confirmed.
-pub async fn report(options: Options, settled: CancellationToken) {
+pub fn task(options: Options, settled: CancellationToken) -> Task {
+    // Parsing a long list must not delay Raft, so it gets a thread.
+    Task::on_thread("containers", || report(options, settled)).ending(End::WithProcess)
+}
+
+async fn report(options: Options, settled: CancellationToken) {
     while options.settings.get().docker.is_none() {
         settled.cancel();
         write(&options, BTreeMap::new()).await;
         sleep(POLL_INTERVAL).await;
     }
-    // Parsing a long list must not delay Raft, so it gets a thread.
-    let stopped = CancellationToken::new();
-    let _on_drop = stopped.clone().drop_guard();
-    let runtime = tokio::runtime::Handle::current();
-    let work = move || runtime.block_on(stopped.run_until_cancelled(run(options, settled)));
-    if let Err(error) = tokio::task::spawn_blocking(work).await {
-        tracing::error!(%error, "this node no longer reports its containers");
-    }
+    run(options, settled).await;
 }
 
 async fn run(options: Options, settled: CancellationToken) {
