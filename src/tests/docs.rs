@@ -144,6 +144,37 @@ fn messages_alerts_and_the_console_name_existing_pages() {
 }
 
 #[test]
+fn the_guide_for_contributors_names_existing_paths() {
+    // The guide omits the folders `src`, and may start a path anywhere.
+    let short = |path: &str| {
+        format!("/{}/", path.trim_end_matches(".rs"))
+            .replace("/src/", "/")
+            .replace("/src/", "/")
+    };
+    let root = in_repository("");
+    let folders = ["src", "tests", "cluster", "docs", "jepsen", ".ci"];
+    let files = folders.into_iter().flat_map(files_below);
+    let files = Vec::from_iter(
+        files.map(|file| short(file.strip_prefix(&root).unwrap().to_str().unwrap())),
+    );
+    let guide = read("CONTRIBUTING.md");
+    let prose = guide.split("```").step_by(2);
+    let words = prose.flat_map(|text| text.split('`').skip(1).step_by(2));
+    let paths =
+        words.filter(|word| !word.contains(' ') && (word.contains('/') || word.ends_with(".rs")));
+    let mut missing = Vec::from_iter(paths.filter(|path| {
+        let known = short(
+            path.trim_end_matches(|letter: char| letter.is_ascii_uppercase())
+                .trim_end_matches('/'),
+        );
+        !files.iter().any(|file| file.contains(&known))
+    }));
+    // These are outputs, and the name of a package.
+    missing.retain(|path| !path.starts_with("target/") && *path != "charts/raftgate");
+    assert_eq!(missing, [""; 0]);
+}
+
+#[test]
 fn the_table_of_contents_has_every_page() {
     let contents = read("docs/SUMMARY.md");
     for page in manual_pages() {
