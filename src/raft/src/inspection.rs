@@ -40,9 +40,6 @@ impl Node {
     ) -> Result<Bytes, String> {
         let describe = |error| match error {
             CallError::NotSent(_) => "no connection".to_owned(),
-            CallError::Broken(reason) if reason.starts_with("Unimplemented") => {
-                "its version is too old for this call".to_owned()
-            }
             CallError::Refused(reason) => reason,
             error => error.to_string(),
         };

@@ -43,7 +43,10 @@ pub(crate) fn command(logout: &ProviderLogout, state: &State) -> Bytes {
 
 /// Returns true if a proposal only adds to the totals of quotas.
 pub(crate) fn is_usage_report(proposal: &pb::Proposal) -> bool {
-    // Other writes are not decoded twice.
-    proposal.command.windows(5).take(64).any(|word| word == b"usage")
-&& decode_command(&proposal.command).is_ok_and(|command| matches!(&command.body, CommandBody::ChangeStatus(changes) if matches!(Entry::read(changes), Some(Entry::Report(_)))))
+    match decode_command(&proposal.command).map(|command| command.body) {
+        Ok(CommandBody::ChangeStatus(changes)) => {
+            matches!(Entry::read(&changes), Some(Entry::Report(_)))
+        }
+        _ => false,
+    }
 }

@@ -141,9 +141,7 @@ pub(crate) async fn request_join(
         send_join(&peer, request(limit), shared.tiers.is_own_ephemeral, limit).await
     };
     match sent.await {
-        Err(CallError::Broken(reason))
-            if shared.tiers.is_own_ephemeral && reason.starts_with("Unimplemented") =>
-        {
+        Err(CallError::Unimplemented) if shared.tiers.is_own_ephemeral => {
             Err(MemberError::Conflict(
                 "its version does not support ephemeral nodes: upgrade it".to_owned(),
             ))

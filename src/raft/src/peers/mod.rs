@@ -237,6 +237,9 @@ pub(super) enum CallError {
     /// The call failed after the request may have been sent.
     #[error("interrupted: {0}")]
     Broken(String),
+    /// The peer does not know the call.
+    #[error("its version is too old for this call")]
+    Unimplemented,
 }
 
 /// Awaits a call with a timeout of `limit`, and classifies any failure.
@@ -275,6 +278,9 @@ fn classify(status: &Status) -> CallError {
         } else {
             CallError::Refused(reason)
         };
+    }
+    if status.code() == Code::Unimplemented {
+        return CallError::Unimplemented;
     }
     CallError::Broken(format!("{:?}: {}", status.code(), status.message()))
 }

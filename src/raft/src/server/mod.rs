@@ -300,8 +300,11 @@ impl Peer for PeerService {
         let (mut request, sender) = split_request(request);
         let (identity, header) = (&self.shared.identity, request.header.as_ref());
         let state = self.shared.applied.borrow().state.clone();
-        let is_usage =
-            !request.proposals.is_empty() && request.proposals.iter().all(logouts::is_usage_report);
+        // Only an ephemeral node needs this exception, so other writes are not decoded twice.
+        let is_usage = header
+            .is_some_and(|header| crate::model::EPHEMERAL_IDS.contains(&header.sender))
+            && !request.proposals.is_empty()
+            && request.proposals.iter().all(logouts::is_usage_report);
         match (
             logouts::requested(&request.proposals, &state),
             request.proposals.first_mut(),

@@ -231,7 +231,9 @@ impl Network {
                 target: self.target,
                 timeout,
             }),
-            CallError::Broken(_) => RPCError::Network(NetworkError::new(&error)),
+            CallError::Broken(_) | CallError::Unimplemented => {
+                RPCError::Network(NetworkError::new(&error))
+            }
             CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
