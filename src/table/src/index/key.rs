@@ -110,8 +110,8 @@ pub(crate) fn prefix_hash(prefix: &str) -> u64 {
 
 /// The positions of the slashes in a path.
 ///
-/// The first 64 bytes are scanned eight at a time, without data-dependent branches. Previously, one
-/// such branch per path element was the main cost of hashing a path.
+/// The first 64 bytes are scanned eight at a time, without data-dependent branches. One such branch
+/// per path element would be the main cost of hashing a path.
 struct Slashes<'p> {
     path: &'p [u8],
     /// One bit for each of the first 64 bytes, set if that byte is a slash.
