@@ -49,7 +49,7 @@ pub enum SetupCommand {
         /// Invitation, a file that contains it, or - for standard input
         #[arg(required = true)]
         invitation: Vec<String>,
-        /// Host at which the other nodes reach this one [default: the one in node.toml, or the address that reaches them]
+        /// Host at which the other nodes reach this one [default: that in node.toml, or the outgoing address]
         #[arg(long, value_name = "NAME|IP")]
         host: Option<String>,
         /// The node's place and addresses
