@@ -59,7 +59,7 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
     let ids = keys.export_with(&configured, file)?;
     let exported = match &ids[..] {
         [] => bail!(
-            "{}: the cluster has not generated a key yet; it will do so once all members are up",
+            "{}: this node has no key yet; the members share one shortly after all of them are up",
             config.data_dir.display()
         ),
         [id] => format!("the key {id}"),

@@ -120,8 +120,8 @@ impl Machines {
         self.start(index).await;
     }
 
-    /// Writes a resource with a secret, once the cluster has a key.
-    async fn add_secret(&self, index: usize, name: &str) {
+    /// Waits until a new cluster has created its key, or a new member has received it.
+    async fn wait_key(&self, index: usize) {
         let data_dir = self.0.nodes[index].data_dir();
         raftgate_testing::wait::until("a key", || {
             ClusterKeys::open(&data_dir, Default::default())
@@ -130,6 +130,11 @@ impl Machines {
                 .can_seal()
         })
         .await;
+    }
+
+    /// Writes a resource with a secret.
+    async fn add_secret(&self, index: usize, name: &str) {
+        self.wait_key(index).await;
         let spec = crate::secrets::new_certificate(&format!("{name}.test")).spec;
         self.apply(index, "Certificate", name, spec).await;
     }
@@ -151,6 +156,7 @@ impl Machines {
 
     /// Exports the keys, and returns their file.
     async fn export(&self, index: usize) -> PathBuf {
+        self.wait_key(index).await;
         let file = self.0.path().join(format!("{}.key", fastrand::u64(..)));
         let data_dir = self.0.nodes[index].data_dir();
         let command = format!(
