@@ -45,7 +45,8 @@ async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_regist
         raftgate backup b; raftgate secrets export key
         kill $!; wait $!
         raftgate restore b --data-dir without
-        raftgate restore b --data-dir with --key-file key >restored; if grep warning restored; then false; fi
+        raftgate restore b --data-dir with --key-file key >restored
+        test "$(grep -c warning restored)" = 1; grep 'new secrets get the new key' restored
         raftgate serve --data-dir with >out 2>log &
         soon raftgate get discovery c"#;
     let parts = [
