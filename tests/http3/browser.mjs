@@ -50,7 +50,7 @@ if (command === 'transfer') {
   const deadline = Date.now() + 60_000;
   while ((await load()) !== '3 raftgate') assert.ok(Date.now() < deadline, 'no HTTP/3');
   const before = ends();
-  execFile('raftgate', ['restart', '--config', 'node1.toml'], assert.ifError);
+  execFile('raftgate', ['restart', '--unsupervised', '--config', 'node1.toml'], assert.ifError);
   while (ends() === before) assert.ok((await load()) && Date.now() < deadline, 'the old process stays');
   await load();
 } else {
