@@ -15,7 +15,7 @@ use crate::model::schema::Protection;
 use crate::model::schema::walk::sealed_secrets;
 use crate::model::spec::canonical;
 use crate::model::trial::{Running, TrialId};
-use crate::model::{Kind, ResourceKey, State, Stored as _};
+use crate::model::{Kind, Operation, ResourceKey, State, Stored as _};
 
 /// The text before a key's ID in a stored document.
 const MARKER: &[u8] = br#""keyId":""#;
@@ -29,6 +29,8 @@ pub enum Holder {
     Trial(TrialId),
     /// The status document with this key, such as an automatic certificate.
     Status(String),
+    /// A resource in a large upload that has not been activated yet.
+    Upload(ResourceKey),
 }
 
 impl fmt::Display for Holder {
@@ -36,6 +38,7 @@ impl fmt::Display for Holder {
         match self {
             Holder::Resource(key) => key.fmt(f),
             Holder::Trial(id) => write!(f, "trial {id}"),
+            Holder::Upload(key) => write!(f, "{key} in an unfinished upload"),
             Holder::Status(key) => write!(f, "the cluster's record {key}"),
         }
     }
@@ -121,9 +124,23 @@ pub fn unreadable(state: &State, keys: &[String]) -> Vec<(Holder, String)> {
 
 /// Returns the holders of secrets that need one of the keys `old`, because they lack the key `new`.
 pub fn still_sealed_with(state: &State, old: &BTreeSet<String>, new: &str) -> Vec<Holder> {
-    let lacking = unreadable(state, &[new.to_owned()]).into_iter();
+    let new = [new.to_owned()];
+    let lacking = unreadable(state, &new).into_iter();
     let holders = lacking.filter_map(|(holder, key)| old.contains(&key).then_some(holder));
-    holders.dedup().collect()
+    let stored = Vec::from_iter(holders.dedup());
+    if !stored.is_empty() {
+        return stored;
+    }
+    // No trial has such a secret, so the rest is in uploads that began before the new key existed.
+    let needs_old_key = |operation: &&Operation| {
+        let specs = operation.spec().into_iter();
+        let mut keys = specs.flat_map(|spec| lacking_in_spec(operation.key().kind, spec, &new));
+        keys.any(|key| old.contains(&key))
+    };
+    let staged = state.staged_operations().filter(needs_old_key);
+    staged
+        .map(|operation| Holder::Upload(operation.key().clone()))
+        .collect()
 }
 
 /// Returns `spec` with each secret sealed with the current key, and with its former digest. A secret that
@@ -175,7 +192,7 @@ mod tests {
 
     use super::*;
     use crate::model::schema::Type;
-    use crate::model::{Command, CommandBody, Name, Operation, Timestamp, Transaction};
+    use crate::model::{Chunk, Command, CommandBody, Name, Timestamp, Transaction, UploadId};
 
     /// Returns a document for each declared secret, which `seal` builds from its location.
     fn documents(ty: &Type, path: &str, seal: &dyn Fn(&str) -> Value) -> Vec<Value> {
@@ -215,6 +232,43 @@ mod tests {
                 body,
             })
             .1
+    }
+
+    #[test]
+    fn an_unfinished_upload_with_the_old_key_delays_a_rotation() {
+        let [old, new] = [&[1], &[2]].map(|bytes| Keyring::of_bytes(bytes));
+        let key = ResourceKey::new(Kind::Certificate, Name::new("a").unwrap());
+        let place = SecretLocation {
+            kind: key.kind,
+            name: &key.name,
+            field: "privateKey",
+        };
+        let retired = BTreeSet::from_iter(old.sealing_id());
+        for (keyring, expected) in [
+            (&old, vec![Holder::Upload(key.clone())]),
+            (&new, Vec::new()),
+        ] {
+            let sealed = keyring.seal(place, "secret", None).unwrap().document();
+            let spec = canonical(&json!({"privateKey": sealed})).unwrap();
+            let chunk = Chunk {
+                upload: UploadId([7; 16]),
+                sequence: 0,
+                operations: vec![Operation::Put {
+                    key: key.clone(),
+                    spec,
+                }],
+            };
+            let mut state = State::default();
+            state.apply(&Command {
+                proposed_at: Timestamp(1),
+                actor: String::new(),
+                body: CommandBody::Stage(chunk),
+            });
+            assert_eq!(
+                still_sealed_with(&state, &retired, &new.sealing_id().unwrap()),
+                expected
+            );
+        }
     }
 
     #[test]

@@ -19,6 +19,14 @@ impl State {
         Some(self.staging.get(trial.upload())?.operations())
     }
 
+    /// Returns the operations of all trials and unfinished uploads.
+    #[doc(hidden)]
+    pub fn staged_operations(&self) -> impl Iterator<Item = &Operation> {
+        self.staging
+            .chunks()
+            .flat_map(|(_, chunk)| &chunk.operations)
+    }
+
     /// Returns the revision that a trial has become within the last ten minutes.
     #[doc(hidden)]
     pub fn promotion_of(&self, trial: &Record) -> Option<Revision> {
