@@ -203,7 +203,8 @@ impl Watch {
             .collect()
     }
 
-    /// Returns this node's counts about the `revisions`.
+    /// Returns this node's counts about the `revisions`, and about their later rivals. The caller
+    /// may have chosen the `revisions` before a rival began the harm that these counts include.
     pub fn evidence(
         &self,
         revisions: &BTreeSet<Revision>,
@@ -272,7 +273,13 @@ impl Watch {
             }
             (revision, evidence)
         };
-        revisions.iter().copied().map(about).collect()
+        let later_rivals = revisions.iter().flat_map(|revision| {
+            let rivals = self.rivals(*revision).into_iter();
+            rivals.filter(move |rival| rival > revision && !revisions.contains(rival))
+        });
+        let later_rivals = later_rivals.unique().take(SUSPECTS_MAX);
+        let all = revisions.iter().copied().chain(later_rivals);
+        all.map(about).collect()
     }
 
     fn coverage(&self, revision: Revision) -> Coverage {

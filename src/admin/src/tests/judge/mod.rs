@@ -121,6 +121,18 @@ async fn the_revision_at_which_the_harm_began_is_named_until_its_repair() {
     }
 }
 
+/// `status` collects the suspects up to a second before the evidence.
+#[tokio::test]
+async fn an_earlier_suspect_is_not_blamed_for_a_revision_that_has_followed_it() {
+    let mut world = shop(3, 0.0).await;
+    let harmless = world.change(&edit(1)).await;
+    let breaking = world.change(&json!({"Route/a-api": null})).await;
+    world.run(3.0, "", "404 gateway", 1.0);
+    let harms = harm::find(&world.cases(&[harmless].into()), &world.api.cluster.state());
+    let blamed = harms.iter().filter(|harm| harm.is_reported());
+    assert_eq!(Vec::from_iter(blamed.map(|harm| harm.revision)), [breaking]);
+}
+
 #[tokio::test]
 async fn a_change_during_an_outage_is_not_its_cause() {
     let mut world = shop(3, 0.0).await;
