@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::time::Instant;
-
-use crate::model::path::EscapedSlashes;
-use crate::model::redirect::HttpsRedirect;
-use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
-use crate::raft::{
+use raftgate_model::path::EscapedSlashes;
+use raftgate_model::redirect::HttpsRedirect;
+use raftgate_model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
+use raftgate_raft::{
     ClusterStatus, Inspector, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError,
     RegistryStatus, Trouble,
 };
+use tokio::time::Instant;
 
 /// The serving state of this node's proxy, set by `server`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -1,8 +1,8 @@
 //! The admin API: REST and JSON, built on axum.
 //!
-//! Any node can handle any call. A read uses a state that [`crate::raft::Node::read`] has confirmed
+//! Any node can handle any call. A read uses a state that [`raftgate_raft::Node::read`] has confirmed
 //! to be up to date, or the node's local state if the request has `consistency=local`. A write is
-//! fully validated here and becomes one transaction, which [`crate::raft::Node::propose`] sends to
+//! fully validated here and becomes one transaction, which [`raftgate_raft::Node::propose`] sends to
 //! the leader. Validation errors are reported with their field paths before anything is proposed.
 //! If `apply` rejects a transaction, all nodes agree on that outcome.
 //!
@@ -23,7 +23,7 @@
 //! | `members` | queries to all members |
 //!
 //! Each folder imports only from the folders below it in this table. The bodies of requests and
-//! responses are declared in `crate::api`. Configurations are streamed, so they can be of any size:
+//! responses are declared in `raftgate_api`. Configurations are streamed, so they can be of any size:
 //! `config_upload` receives them, and `config_reader` turns them into operations.
 //!
 //! There are deliberately no redirects to the leader, because a client never needs to know which
@@ -57,30 +57,18 @@ use axum::extract::Request;
 use axum::handler::Handler as _;
 use axum::middleware::from_fn_with_state;
 use axum::routing::post;
+use raftgate_api::openapi::Right;
+use raftgate_base::limits::Limits;
+use raftgate_base::observe::Metrics;
 use raftgate_base::task::{Running, Task};
+use raftgate_model::{Kind, Timestamp};
+use raftgate_table::Live;
+use raftgate_table::policy::{Checks, IssuerKeys};
+use raftgate_upstream::EndpointRegistry;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::{Receiver, Sender};
 use tokio_util::task::TaskTracker;
-
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_admission as admission;
-use raftgate_api::{self as api, documents};
-use raftgate_base::{config, descriptors, limits, observe, secrets, tls};
-use raftgate_checks as checks;
-use raftgate_model as model;
-use raftgate_raft::{self as raft, controller, store};
-use raftgate_script as script;
-use raftgate_table::{self as table, policy};
-use raftgate_upstream as upstream;
-
-use crate::api::openapi::Right;
-use crate::limits::Limits;
-use crate::model::{Kind, Timestamp};
-use crate::observe::Metrics;
-use crate::policy::{Checks, IssuerKeys};
-use crate::table::Live;
-use crate::upstream::EndpointRegistry;
 
 pub use self::access::audit::AuditFile;
 pub use self::access::callers::Callers;
@@ -107,7 +95,7 @@ use self::write::growth::Turns;
 /// The parts of a node that the admin API depends on.
 #[derive(Clone)]
 pub struct AdminState {
-    /// The cluster node, which is a [`crate::raft::Node`] except in tests.
+    /// The cluster node, which is a [`raftgate_raft::Node`] except in tests.
     pub cluster: Arc<dyn Cluster>,
     /// The table that this node serves.
     pub live: Arc<Live>,
@@ -120,9 +108,9 @@ pub struct AdminState {
     /// The rate limit counters.
     pub limits: Arc<Limits>,
     /// The node's directories, sockets and login settings.
-    pub settings: config::LocalSettings,
+    pub settings: raftgate_base::config::LocalSettings,
     /// The shapes of the node's recent requests.
-    pub shapes: Arc<table::impact::Shapes>,
+    pub shapes: Arc<raftgate_table::impact::Shapes>,
     /// The clients that may call the API.
     pub callers: Callers,
     /// This node's listeners. They are used by `/v1/explain`, and to warn about routes bound to
@@ -161,7 +149,7 @@ struct Shared {
     data_dir: Option<std::path::PathBuf>,
     shares_cluster_ca: bool,
     certificate_lifetime: Option<std::time::Duration>,
-    machine: observe::Machine,
+    machine: raftgate_base::observe::Machine,
     /// One permit per watch.
     watches: Arc<Budget>,
     /// One permit per call that waits for the latest accounts.
@@ -173,7 +161,7 @@ struct Shared {
     /// The lock that keeps calls of `status` from blocking one thread each during a long check of the guards.
     guard_turn: Arc<tokio::sync::Mutex<()>>,
     losses: Losses,
-    watch: std::sync::Mutex<checks::judge::watch::Watch>,
+    watch: std::sync::Mutex<raftgate_checks::judge::watch::Watch>,
     trials: trials::controller::Figures,
     arrival: handlers::health::Arrival,
     key_check: handlers::overview::keys::StartCheck,
@@ -186,11 +174,11 @@ struct Shared {
 
 impl Shared {
     /// Returns the table that every new request gets. During a restart, this includes those to the old process.
-    fn served(&self) -> tokio::sync::watch::Receiver<model::Published> {
-        self.admin
-            .cluster
-            .node()
-            .map_or_else(|| self.admin.live.published(), raft::Node::published)
+    fn served(&self) -> tokio::sync::watch::Receiver<raftgate_model::Published> {
+        self.admin.cluster.node().map_or_else(
+            || self.admin.live.published(),
+            raftgate_raft::Node::published,
+        )
     }
 }
 
@@ -300,7 +288,7 @@ fn share(admin: AdminState, options: ServingOptions) -> Arc<Shared> {
         data_dir: options.data_dir.clone(),
         shares_cluster_ca: options.shares_cluster_ca,
         certificate_lifetime: options.certificate_lifetime,
-        machine: observe::Machine::new(options.data_dir),
+        machine: raftgate_base::observe::Machine::new(options.data_dir),
         guard_turn: Arc::default(),
         running: options.running,
     })

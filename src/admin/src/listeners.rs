@@ -3,9 +3,10 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::model::spec::ListenerRole;
-use crate::table::witness::FileListener;
-use crate::table::{NodeListeners, OpenListener};
+use raftgate_model::spec::ListenerRole;
+use raftgate_table::witness::FileListener;
+use raftgate_table::{NodeListeners, OpenListener};
+
 use crate::{AdminState, cluster};
 
 /// An HTTP or HTTPS listener, with the settings that the released type lacks.

@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use itertools::Itertools as _;
+use raftgate_api::MissingNode;
+use raftgate_base::observe::kept::KeptQuery;
+use raftgate_base::observe::{Range, RequesterFilter, RouteFilter, TailFilter};
+use raftgate_model::trial::TrialId;
+use raftgate_model::{NodeId, Revision};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
-use crate::api::MissingNode;
 use crate::cluster::Cluster;
-use crate::model::trial::TrialId;
-use crate::model::{NodeId, Revision};
-use crate::observe::kept::KeptQuery;
-use crate::observe::{Range, RequesterFilter, RouteFilter, TailFilter};
 use crate::protocol::render::text;
 
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,6 +5,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftgate_base::observe::RequesterFilter;
+use raftgate_model::Name;
+use raftgate_raft::Inspector;
 use tokio::runtime::Handle;
 
 use crate::Shared;
@@ -13,10 +16,7 @@ use crate::handlers::overview::report::NodeReport;
 use crate::handlers::overview::{ports, requests};
 use crate::judge;
 use crate::members::Query;
-use crate::model::Name;
-use crate::observe::RequesterFilter;
 use crate::protocol::render::{now, text};
-use crate::raft::Inspector;
 
 /// Returns this node's report as JSON.
 pub(crate) fn report(shared: &Weak<Shared>, query: Query) -> Result<Bytes, String> {

@@ -4,12 +4,12 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use raftgate_model::Stored as _;
+use raftgate_model::zones::ServingNodes;
+use raftgate_raft::controller::{self, Controller, Leadership};
 
 use crate::Shared;
-use crate::controller::{self, Controller, Leadership};
 use crate::members::Query;
-use crate::model::Stored as _;
-use crate::model::zones::ServingNodes;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 

@@ -1,9 +1,9 @@
 //! Checks an `ACMEIssuer` against its stored version.
 
+use raftgate_model::spec::FieldError;
 use serde_json::Value;
 
 use crate::at;
-use crate::model::spec::FieldError;
 
 /// The servers below `dns` that receive a secret, each with the secret's field.
 const RECEIVERS: [(&str, &str); 3] = [

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use raftgate_model::spec::{FieldError, HashedSecret, expiries, parse_consumer};
+use raftgate_model::{Kind, ResourceKey, State};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::at;
-use crate::model::spec::{FieldError, HashedSecret, expiries, parse_consumer};
-use crate::model::{Kind, ResourceKey, State};
 use crate::sealing::Sealer;
 
 /// The bcrypt cost, as the base-2 logarithm of the number of rounds. A hash takes about 70 ms.

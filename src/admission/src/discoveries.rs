@@ -1,11 +1,11 @@
 //! Checks where the secrets of a `Discovery` are sent.
 
+use raftgate_model::spec::{
+    ApiAccess, FieldError, Registry, RegistryServers, Secret, parse_discovery,
+};
 use serde_json::Value;
 
 use crate::at;
-use crate::model::spec::{
-    ApiAccess, FieldError, Registry, RegistryServers, Secret, parse_discovery,
-};
 
 /// Refuses to keep a secret of the `stored` spec if `written` would send it to another server.
 pub(crate) fn check_kept_secrets(

@@ -1,10 +1,10 @@
 //! Checks the keys and secrets of token issuers. These checks run on writes rather than in the
 //! parser, because stored resources must always load.
 
+use raftgate_model::spec::FieldError;
 use serde_json::Value;
 
 use crate::at;
-use crate::model::spec::FieldError;
 
 fn entries(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()

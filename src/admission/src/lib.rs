@@ -17,11 +17,16 @@ mod services;
 mod tests;
 
 use bytes::Bytes;
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::secrets;
-use raftgate_model as model;
-use raftgate_script as script;
-use raftgate_table as table;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::schema::respell::respelled;
+use raftgate_model::schema::walk::{self, FoundReference, references};
+use raftgate_model::spec::{
+    self, AcmeIssuerSpec, CertificateResource, FieldError, ListenerSpec, PolicySpec, Registry,
+    RouteSettings, RouteSpec, ServiceSpec, canonical, check_bundle, parse_acme_issuer,
+    parse_certificate_resource, parse_consumer, parse_discovery, parse_policy,
+};
+use raftgate_model::{Kind, ResourceKey};
+use raftgate_table::{Credential, credentials};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -31,16 +36,6 @@ pub use self::placeholders::check_placeholders;
 use self::placeholders::check_unmasked;
 pub use self::scripts::may_have_script;
 pub use self::sealing::{Admitted, Sealer};
-use crate::model::managed::ManagedBy;
-use crate::model::schema::respell::respelled;
-use crate::model::schema::walk::{self, FoundReference, references};
-use crate::model::spec::{
-    self, AcmeIssuerSpec, CertificateResource, FieldError, ListenerSpec, PolicySpec, Registry,
-    RouteSettings, RouteSpec, ServiceSpec, canonical, check_bundle, parse_acme_issuer,
-    parse_certificate_resource, parse_consumer, parse_discovery, parse_policy,
-};
-use crate::model::{Kind, ResourceKey};
-use crate::table::{Credential, credentials};
 
 /// The JSON pointer of the CA certificates in a service spec.
 const CA_CERTIFICATES: &str = "/tls/caCertificates";

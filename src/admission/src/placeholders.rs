@@ -1,13 +1,13 @@
 //! Rejects placeholders in secret fields. The check runs on writes rather than in the parser,
 //! because stored resources must always load.
 
+use raftgate_model::Kind;
+use raftgate_model::schema::walk::{confidential, secrets};
+use raftgate_model::secret_text::{HIDDEN, PLACEHOLDER_ERROR, is_placeholder};
+use raftgate_model::spec::{Document, FieldError};
 use serde_json::Value;
 
 use crate::at;
-use crate::model::Kind;
-use crate::model::schema::walk::{confidential, secrets};
-use crate::model::secret_text::{HIDDEN, PLACEHOLDER_ERROR, is_placeholder};
-use crate::model::spec::{Document, FieldError};
 
 /// Rejects the values that a viewer's copy has in place of the real ones.
 pub(crate) fn check_unmasked(

@@ -4,13 +4,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use raftgate_base::secrets::Keyring;
+use raftgate_model::Name;
+use raftgate_model::spec::{FieldError, parse_policy_settings};
+use raftgate_table::open_policy_secrets;
 use serde_json::Value;
 
 use crate::at;
-use crate::model::Name;
-use crate::model::spec::{FieldError, parse_policy_settings};
-use crate::secrets::Keyring;
-use crate::table::open_policy_secrets;
 
 /// The time for all scripts of one write.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(20);
@@ -43,7 +43,7 @@ pub(crate) fn check_script(
         )]);
     }
     let started = Instant::now();
-    let checked = crate::script::check(name, script);
+    let checked = raftgate_script::check(name, script);
     spent_micros.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
     let checked = checked.map_err(|failure| vec![at("/script/source", failure.to_string())])?;
     let warnings = checked

@@ -8,16 +8,16 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_model::schema::walk::{FoundSecret, sealed_secrets};
+use raftgate_model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate};
+use raftgate_model::{Kind, ResourceKey, State};
+use raftgate_table::{CertificateError, Chain};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use crate::at;
 use crate::consumers::StoredHashes;
-use crate::model::schema::walk::{FoundSecret, sealed_secrets};
-use crate::model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate};
-use crate::model::{Kind, ResourceKey, State};
-use crate::secrets::{Keyring, SecretLocation};
-use crate::table::{CertificateError, Chain};
 use crate::under;
 
 /// The certificate field that is sealed.

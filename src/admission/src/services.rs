@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use raftgate_model::schema::escaped;
+use raftgate_model::spec::FieldError;
 use serde_json::Value;
 
 use crate::at;
 use crate::discoveries::not_kept;
-use crate::model::schema::escaped;
-use crate::model::spec::FieldError;
 
 fn addresses(spec: &Value) -> BTreeSet<Option<&str>> {
     spec["endpoints"]

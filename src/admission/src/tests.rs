@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use raftgate_base::secrets::Keyring;
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::{Command, CommandBody, Name, Operation, State, Timestamp, Transaction};
 use serde_json::json;
 
 use super::*;
-use crate::model::secret_text::HIDDEN;
-use crate::model::{Command, CommandBody, Name, Operation, State, Timestamp, Transaction};
-use crate::secrets::Keyring;
 
 const SECRET: &str = "2tgWVCbXmd8Yf0RrUqTj";
 

@@ -1,10 +1,9 @@
 //! Accounts, tokens and the client's own identity.
 
+use raftgate_model::access::{AccountSpec, Scope};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::model::access::{AccountSpec, Scope};
 
 /// The client as the node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

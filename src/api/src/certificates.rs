@@ -1,9 +1,8 @@
 //! The state of certificates.
 
+use raftgate_model::Revision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::model::Revision;
 
 /// The certificates as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,9 +1,8 @@
 //! The cluster and its members.
 
+use raftgate_model::{EPHEMERAL_IDS, NodeId, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::model::{EPHEMERAL_IDS, NodeId, Revision};
 
 /// The cluster as one node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,10 +1,10 @@
 //! Endpoints, registrations and service registries.
 
+use raftgate_model::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MemberLive, MissingNode};
-use crate::model::NodeId;
 
 /// A service's endpoints as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::Revision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::EndpointHealth;
-use crate::model::Revision;
 
 /// An HTTP request to explain.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

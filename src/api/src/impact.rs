@@ -1,10 +1,10 @@
 //! The predicted effect of a write on recent requests, and the dismissal of its real one.
 
+use raftgate_model::Revision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::MissingNode;
-use crate::model::Revision;
 
 /// The effect that a write would have had on recent requests. A TCP or TLS connection counts as one.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

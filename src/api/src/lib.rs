@@ -42,9 +42,7 @@ mod upkeep;
 mod usage;
 mod writes;
 
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_model as model;
-
+use raftgate_model::Kind;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::de::value::Error;
 use serde::de::{DeserializeOwned, Error as _, Visitor};
@@ -72,7 +70,6 @@ pub use self::trials::*;
 pub use self::upkeep::*;
 pub use self::usage::*;
 pub use self::writes::*;
-use crate::model::Kind;
 
 /// Any JSON object, such as a spec whose kind is not known.
 pub type JsonObject = serde_json::Map<String, serde_json::Value>;

@@ -1,9 +1,8 @@
 //! A node's health and routing table.
 
+use raftgate_model::Revision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::model::Revision;
 
 /// The result of a readiness check. Only clients that may read resources receive the details of
 /// reasons and warnings.

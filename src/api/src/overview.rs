@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::{NodeId, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Member;
-use crate::model::{NodeId, Revision};
 
 /// A member whose data is missing from a response.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,10 +1,10 @@
 //! The state of the `Listener` resources on each node.
 
+use raftgate_model::{NodeId, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::MissingNode;
-use crate::model::{NodeId, Revision};
 
 /// The state of the `Listener` resources on all members.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,9 +1,8 @@
 //! Error responses.
 
+use raftgate_model::Revision;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::model::Revision;
 
 /// The start of every problem's `type`.
 pub const PROBLEM_TYPE_PREFIX: &str = "urn:raftgate:problem:";

@@ -1,10 +1,10 @@
 //! The recent errors of routes and services, and the use of consumers.
 
+use raftgate_model::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::MissingNode;
-use crate::model::NodeId;
 
 /// The 4xx and 5xx responses of the last 40 to 80 seconds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,10 +1,10 @@
 //! The failed and slow requests that the nodes keep.
 
+use raftgate_model::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::MissingNode;
-use crate::model::NodeId;
 
 /// The kept requests that match a filter.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,11 +1,11 @@
 //! Resources, lists of resources and the whole configuration.
 
+use raftgate_model::{Name, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::JsonObject;
-use crate::model::{Name, Revision};
 
 /// A stored resource.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

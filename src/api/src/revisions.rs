@@ -1,11 +1,11 @@
 //! The history, and the events of a watch.
 
+use raftgate_model::Revision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::JsonObject;
-use crate::model::Revision;
 
 /// A revision in the history.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,9 +1,8 @@
 //! The kinds of resources, and the results of a search.
 
+use raftgate_model::Revision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::model::Revision;
 
 /// The kinds that the node supports.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

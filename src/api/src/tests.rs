@@ -1,9 +1,9 @@
 //! Tests that responses of older and newer nodes can be read.
 
+use raftgate_model::Revision;
 use serde_json::{from_value, json};
 
 use super::*;
-use crate::model::Revision;
 
 #[test]
 fn missing_and_unknown_fields_and_values_are_accepted() {

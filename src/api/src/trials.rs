@@ -1,9 +1,8 @@
 //! Trials, which serve a change to a share of the requests before it becomes a revision.
 
+use raftgate_model::{NodeId, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::model::{NodeId, Revision};
 
 /// A change that is being tried, or was.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

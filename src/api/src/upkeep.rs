@@ -1,9 +1,8 @@
 //! Automatic voters, invitations, and the rotation of the CA.
 
+use raftgate_model::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::model::NodeId;
 
 /// The number of voters that the leader maintains.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

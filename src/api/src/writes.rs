@@ -1,11 +1,11 @@
 //! Transactions, rollbacks and the result of a write.
 
+use raftgate_model::{Name, NodeId, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Change, JsonObject, kind_schema};
-use crate::model::{Name, NodeId, Revision};
 
 /// Operations that take effect together or not at all.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

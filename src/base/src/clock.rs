@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::model::Timestamp;
-use crate::model::clock::SKEW_MAX;
+use raftgate_model::Timestamp;
+use raftgate_model::clock::SKEW_MAX;
 
 /// The milliseconds for which an agreement is used. An operator may correct an isolated node's clock.
 const AGREEMENT_LIFETIME: u64 = 3_600_000;

@@ -17,6 +17,3 @@ pub mod task;
 pub mod testing;
 pub mod time;
 pub mod tls;
-
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_model as model;

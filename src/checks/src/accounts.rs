@@ -1,8 +1,9 @@
 //! Warnings about a change of an account. An overlap is reported only by the change that adds it.
 
+use raftgate_model::access::{Account, AccountDocument, Role, Scope, matches_pattern};
+use raftgate_model::{Kind, Name, Selection, State};
+
 use crate::findings::Findings;
-use crate::model::access::{Account, AccountDocument, Role, Scope, matches_pattern};
-use crate::model::{Kind, Name, Selection, State};
 use crate::{Fact, Finding, codes};
 
 /// Returns the warnings for giving the account `name` the document `new`.

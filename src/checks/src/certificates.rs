@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::admission::Content;
+use raftgate_admission::Content;
+use raftgate_model::{Kind, Name, hostname};
+use raftgate_table::acme::DEFAULT;
+use raftgate_table::witness::FileListener;
+use raftgate_table::{OpenListener, Snapshot};
+
 use crate::change::{Change, Check};
 use crate::findings::Findings;
-use crate::model::{Kind, Name, hostname};
-use crate::table::acme::DEFAULT;
-use crate::table::witness::FileListener;
-use crate::table::{OpenListener, Snapshot};
 use crate::written::Document;
 use crate::{Finding, codes};
 

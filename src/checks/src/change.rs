@@ -4,13 +4,14 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::findings::Findings;
-use crate::model::access::Scope;
-use crate::model::{
+use raftgate_model::access::Scope;
+use raftgate_model::{
     Command, CommandBody, Kind, Operation, Outcome, ResourceKey, State, Timestamp, Transaction,
 };
-use crate::table::witness::FileListener;
-use crate::table::{NodeListeners, Snapshot};
+use raftgate_table::witness::FileListener;
+use raftgate_table::{NodeListeners, Snapshot};
+
+use crate::findings::Findings;
 use crate::written::Written;
 
 /// A check. It returns `None` if it has ended early, as with `?`.

@@ -1,11 +1,12 @@
-//! Reports the [holes and losses](crate::table::witness) that a write causes.
+//! Reports the [holes and losses](raftgate_table::witness) that a write causes.
 
 use std::collections::BTreeSet;
 
+use raftgate_model::Kind;
+use raftgate_table::witness::{self, Class};
+
 use crate::change::{Change, Check};
 use crate::findings::Findings;
-use crate::model::Kind;
-use crate::table::witness::{self, Class};
 use crate::{Cause, Fact, Finding, codes};
 
 pub(crate) const CHECKS: &[Check] = &[holes_and_losses];

@@ -30,12 +30,6 @@ mod services;
 mod streams;
 mod written;
 
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_admission as admission;
-use raftgate_base::config;
-use raftgate_model as model;
-use raftgate_table::{self as table, policy};
-
 pub use raftgate_api::findings::{
     Cause, Class, Code, Fact, Finding, Knows, Rendered, codes, merged,
 };

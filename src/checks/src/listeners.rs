@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
+use raftgate_base::config::ListenerResources;
+use raftgate_model::spec::{Filter, ListenerSpec, PathMatchType, RedirectScheme, RouteSpec, Rule};
+use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_table::{OpenListener, RequestView, Snapshot};
 
 use crate::change::{Change, Check};
-use crate::config::ListenerResources;
 use crate::findings::Findings;
-use crate::model::spec::{Filter, ListenerSpec, PathMatchType, RedirectScheme, RouteSpec, Rule};
-use crate::model::{Kind, Name, ResourceKey};
 use crate::streams::suits;
-use crate::table::{OpenListener, RequestView, Snapshot};
 use crate::{Fact, Finding, codes};
 
 pub(crate) const CHECKS: &[Check] = &[redirects, reservations, ports, lost_routes, bindings];

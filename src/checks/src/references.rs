@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admission::Content;
+use raftgate_admission::Content;
+use raftgate_model::access::Scope;
+use raftgate_model::schema::walk::FoundReference;
+use raftgate_model::spec::{Protocol, parse_service};
+use raftgate_model::spelling::suggestion;
+use raftgate_model::{ResourceKey, State};
+
 use crate::findings::Findings;
-use crate::model::access::Scope;
-use crate::model::schema::walk::FoundReference;
-use crate::model::spec::{Protocol, parse_service};
-use crate::model::spelling::suggestion;
-use crate::model::{ResourceKey, State};
 use crate::{Cause, Class, codes};
 
 /// The maximum number of unresolved references that are kept. References beyond this limit produce
@@ -124,8 +125,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::schema::walk::references;
-    use crate::model::{Kind, Name, Operation};
+    use raftgate_model::schema::walk::references;
+    use raftgate_model::{Kind, Name, Operation};
 
     #[test]
     fn warns_about_missing_resources() {

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use itertools::Itertools as _;
+use raftgate_model::spec::{Chain, parse_certificate_resource, parse_expiry};
+use raftgate_model::{Kind, Name, Operation, ResourceKey, State, Timestamp};
+use raftgate_table::Snapshot;
+use raftgate_table::acme::DEFAULT;
+use raftgate_table::witness::FileListener;
 use serde_json::Value;
 
 use crate::certificates::date;
-use crate::model::spec::{Chain, parse_certificate_resource, parse_expiry};
-use crate::model::{Kind, Name, Operation, ResourceKey, State, Timestamp};
-use crate::table::Snapshot;
-use crate::table::acme::DEFAULT;
-use crate::table::witness::FileListener;
 use crate::{Fact, Finding, codes};
 
 /// The lists of a consumer's credentials: each with its name in messages, the field that labels an

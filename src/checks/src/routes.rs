@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::spec::{Filter, LimitKey, PathMatch, PathMatchType, RouteSpec, Rule};
+use raftgate_model::template::Template;
+use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_table::{Conflict, Others};
+
 use crate::change::{Change, Check};
 use crate::findings::Findings;
-use crate::model::managed::ManagedBy;
-use crate::model::spec::{Filter, LimitKey, PathMatch, PathMatchType, RouteSpec, Rule};
-use crate::model::template::Template;
-use crate::model::{Kind, Name, ResourceKey};
-use crate::table::{Conflict, Others};
 use crate::{Fact, Finding, codes};
 
 pub(crate) const CHECKS: &[Check] = &[precedence, captures, backends, tcp_services, containers];

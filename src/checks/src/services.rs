@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admission::Content;
+use raftgate_admission::Content;
+use raftgate_model::schema::walk::references_in;
+use raftgate_model::spec::{Dns, Registry, parse_discovery};
+use raftgate_model::usage::Totals;
+use raftgate_model::{Kind, Name, ResourceKey, Stored as _};
+use raftgate_table::Credential;
+
 use crate::change::{Change, Check};
 use crate::codes;
 use crate::findings::Findings;
-use crate::model::schema::walk::references_in;
-use crate::model::spec::{Dns, Registry, parse_discovery};
-use crate::model::usage::Totals;
-use crate::model::{Kind, Name, ResourceKey, Stored as _};
-use crate::table::Credential;
 use crate::written::Document;
 
 pub(crate) const CHECKS: &[Check] = &[credentials, ports, references, abandoned_usage];

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgate_model::hostname::intersect;
+use raftgate_model::spec::{ListenerRole, StreamMode};
+use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_table::policy::{Section, section_for_requests};
+use raftgate_table::{AttachedPolicy, CompiledRule, NodeListeners, Snapshot};
+
 use crate::change::{Change, Check};
 use crate::findings::Findings;
-use crate::model::hostname::intersect;
-use crate::model::spec::{ListenerRole, StreamMode};
-use crate::model::{Kind, Name, ResourceKey};
-use crate::policy::{Section, section_for_requests};
-use crate::table::{AttachedPolicy, CompiledRule, NodeListeners, Snapshot};
 use crate::{Finding, codes};
 
 pub(crate) const CHECKS: &[Check] = &[routes];

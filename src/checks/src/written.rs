@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use raftgate_admission::{self as admission, Content};
+use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use raftgate_model::spec::{ALL_LISTENERS, RouteSettings, ServiceOptions, ServiceSpec};
+use raftgate_model::{Kind, ResourceKey, State, hostname};
+use raftgate_table::RouteOutline;
+use raftgate_table::witness::FileListener;
 
-use crate::admission::{self, Content};
 use crate::codes;
 use crate::findings::Findings;
-use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::model::spec::{ALL_LISTENERS, RouteSettings, ServiceOptions, ServiceSpec};
-use crate::model::{Kind, ResourceKey, State, hostname};
 use crate::references::References;
-use crate::table::RouteOutline;
-use crate::table::witness::FileListener;
 
 /// A written resource.
 #[derive(Debug)]

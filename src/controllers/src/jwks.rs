@@ -13,17 +13,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::header::LOCATION;
 use http::{Request, StatusCode, Uri};
+use raftgate_base::observe::Metrics;
+use raftgate_model::spec::{KeySource, issuer_of_tenant};
+use raftgate_table::policy::{IssuerKeys, KeySet, Provider};
+use raftgate_table::troubles::Trouble;
+use raftgate_table::{IssuerProblem, Live, Snapshot};
+use raftgate_upstream::IssuerClient;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-use crate::model::spec::{KeySource, issuer_of_tenant};
-use crate::observe::Metrics;
-use crate::policy::{IssuerKeys, KeySet, Provider};
-use crate::table::troubles::Trouble;
-use crate::table::{IssuerProblem, Live, Snapshot};
-use crate::upstream::IssuerClient;
 
 /// The interval between fetches, before up to 10% of jitter is added.
 const INTERVAL: Duration = Duration::from_secs(300);

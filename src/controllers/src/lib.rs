@@ -11,10 +11,3 @@ pub mod reseal;
 mod saved;
 pub mod slow_start;
 pub mod usage;
-
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{backoff, config, observe, pb, secrets, task, tls};
-use raftgate_model as model;
-use raftgate_raft::{self as raft, controller};
-use raftgate_table::{self as table, policy};
-use raftgate_upstream::{self as upstream, dns};

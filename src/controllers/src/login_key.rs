@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use raftgate_base::secrets::random_bytes;
+use raftgate_base::task::Task;
+use raftgate_model::Status;
+use raftgate_model::Stored as _;
+use raftgate_model::login::{KEY_ID, LoginKey};
+use raftgate_raft::Node;
+use raftgate_raft::controller::{self, Controller, Leadership};
+use raftgate_table::Live;
+use raftgate_table::acme::{open_copies, secret_location};
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
-
-use crate::controller::{self, Controller, Leadership};
-use crate::model::Status;
-use crate::model::Stored as _;
-use crate::model::login::{KEY_ID, LoginKey};
-use crate::raft::Node;
-use crate::secrets::random_bytes;
-use crate::table::Live;
-use crate::table::acme::{open_copies, secret_location};
-use crate::task::Task;
 
 /// The minimum time between two checks.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock;
+use raftgate_base::observe::Metrics;
+use raftgate_base::task::Task;
+use raftgate_model::login::ProviderLogout;
+use raftgate_model::{Command, CommandBody, Name, Revision, StatusChanges};
+use raftgate_raft::Node;
+use raftgate_table::Live;
+use raftgate_table::policy::QueuedLogout;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::model::login::ProviderLogout;
-use crate::model::{Command, CommandBody, Name, Revision, StatusChanges};
-use crate::observe::Metrics;
-use crate::policy::QueuedLogout;
-use crate::raft::Node;
 use crate::saved;
-use crate::table::Live;
-use crate::task::Task;
 
 /// The minimum time between two writes of one node.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -7,15 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use itertools::Itertools as _;
-
-use crate::controller::{self, Controller, Leadership};
-use crate::model::managed::{Control, ManagedBy};
-use crate::model::trial::Running;
-use crate::model::{Operation, Precondition, State, Stored as _, Transaction};
-use crate::raft::Node;
-use crate::secrets::Keyring;
-use crate::secrets::rotation::{Holder, resealed, unreadable};
-use crate::task::Task;
+use raftgate_base::secrets::Keyring;
+use raftgate_base::secrets::rotation::{Holder, resealed, unreadable};
+use raftgate_base::task::Task;
+use raftgate_model::managed::{Control, ManagedBy};
+use raftgate_model::trial::Running;
+use raftgate_model::{Operation, Precondition, State, Stored as _, Transaction};
+use raftgate_raft::Node;
+use raftgate_raft::controller::{self, Controller, Leadership};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::controller::{self, Controller, Leadership};
-use crate::model::limits::SHARES_LEVEL;
-use crate::model::{Name, Status, Timestamp, slow_start};
-use crate::raft::Node;
-use crate::table::{Live, Service, Snapshot};
-use crate::task::Task;
+use raftgate_base::task::Task;
+use raftgate_model::limits::SHARES_LEVEL;
+use raftgate_model::{Name, Status, Timestamp, slow_start};
+use raftgate_raft::Node;
+use raftgate_raft::controller::{self, Controller, Leadership};
+use raftgate_table::{Live, Service, Snapshot};
 
 /// The minimum time between two comparisons, so that one write covers a burst of changes.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock;
+use raftgate_base::observe::KnownBug;
+use raftgate_base::task::Task;
+use raftgate_model::usage::{Entry, Report, ReportId};
+use raftgate_model::{Command, Outcome};
+use raftgate_raft::Node;
+use raftgate_table::Live;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::model::usage::{Entry, Report, ReportId};
-use crate::model::{Command, Outcome};
-use crate::observe::KnownBug;
-use crate::raft::Node;
 use crate::saved;
-use crate::table::Live;
-use crate::task::Task;
 
 /// The minimum time between two urgent reports.
 const PAUSE: Duration = Duration::from_millis(100);

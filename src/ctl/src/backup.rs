@@ -6,14 +6,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use raftgate_api::{Page, Resource};
+use raftgate_model::Kind;
+use raftgate_model::schema::Protection;
+use raftgate_model::schema::walk::secrets;
 use uuid::Uuid;
 
 use super::client::Client;
 use super::print::{note, out};
-use crate::api::{Page, Resource};
-use crate::model::Kind;
-use crate::model::schema::Protection;
-use crate::model::schema::walk::secrets;
 
 /// Owner-only permissions, because a backup is unencrypted apart from its secrets.
 const MODE: u32 = 0o600;

@@ -5,6 +5,11 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
+use raftgate_api::{
+    AccountReplacement, AccountReplacementResult, Renewal, RenewalResult, Transaction,
+};
+use raftgate_model::Kind;
+use raftgate_model::limits::DOCUMENT_BYTES_MAX;
 use reqwest::Method;
 use serde_json::json;
 
@@ -14,11 +19,6 @@ use super::client::Client;
 use super::node_warning::in_flags;
 use super::print::{out, warning};
 use super::stored::{add_if_unchanged, find, put};
-use crate::api::{
-    AccountReplacement, AccountReplacementResult, Renewal, RenewalResult, Transaction,
-};
-use crate::model::Kind;
-use crate::model::limits::DOCUMENT_BYTES_MAX;
 
 pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow::Result<()> {
     match command {

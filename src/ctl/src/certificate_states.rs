@@ -1,10 +1,11 @@
 //! Prints the table of `get certificate`, which shows the state next to the resources.
 
+use raftgate_api::{CertificateState, CertificateStates};
+use raftgate_model::kinds::columns::joined;
+
 use super::client::Client;
 use super::print::{WARN, out, styled, table};
 use super::stored::find_at;
-use crate::api::{CertificateState, CertificateStates};
-use crate::model::kinds::columns::joined;
 
 const HEADINGS: [&str; 7] = [
     "NAME",

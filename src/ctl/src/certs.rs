@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, bail, ensure};
+use raftgate_base::tls::{Authority, AuthorityError, Issued, Subject};
+use raftgate_model::Timestamp;
 
 use super::arguments::{CertsArguments, CertsCommand, RenewArguments};
 use super::print::{STRONG, out, styled, warning};
 use super::{chart_secrets, on_runtime};
-use crate::model::Timestamp;
-use crate::tls::{Authority, AuthorityError, Issued, Subject};
 
 /// Owner-only permissions for private keys.
 pub(super) const KEY_MODE: u32 = 0o600;

@@ -2,10 +2,10 @@
 
 use std::iter::zip;
 
+use raftgate_api::Change;
 use serde_json::Value;
 
 use super::print::{BAD, DIM, GOOD, WARN, styled};
-use crate::api::Change;
 
 /// Returns a line for each changed resource and for each changed field of an updated resource.
 /// `verb` is inserted before words such as "created".

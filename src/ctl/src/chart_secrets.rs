@@ -11,14 +11,14 @@ use std::{env, fs};
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use raftgate_base::secrets::random_bytes;
+use raftgate_base::tls::{Authority, ClientFiles, Subject, Validity};
+use raftgate_model::Timestamp;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::arguments::{CA_DAYS, SecretsArguments};
 use super::print::{out, warning};
-use crate::model::Timestamp;
-use crate::tls::{Authority, ClientFiles, Subject, Validity};
-use raftgate_base::secrets::random_bytes;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use itertools::Itertools as _;
+use raftgate_model::spec::FieldError;
 use serde_json::Value;
 
 use super::arguments::{CheckArguments, GatewayArgument};
 use super::documents::{ItemReceiver as _, read_files};
 use super::print::{check_strict, out, warning};
 use super::reading::{Reading, lock};
-use crate::model::spec::FieldError;
 
 /// Passes all resources in `paths` to a single `validate` call, which returns warnings or errors.
 ///

@@ -1,18 +1,18 @@
 //! The `cluster` commands, which show and change the membership.
 
 use itertools::Itertools as _;
+use raftgate_api::{
+    AddMember, Alert, ChangeMember, ClusterStatus, FeatureLevel, Member, MemberRole, Membership,
+    MoveMember, RaiseFeatureLevel, Status, TransferLeadership,
+};
+use raftgate_model::NodeId;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use reqwest::Method;
 
 use super::arguments::{ClusterCommand, Output};
 use super::client::Client;
 use super::print::{BAD, GOOD, WARN, note, or_dash, out, print_or_parse, styled, table};
 use super::prompt::{confirm_warnings, is_redirected};
-use crate::api::{
-    AddMember, Alert, ChangeMember, ClusterStatus, FeatureLevel, Member, MemberRole, Membership,
-    MoveMember, RaiseFeatureLevel, Status, TransferLeadership,
-};
-use crate::model::NodeId;
-use crate::model::limits::FEATURE_LEVEL_MAX;
 
 /// The number of digest characters in a table.
 const DIGEST_CHARS: usize = 12;
@@ -66,7 +66,7 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
             out(format!("node {id} {removed}; its id will never be reused"));
             print_members(&response.members, response.leader);
             note(REMOVAL_NOTE);
-            if !crate::model::EPHEMERAL_IDS.contains(&id) {
+            if !raftgate_model::EPHEMERAL_IDS.contains(&id) {
                 note(AUTHORITY_NOTE);
             }
         }

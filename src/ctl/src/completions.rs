@@ -6,13 +6,13 @@ use std::time::Duration;
 use clap::{Args as _, FromArgMatches as _};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate, Shell};
+use raftgate_api::Resource;
+use raftgate_model::Kind;
 
 use super::arguments::{Arguments, Connection, kind};
 use super::client::Client;
 use super::print::out;
 use super::show::each_page;
-use crate::api::Resource;
-use crate::model::Kind;
 
 /// The environment variable that the script sets to the shell's name.
 const VARIABLE: &str = "_RAFTGATE_COMPLETE";

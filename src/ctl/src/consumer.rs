@@ -7,6 +7,9 @@ use std::time::SystemTime;
 use anyhow::{anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use raftgate_api::{Transaction, WriteResult};
+use raftgate_model::access::parse_lifetime;
+use raftgate_model::spec::{parse_expiry, with_colon};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -14,10 +17,7 @@ use super::arguments::ConsumerCommand;
 use super::client::{CallError, Client};
 use super::print::{GOOD, note, out, styled};
 use super::stored::{add_if_unchanged, find, put};
-use crate::api::{Transaction, WriteResult};
 use crate::apply::check_live;
-use crate::model::access::parse_lifetime;
-use crate::model::spec::{parse_expiry, with_colon};
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;

@@ -2,6 +2,8 @@
 
 use anyhow::ensure;
 use itertools::Itertools as _;
+use raftgate_api::{Op, Operation, Transaction, WriteResult};
+use raftgate_model::limits::TRANSACTION_OPERATIONS_MAX;
 use reqwest::Method;
 
 use super::apply::print_written;
@@ -12,8 +14,6 @@ use super::impact::{Checked, Confirms};
 use super::print::{GOOD, out, styled, warning};
 use super::prompt::is_redirected;
 use super::reading::{Reading, lock};
-use crate::api::{Op, Operation, Transaction, WriteResult};
-use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 
 /// Deletes the resources that are named on the command line or defined in files.
 pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow::Result<()> {

@@ -3,14 +3,14 @@
 
 use anyhow::{anyhow, bail};
 use itertools::Itertools as _;
+use raftgate_api::findings::{Class, Code, codes};
+use raftgate_model::Kind;
+use raftgate_model::schema::json::file_schema;
+use raftgate_model::schema::{Field, Type};
+use raftgate_model::spelling::suggestion;
 
 use super::arguments::{DescribeArguments, kind};
 use super::print::{STRONG, out, styled};
-use crate::api::findings::{Class, Code, codes};
-use crate::model::Kind;
-use crate::model::schema::json::file_schema;
-use crate::model::schema::{Field, Type};
-use crate::model::spelling::suggestion;
 
 /// The column at which descriptions are wrapped.
 const WIDTH: usize = 80;

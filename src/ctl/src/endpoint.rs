@@ -1,6 +1,11 @@
 //! The `endpoint` commands, which list a service's endpoints and manage registrations through the
 //! same API that services use.
 
+use raftgate_api::{
+    Endpoint, EndpointHealth, Registration, RegistrationResult, RegistrationStatus,
+    ServiceEndpoints,
+};
+use raftgate_model::kinds::columns::joined;
 use reqwest::Method;
 
 use super::apply::check_live;
@@ -8,11 +13,6 @@ use super::arguments::EndpointCommand;
 use super::client::Client;
 use super::print::{BAD, GOOD, WARN, or_dash, out, styled, table, warning};
 use super::stored::{find_at, segment};
-use crate::api::{
-    Endpoint, EndpointHealth, Registration, RegistrationResult, RegistrationStatus,
-    ServiceEndpoints,
-};
-use crate::model::kinds::columns::joined;
 
 /// Runs a command under `endpoint`.
 pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::Result<()> {

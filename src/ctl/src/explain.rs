@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
+use raftgate_api::{
+    Backend, Candidate, EndpointHealth, ExplainRequest, Explanation, Fraction, Handshake,
+    HeaderValues, Mirror, PolicyStep, ReferencedService, Refusal,
+};
+use raftgate_model::hostname::to_ascii;
 
 use super::arguments::Output;
 use super::client::Client;
 use super::endpoint::endpoint_name;
 use super::print::{BAD, DIM, GOOD, STRONG, WARN, out, print_or_parse, styled};
-use crate::api::{
-    Backend, Candidate, EndpointHealth, ExplainRequest, Explanation, Fraction, Handshake,
-    HeaderValues, Mirror, PolicyStep, ReferencedService, Refusal,
-};
-use crate::model::hostname::to_ascii;
 
 /// Adds a scheme to a URL if it has none, and converts the host to ASCII. The path is left
 /// unchanged, because the node's explanation also covers path handling.
@@ -60,7 +60,7 @@ pub(super) fn with_host(url: String, headers: &[(String, String)]) -> String {
         let (_, value) = headers
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case("host"))?;
-        let host = crate::model::hostname::host_of(value).unwrap_or(value);
+        let host = raftgate_model::hostname::host_of(value).unwrap_or(value);
         Some(url.replacen(
             &format!("//{}", url.parse::<http::Uri>().ok()?.host()?),
             &format!("//{host}"),

@@ -1,7 +1,8 @@
 //! Prints the findings of a write.
 
-use crate::api::findings::{Class, Code, Rendered};
-use crate::api::{Advice, WriteResult};
+use raftgate_api::findings::{Class, Code, Rendered};
+use raftgate_api::{Advice, WriteResult};
+
 use crate::older_nodes;
 use crate::overview::printable;
 use crate::print::{WARN, note, styled};

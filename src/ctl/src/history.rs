@@ -1,13 +1,13 @@
 //! The `history` command.
 
 use itertools::Itertools as _;
+use raftgate_api::{ChangeCounts, ChangedName, Difference, Page, RevisionDetail, RevisionSummary};
 
 use super::arguments::{HistoryFilter, Output};
 use super::changes::change_lines;
 use super::client::Client;
 use super::print::{out, print_or_parse, table};
 use super::stored::segment;
-use crate::api::{ChangeCounts, ChangedName, Difference, Page, RevisionDetail, RevisionSummary};
 
 /// The maximum number of changes listed in one table row. Larger revisions are summarised as
 /// counts.

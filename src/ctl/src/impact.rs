@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use raftgate_api::findings::{Class, Rendered};
+use raftgate_api::{Dismissal, Impact, WriteResult};
+use raftgate_model::Revision;
 use reqwest::Method;
 use thiserror::Error;
 
@@ -14,9 +17,6 @@ use super::older_nodes::is_risk;
 use super::overview::printable;
 use super::print::{BAD, DIM, WARN, note, out, styled};
 use super::prompt::{confirm_warnings, should_prompt};
-use crate::api::findings::{Class, Rendered};
-use crate::api::{Dismissal, Impact, WriteResult};
-use crate::model::Revision;
 
 /// The time for which a write waits for its prediction.
 const TIMEOUT: Duration = Duration::from_secs(1);

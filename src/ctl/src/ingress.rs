@@ -12,14 +12,14 @@ use itertools::Itertools as _;
 use raftgate_api::documents::{Form, ResourceLocation, Sink, read_json, read_yaml};
 use raftgate_ingress::check::{self, DIFFERENCES, Options, Report};
 use raftgate_ingress::{Finding, Verdict};
+use raftgate_model::Name;
+use raftgate_model::spec::{IngressSettings, parse_kubernetes};
 use serde_json::{Map, Value, json};
 
 use super::arguments::{IngressArguments, IngressCommand};
 use super::documents::LIMITS;
 use super::formats::{files_in, sniff};
 use super::print::{out, print_or_parse, table};
-use crate::model::Name;
-use crate::model::spec::{IngressSettings, parse_kubernetes};
 
 /// The objects in the files.
 #[derive(Default)]

@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use itertools::Itertools as _;
+use raftgate_base::config::NodeConfig;
+use raftgate_base::tls::{Authority, Issued, Subject};
 use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::arguments::{CA_DAYS, CERTIFICATE_DAYS, InitArguments};
 use super::certs::{KEY_MODE, PUBLIC_MODE, write};
 use super::print::{out, warning};
-use crate::config::NodeConfig;
-use crate::tls::{Authority, Issued, Subject};
 
 const LOOPBACK: &str = "127.0.0.1";
 /// The ports of node 1. On a single machine, each additional node uses the next port.

@@ -2,12 +2,12 @@
 
 use anyhow::ensure;
 use itertools::Itertools as _;
+use raftgate_api::{Invalidation, Logout, Purge};
 use serde::Serialize;
 
 use super::arguments::{CacheCommand, LogoutArguments};
 use super::client::Client;
 use super::print::{out, warning};
-use crate::api::{Invalidation, Logout, Purge};
 
 pub(super) async fn log_out(client: &Client, arguments: &LogoutArguments) -> anyhow::Result<()> {
     let body = Logout {

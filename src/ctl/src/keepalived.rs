@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use ipnet::IpNet;
+use raftgate_base::config::NodeConfig;
 
 use crate::arguments::KeepalivedArguments;
-use crate::config::NodeConfig;
 use crate::interfaces::{IPV6_ADDRESSES, Ipv6Entry};
 use crate::print::{out, warning};
 use crate::setup::layout::SYSTEM_FILE;

@@ -68,11 +68,11 @@ mod watch;
 use std::process::ExitCode;
 
 use futures_util::future::BoxFuture;
-
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_api as api;
-use raftgate_base::{config, observe, tls};
-use raftgate_model as model;
+use raftgate_api::ExplainRequest;
+use raftgate_base::observe::within_patience;
+use raftgate_model::schema::Protection;
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::{Kind, Revision};
 
 use arguments::{ClientCommand, Connection, DeleteArguments, DemoArguments, Kinds, RouteCommand};
 pub use certs::run as run_certs;
@@ -88,12 +88,6 @@ pub use prompt::{confirm, say};
 pub use script::run as run_script;
 pub use secrets::run_secrets;
 pub use setup::set_up;
-
-use crate::api::ExplainRequest;
-use crate::model::schema::Protection;
-use crate::model::secret_text::HIDDEN;
-use crate::model::{Kind, Revision};
-use crate::observe::within_patience;
 
 /// The exit status of a `diff` or an `ingress check` that found differences.
 const DIFFERS: u8 = 3;
@@ -216,7 +210,7 @@ fn boxed_dispatch(
 async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
     let client = Client::new(connection)?;
     if connection.node.is_implied && command.writes() {
-        let cluster: api::ClusterStatus = client.get("/v1/cluster").await?;
+        let cluster: raftgate_api::ClusterStatus = client.get("/v1/cluster").await?;
         print::note(format!(
             "cluster {} ({}), through node {} on this machine",
             cluster.cluster_name,

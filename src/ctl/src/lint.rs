@@ -4,6 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
+use raftgate_api::{Advice, AdviceDismissal, AllAdvice, Exposure};
+use raftgate_model::ResourceKey;
+use raftgate_model::spec::FieldError;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -12,9 +15,6 @@ use super::check::validate_files;
 use super::client::Client;
 use super::overview::printable;
 use super::print::{WARN, note, out, print_or_parse, styled, table};
-use crate::api::{Advice, AdviceDismissal, AllAdvice, Exposure};
-use crate::model::ResourceKey;
-use crate::model::spec::FieldError;
 
 /// Prints one piece of advice to stderr.
 pub fn print_advice(text: &str) {

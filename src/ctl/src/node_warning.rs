@@ -1,7 +1,8 @@
 //! Rewrites a node's warnings, which refer to positions in a request that the user never sees.
 
+use raftgate_api::WriteResult;
+
 use super::client::CallError;
-use crate::api::WriteResult;
 
 /// A parsed warning of the form `Route "a": /operations/3/spec/rules/0: message`. The pointer is
 /// optional.

@@ -1,7 +1,7 @@
 //! Reads the responses of nodes that send only sentences. No other module decides anything by one.
 
-use crate::api::findings::{Class, Code, Rendered};
-use crate::api::{MemberLive, Problem, Status, WriteResult};
+use raftgate_api::findings::{Class, Code, Rendered};
+use raftgate_api::{MemberLive, Problem, Status, WriteResult};
 
 /// Returns the findings of a write.
 pub(crate) fn findings(response: &WriteResult) -> Vec<Rendered> {

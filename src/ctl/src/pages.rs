@@ -4,13 +4,13 @@
 //! that it can also be read back one item at a time. In a table, the columns may widen on later
 //! pages.
 
+use raftgate_api::Resource;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::arguments::Output;
 use super::client::CallError;
 use super::print::{columns, write};
-use crate::api::Resource;
 
 /// A printer for a paginated list.
 pub(super) struct Pages<'a> {

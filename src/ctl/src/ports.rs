@@ -1,12 +1,12 @@
 //! Prints the state of listeners on each node, below the output of `get listeners`.
 
 use itertools::Itertools as _;
+use raftgate_api::{FileListener, Ports};
+use raftgate_model::Revision;
 
 use super::client::Client;
 use super::print::{GOOD, WARN, out, styled};
 use super::stored::find_at;
-use crate::api::{FileListener, Ports};
-use crate::model::Revision;
 
 /// Prints the failures of all listeners, or only of `wanted` if it is given. A node that has
 /// not reached `newest`, the latest revision of those listeners, is shown as pending. Without

@@ -3,12 +3,12 @@
 use std::io::{self, Write as _};
 
 use anstyle::{AnsiColor, Style};
+use raftgate_model::secret_text::masked;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::arguments::Output;
 use super::client::CallError;
-use crate::model::secret_text::masked;
 
 /// The style for successes.
 pub(super) const GOOD: Style = AnsiColor::Green.on_default().bold();

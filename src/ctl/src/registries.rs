@@ -1,11 +1,12 @@
 //! Prints the status of the service registries, below the output of `get discovery`.
 
+use raftgate_api::{Registries, Registry};
+use raftgate_model::kinds::columns::joined;
+
 use super::client::Client;
 use super::overview::printable;
 use super::print::{WARN, out, styled, table};
 use super::stored::find_at;
-use crate::api::{Registries, Registry};
-use crate::model::kinds::columns::joined;
 
 /// Prints the leader's view of all registries, or only of `wanted` if it is given.
 pub(super) async fn print_registries(client: &Client, wanted: Option<&str>) -> anyhow::Result<()> {

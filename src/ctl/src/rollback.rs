@@ -1,13 +1,13 @@
 //! The `rollback` and `undo` commands.
 
+use raftgate_api::{ResourceName, Rollback};
+use raftgate_model::{ResourceKey, Revision};
 use reqwest::Method;
 
 use super::apply::print_written;
 use super::arguments::{ImpactArguments, RollbackOptions};
 use super::client::{Client, with_query};
 use super::impact::{Checked, Confirms};
-use crate::api::{ResourceName, Rollback};
-use crate::model::{ResourceKey, Revision};
 
 /// Runs `rollback REVISION [KIND/NAME...]`.
 pub(super) async fn roll_back(

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use anyhow::ensure;
 use itertools::Itertools as _;
+use raftgate_model::schema::respell::respelled;
+use raftgate_model::spec::parse_policy_settings;
+use raftgate_model::{Kind, Name};
 use serde_json::{Map, Value};
 
 use super::arguments::ScriptCommand;
 use super::print::out;
 use super::reading::Reading;
-use crate::model::schema::respell::respelled;
-use crate::model::spec::parse_policy_settings;
-use crate::model::{Kind, Name};
 
 /// Runs the examples of the scripts in resource files. This blocks.
 ///

@@ -7,13 +7,12 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use raftgate_model::Kind;
+use raftgate_model::schema::walk;
+use raftgate_model::secret_text::HIDDEN;
 use serde_json::Value;
 use thiserror::Error;
 use zeroize::Zeroizing;
-
-use crate::model::Kind;
-use crate::model::schema::walk;
-use crate::model::secret_text::HIDDEN;
 
 const FROM_ENV: &str = "fromEnv";
 const FROM_FILE: &str = "fromFile";

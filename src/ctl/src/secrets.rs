@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
+use raftgate_base::config::NodeConfig;
 use raftgate_base::secrets::{ClusterKeys, ImportedKey, create_key_file};
 
 use super::arguments::{NodeArguments, SecretsCommand};
 use super::print::out;
-use crate::config::NodeConfig;
 
 /// Runs a command under `secrets`.
 ///

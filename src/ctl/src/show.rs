@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use raftgate_api::{Page, Resource, SearchHit};
+use raftgate_model::{Kind, Revision};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -14,8 +16,6 @@ use super::ports::print_ports;
 use super::print::{STRONG, ignore_broken_pipe, or_dash, out, print_or_parse, styled, table};
 use super::registries::print_registries;
 use super::stored::{find_at, segment};
-use crate::api::{Page, Resource, SearchHit};
-use crate::model::{Kind, Revision};
 
 /// Runs `get KIND [NAME]`.
 pub(super) async fn get(

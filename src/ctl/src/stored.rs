@@ -1,12 +1,12 @@
 //! Fetches stored resources and writes them back, for commands that edit part of a resource.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_api::{Op, Operation, Precondition, Resource, Transaction};
+use raftgate_model::Revision;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::client::{CallError, Client};
-use crate::api::{Op, Operation, Precondition, Resource, Transaction};
-use crate::model::Revision;
 
 /// Returns the resource `name`, or `None` if it does not exist. `plural` is the kind as it appears
 /// in admin API paths.

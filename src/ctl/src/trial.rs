@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use itertools::Itertools as _;
+use raftgate_api::{Trial, TrialGroup, Trials, WriteResult};
+use raftgate_model::spec::format_duration;
+use raftgate_model::trial::percentage;
 use reqwest::Method;
 
 use super::arguments::{TrialArguments, TrialCommand};
@@ -14,10 +17,7 @@ use super::overview::printable;
 use super::print::{
     BAD, GOOD, columns, note, or_dash, out, print_or_parse, styled, table, warning,
 };
-use crate::api::{Trial, TrialGroup, Trials, WriteResult};
 use crate::findings::print_findings;
-use crate::model::spec::format_duration;
-use crate::model::trial::percentage;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time without a response after which the command stops following a trial.
@@ -215,7 +215,7 @@ fn print_verdict(trial: &Trial) -> anyhow::Result<()> {
     if trial.revision.is_some() {
         return Ok(());
     }
-    let is_slow = |it: &crate::api::TrialGroups| 2 * it.control.slow < it.trial.slow;
+    let is_slow = |it: &raftgate_api::TrialGroups| 2 * it.control.slow < it.trial.slow;
     let advice = match (trial.cause.as_deref(), &trial.suggestion) {
         (_, Some(expected)) => format!("; if this is intended, add --expect {expected}"),
         (Some("worse"), _) if trial.groups.as_ref().is_some_and(is_slow) => {

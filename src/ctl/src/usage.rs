@@ -4,13 +4,13 @@ use anyhow::ensure;
 use clap::{Args, Subcommand, ValueEnum};
 use itertools::Itertools as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_api::{PeriodUsage, UsagePage, UsageReset, UsageResetResult};
 use reqwest::Method;
 use serde_json::json;
 
 use super::client::Client;
 use super::overview::printable;
 use super::print::{out, table};
-use crate::api::{PeriodUsage, UsagePage, UsageReset, UsageResetResult};
 
 const HEADINGS: [&str; 6] = ["POLICY", "CALLER", "PERIOD", "USED", "ESTIMATED", "LIMIT"];
 

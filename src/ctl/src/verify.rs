@@ -4,6 +4,9 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use raftgate_api::{RevisionVerdict, Rollback};
+use raftgate_model::spec::format_duration;
+use raftgate_model::{Kind, Revision};
 use reqwest::Method;
 
 use super::arguments::Verification;
@@ -14,9 +17,6 @@ use super::older_nodes;
 use super::overview::printable;
 use super::print::{BAD, WARN, note, out, styled};
 use super::prompt::is_redirected;
-use crate::api::{RevisionVerdict, Rollback};
-use crate::model::spec::format_duration;
-use crate::model::{Kind, Revision};
 
 const DEFAULT_TIME: Duration = Duration::from_secs(10);
 /// The time for which a write on a terminal is watched without a flag.

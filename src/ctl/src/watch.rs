@@ -3,6 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+use raftgate_api::{RevisionSummary, WatchGone};
+use raftgate_model::Kind;
+use raftgate_model::Revision;
 use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::time::sleep;
@@ -11,9 +14,6 @@ use super::arguments::Output;
 use super::client::{Client, OtherCluster};
 use super::history::row;
 use super::print::{columns, is_broken_pipe, note, write, write_event};
-use crate::api::{RevisionSummary, WatchGone};
-use crate::model::Kind;
-use crate::model::Revision;
 
 /// The delay before reconnecting to the same or another node.
 const PAUSE: Duration = Duration::from_millis(200);

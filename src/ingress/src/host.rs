@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::Kind;
+use raftgate_model::managed::Budget;
+use raftgate_model::refusal::{Unserved, pattern_count, routes_of};
 use serde_json::{Value, json};
 
 use crate::annotations::{Refusal, valid_rule};
 use crate::locations::{self, Location, Role, Written};
-use crate::model::Kind;
-use crate::model::managed::Budget;
-use crate::model::refusal::{Unserved, pattern_count, routes_of};
 use crate::object::PathType;
 use crate::planner::Planner;
 use crate::policies::Policies;

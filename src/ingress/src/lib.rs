@@ -25,8 +25,6 @@ mod services;
 #[cfg(test)]
 mod tests;
 
-use raftgate_model as model;
-
 pub use self::finding::{Finding, Verdict};
 pub use self::host::plan_host;
 pub use self::index::Ingresses;

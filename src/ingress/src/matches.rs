@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use raftgate_model::refusal::{covering_expression, respelled_expression};
+use raftgate_model::spec::Pattern;
 use regex_syntax::escape;
 use serde_json::{Value, json};
 
 use crate::annotations::valid_rule;
-use crate::model::refusal::{covering_expression, respelled_expression};
-use crate::model::spec::Pattern;
 
 /// The characters that nginx decodes before it matches, besides those outside ASCII.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ');

@@ -3,16 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgate_model::Name;
+use raftgate_model::acme::CHALLENGE_PATH;
+use raftgate_model::hostname::wildcard_of;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::spec::IngressSettings;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Finding;
 use crate::annotations::{self, Options, Refusal};
-use crate::model::Name;
-use crate::model::acme::CHALLENGE_PATH;
-use crate::model::hostname::wildcard_of;
-use crate::model::managed::ManagedBy;
-use crate::model::spec::IngressSettings;
 
 /// An Ingress whose annotations have been read.
 pub struct Ingress {

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
+use raftgate_model::Kind;
+use raftgate_model::managed::validated;
 use serde_json::json;
-
-use crate::model::Kind;
-use crate::model::managed::validated;
 
 /// The maximum number of rounds of SHA-crypt, which takes about as long as the highest cost of bcrypt.
 const ROUNDS_MAX: u32 = 1_000_000;

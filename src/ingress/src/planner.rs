@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::limits::{DOCUMENT_BYTES_MAX, NGINX_LEVEL};
+use raftgate_model::managed::{ManagedBy, resource_name, validated};
+use raftgate_model::schema::walk::feature_level;
+use raftgate_model::spec::{IngressSettings, canonical};
+use raftgate_model::{Kind, Name, ResourceKey};
 use serde_json::{Map, Value, json};
 
-use crate::model::limits::{DOCUMENT_BYTES_MAX, NGINX_LEVEL};
-use crate::model::managed::{ManagedBy, resource_name, validated};
-use crate::model::schema::walk::feature_level;
-use crate::model::spec::{IngressSettings, canonical};
-use crate::model::{Kind, Name, ResourceKey};
 use crate::object::ServiceBackend;
 use crate::{Finding, Ingress, Ingresses};
 

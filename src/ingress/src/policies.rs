@@ -1,11 +1,11 @@
 //! Turns the guards of an Ingress into policies.
 
+use raftgate_model::managed::{ManagedBy, digest};
+use raftgate_model::{Kind, Name};
 use serde_json::{Map, Value, json};
 
 use crate::annotations::{AuthTarget, Basic, External, unverified_tls};
 use crate::locations::{Location, Role};
-use crate::model::managed::{ManagedBy, digest};
-use crate::model::{Kind, Name};
 use crate::passwords::{Format, users};
 use crate::planner::{Planner, needs_level};
 use crate::{Finding, Ingress, Known};

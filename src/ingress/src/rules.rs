@@ -1,6 +1,9 @@
 //! Builds the rules for the locations of one Ingress on one host.
 
 use percent_encoding::percent_decode_str;
+use raftgate_model::acme::CHALLENGE_PATH;
+use raftgate_model::managed::FilterType;
+use raftgate_model::{Kind, Name};
 use regex_syntax::escape;
 use serde_json::{Value, json};
 
@@ -9,9 +12,6 @@ use crate::annotations::{
 };
 use crate::locations::{Location, Role};
 use crate::matches::{Match, encoded};
-use crate::model::acme::CHALLENGE_PATH;
-use crate::model::managed::FilterType;
-use crate::model::{Kind, Name};
 use crate::object::Path;
 use crate::planner::Planner;
 use crate::policies::Policies;

@@ -1,12 +1,12 @@
 //! Applies the settings that all Ingresses of a host share: its certificate and its listeners.
 
 use itertools::Itertools as _;
+use raftgate_model::spec::Chain;
+use raftgate_model::{Kind, Name, hostname};
 use serde_json::{Map, Value, json};
 
 use crate::annotations::{Clients, HeaderEdit, Refusal};
 use crate::locations::{Location, Role};
-use crate::model::spec::Chain;
-use crate::model::{Kind, Name, hostname};
 use crate::planner::Planner;
 use crate::{Finding, Ingress, Known, own_listeners};
 

@@ -1,11 +1,11 @@
 //! Plans the services for the backends of Ingresses.
 
 use itertools::Itertools as _;
+use raftgate_model::managed::{ManagedBy, digest};
+use raftgate_model::{Kind, Name};
 use serde_json::{Map, Value, json};
 
 use crate::annotations::unverified_tls;
-use crate::model::managed::{ManagedBy, digest};
-use crate::model::{Kind, Name};
 use crate::object::Path;
 use crate::planner::Planner;
 use crate::{Finding, Ingress, Known};

@@ -5,16 +5,16 @@ use std::rc::Rc;
 use std::sync::PoisonError;
 use std::time::{Duration, SystemTime};
 
+use raftgate_controllers::discovery::{Following, Work};
+use raftgate_model::spec::{KubernetesSpec, Via, parse_kubernetes};
+use raftgate_model::{State, Timestamp};
+use raftgate_raft::RegistryStatus;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::controller::Controller;
-use crate::discovery::{Following, Work};
 use crate::endpoints::Endpoints;
-use crate::model::spec::{KubernetesSpec, Via, parse_kubernetes};
-use crate::model::{State, Timestamp};
-use crate::raft::RegistryStatus;
 use crate::server::{Change, Client, Event, ObjectKind, Scope, Store, watch};
 
 const TICK: Duration = Duration::from_millis(100);

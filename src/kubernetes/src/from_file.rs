@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use raftgate_controllers::discovery::Options;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::schema::walk::feature_level;
+use raftgate_model::spec::canonical;
+use raftgate_model::{
+    Kind, Name, Operation, Precondition, ResourceKey, Revision, State, Transaction,
+};
 use serde_json::{Value, json};
 
 use crate::Leadership;
-use crate::discovery::Options;
-use crate::model::managed::ManagedBy;
-use crate::model::schema::walk::feature_level;
-use crate::model::spec::canonical;
-use crate::model::{
-    Kind, Name, Operation, Precondition, ResourceKey, Revision, State, Transaction,
-};
 use crate::translation::validated;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -112,8 +112,8 @@ fn transaction(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::limits::FEATURE_LEVEL_MAX;
-    use crate::model::{Command, CommandBody, Timestamp};
+    use raftgate_model::limits::FEATURE_LEVEL_MAX;
+    use raftgate_model::{Command, CommandBody, Timestamp};
 
     fn commit(state: &mut State, body: CommandBody) {
         state.apply(&Command {

@@ -28,20 +28,11 @@ mod server;
 mod tests;
 mod translation;
 
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_admission as admission;
-use raftgate_api as api;
-use raftgate_base::{backoff, config, secrets};
-use raftgate_controllers::discovery;
-use raftgate_ingress as ingress;
-use raftgate_model as model;
-use raftgate_raft as raft;
+use raftgate_controllers::discovery::Extension;
 use raftgate_raft::controller::Leadership;
-use raftgate_table as table;
-use raftgate_upstream as upstream;
 
 /// The entry points for service discovery.
-pub const EXTENSION: discovery::Extension = discovery::Extension {
+pub const EXTENSION: Extension = Extension {
     follow: follower::follow,
     lead: |leader, options| Box::pin(from_file::apply(leader, options)),
 };

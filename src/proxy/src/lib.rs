@@ -3,7 +3,7 @@
 //! [`bind`] creates the listeners' sockets, and [`Proxy::start`] starts the workers. A *worker* is
 //! a thread with a current-thread runtime, its own `SO_REUSEPORT` socket for each listener, and its
 //! own backend connections. On the hot path, workers share only the table. A [`Publisher`] compiles
-//! each state into the next table and stores it in [`Live`](crate::table::Live). Nothing here uses
+//! each state into the next table and stores it in [`Live`](raftgate_table::Live). Nothing here uses
 //! Raft, so without the cluster the proxy keeps serving the last table.
 //!
 //! | folder | purpose | edit it to change |
@@ -37,15 +37,6 @@ mod worker;
 
 #[cfg(test)]
 mod tests;
-
-// Other crates appear as modules, so that all paths start with `crate::`.
-#[cfg(test)]
-use raftgate_base::secrets;
-use raftgate_base::{backoff, config, descriptors, limits, membership, observe, time};
-use raftgate_model as model;
-use raftgate_script as script;
-use raftgate_table::{self as table, policy};
-use raftgate_upstream::{self as upstream, wire};
 
 pub use self::worker::succession::Succession;
 pub use self::worker::workers::{Inbox, Proxy, ProxyHandle, ProxyOptions, StartError};

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::NodeId;
 
 use super::Node;
 use super::peers::{CallError, call};
-use crate::model::NodeId;
-use crate::pb::peer as pb;
 
 /// The part of a node that responds to queries.
 pub trait Inspector: fmt::Debug + Send + Sync {

@@ -54,10 +54,6 @@ pub(crate) mod tests;
 mod tiers;
 mod upkeep;
 
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{backoff, clock, descriptors, limits, observe, pb, secrets, tls};
-use raftgate_model as model;
-
 pub use self::membership::MemberChange;
 pub use self::membership::key_census::KeyCensus;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};

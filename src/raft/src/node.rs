@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::limits::Limits;
+use raftgate_base::observe::KnownBug;
+use raftgate_base::secrets::ClusterKeys;
+use raftgate_model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -24,10 +28,6 @@ use super::start::{Kind, start};
 use super::status::{ClusterStatus, MemberLive};
 use super::upkeep::{authority, rotation, voters};
 use crate::controller::Reports;
-use crate::limits::Limits;
-use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
-use crate::observe::KnownBug;
-use crate::secrets::ClusterKeys;
 use crate::store::AppliedState;
 
 /// A running node. Clones are cheap and refer to the same node.
@@ -339,10 +339,10 @@ impl Node {
         self.shared().timing.for_slow_call()
     }
 
-    /// Returns true if the voters confirm the time of [`crate::clock::now`].
+    /// Returns true if the voters confirm the time of [`raftgate_base::clock::now`].
     #[doc(hidden)]
     pub fn is_clock_confirmed(&self) -> bool {
-        crate::clock::is_agreed() || self.shared().is_clock_undisputed()
+        raftgate_base::clock::is_agreed() || self.shared().is_clock_undisputed()
     }
 
     /// Returns true once a leader has reached this process, and it has applied that leader's log.
@@ -368,7 +368,7 @@ impl Node {
 
     /// Returns the table that counts as live on this node.
     #[doc(hidden)]
-    pub fn published(&self) -> watch::Receiver<crate::model::Published> {
+    pub fn published(&self) -> watch::Receiver<raftgate_model::Published> {
         self.shared().published.clone()
     }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raftgate_base::observe::{Metrics, SchedulingGap};
+use raftgate_model::{NodeId, Published};
 use tokio::sync::watch;
 
 use super::peers::transport::Transport;
-use crate::model::{NodeId, Published};
-use crate::observe::{Metrics, SchedulingGap};
 use crate::store::Opened;
 
 /// The Raft timing settings. All nodes of a cluster should use the same values.

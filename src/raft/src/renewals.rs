@@ -4,12 +4,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::pb::peer as pb;
+use raftgate_model::{EndpointKey, EndpointSource, NodeId, Revision};
 use tokio::time::MissedTickBehavior;
 
 use super::peers::call;
 use super::shared::Shared;
-use crate::model::{EndpointKey, EndpointSource, NodeId, Revision};
-use crate::pb::peer as pb;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,7 +90,7 @@ fn renewal((source, id): &EndpointKey) -> Option<pb::RenewedEndpoint> {
 
 /// Parses a renewal that another member forwarded.
 pub(super) fn read_renewal(message: pb::RenewedEndpoint) -> Option<EndpointKey> {
-    let service = crate::model::Name::new(&message.service).ok()?;
+    let service = raftgate_model::Name::new(&message.service).ok()?;
     let created_revision = Revision(message.created_revision);
     Some((
         EndpointSource::Registration {

@@ -2,12 +2,12 @@
 
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
+use raftgate_model::{Command, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::node::Node;
 use crate::controller::{self, ProposalFailure, Replica, Reports, Role};
-use crate::model::{Command, State};
 
 /// Runs the lease controller until the node stops. Every node runs it, because every node accepts
 /// renewals ([`Node::renew_endpoint`]).

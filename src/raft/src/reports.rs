@@ -4,9 +4,10 @@
 //! ([`crate::controller::Reports`]). The peer protocol has a field for only one of them, the status
 //! of the service registries, so followers cannot read the others.
 
+use raftgate_base::pb::peer as pb;
+use raftgate_model::NodeId;
+
 use super::shared::Shared;
-use crate::model::NodeId;
-use crate::pb::peer as pb;
 
 /// The name of the controller whose report is a `Vec<RegistryStatus>`.
 pub const DISCOVERY_CONTROLLER: &str = "discovery";

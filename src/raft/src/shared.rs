@@ -5,17 +5,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
+use raftgate_base::membership::MembershipLease;
+use raftgate_base::observe::{Metrics, SchedulingGap};
+use raftgate_base::pb::peer as pb;
+use raftgate_model::{NodeId, Published, State};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use futures_util::FutureExt as _;
-use raftgate_base::membership::MembershipLease;
 
 use super::election::ElectionTimer;
 use super::election::timing::Timing;
@@ -40,9 +42,6 @@ use super::rate_limits::CountSharing;
 use super::tiers::Tiers;
 use crate::controller::leases::Leases;
 use crate::controller::{Reports, Role};
-use crate::model::{NodeId, Published, State};
-use crate::observe::{Metrics, SchedulingGap};
-use crate::pb::peer as pb;
 use crate::store::{
     AppliedState, Blocking, ClusterId, Failure, LogCloser, Samples, SnapshotDirectory,
     StateMachine, TypeConfig, Vote,
@@ -65,7 +64,7 @@ pub(super) struct Shared {
     pub(super) started_at: Instant,
     /// The time and the reason of the last failure of an automatic change of voters.
     pub(super) failed_promotion: watch::Sender<Option<(Instant, String)>>,
-    pub(super) tls: Option<Arc<crate::tls::PeerTls>>,
+    pub(super) tls: Option<Arc<raftgate_base::tls::PeerTls>>,
     pub(super) host: OnceLock<Box<dyn crate::upkeep::Host>>,
     pub(super) tiers: Tiers,
     pub(super) cluster_name: Arc<str>,

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
+use raftgate_model::NodeId;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -35,7 +36,6 @@ use super::tiers::Tiers;
 use super::{rate_limits, renewals, server};
 use crate::controller::Role;
 use crate::controller::leases::Leases;
-use crate::model::NodeId;
 use crate::store::{self, ClusterId, Incarnation, LogStore, SnapshotTrigger, StateMachine};
 
 /// The maximum number of entries in one append. The byte limit may reduce it further.

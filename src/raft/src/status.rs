@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
+use raftgate_model::{Digest, EPHEMERAL_IDS, NodeId, Revision};
 
 use super::health::report::Report;
 use super::server::VERSION;
 use super::shared::Shared;
-use crate::model::{Digest, EPHEMERAL_IDS, NodeId, Revision};
 
 /// The status of the cluster as this node sees it.
 #[derive(Debug, Clone, Default)]

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
+use raftgate_model::limits::SCALE_LEVEL;
+use raftgate_model::{EPHEMERAL_IDS, NodeId, State};
 use tokio::sync::watch;
 
 use super::election::timing::Timing;
 use super::peers::progress::Progress;
 use super::shared::Raft;
-use crate::model::limits::SCALE_LEVEL;
-use crate::model::{EPHEMERAL_IDS, NodeId, State};
 use crate::store::{LogId, StoredMembership};
 
 /// A view of the members' roles that does not keep the node alive.

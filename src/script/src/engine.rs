@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Thread, VmState};
+use raftgate_model::spec::Script;
 
 use crate::api::{self, Current};
 use crate::budget::{Budget, Usage};
 use crate::job::{Failure, Job, Step, printable};
 use crate::message::Start;
-use crate::model::spec::Script;
 
 /// The CPU time of one script for one exchange, unless its policy has `cpuLimit`.
 pub(crate) const CPU_TIME_MAX: Duration = Duration::from_millis(10);

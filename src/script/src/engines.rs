@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use mlua::Thread;
 use raftgate_base::memory::SCRIPT_STATES;
+use raftgate_model::Name;
+use raftgate_model::spec::Script;
 
 use crate::engine::{Engine, MEMORY_MAX};
 use crate::job::{Failure, Job, Step};
-use crate::model::Name;
-use crate::model::spec::Script;
 
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The memory of all states of one thread.

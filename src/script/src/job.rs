@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderName, Request, Response};
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::spec::{PeerCertificate, Script, Secret};
+use raftgate_model::{Name, is_grpc};
 use serde_json::Value;
 use thiserror::Error;
 
 use crate::message::{Message, Start};
-use crate::model::secret_text::HIDDEN;
-use crate::model::spec::{PeerCertificate, Script, Secret};
-use crate::model::{Name, is_grpc};
 
 /// The maximum length of a failure's message or a line of the log.
 const TEXT_BYTES_MAX: usize = 1024;

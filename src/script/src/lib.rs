@@ -27,8 +27,6 @@ mod runner;
 #[cfg(test)]
 mod tests;
 
-use raftgate_model as model;
-
 pub use self::job::{Call, Facts, Failure, Job, Step};
 pub use self::message::{Message, Start};
 pub use self::rehearsal::{Checked, check, explain, rehearsed_request};

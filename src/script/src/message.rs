@@ -4,12 +4,12 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, Entry, HOST, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use raftgate_model::client_info::{is_consumer_claim, is_spelled_like};
+use raftgate_model::hostname::host_of;
+use raftgate_model::overrides::{overrides_method, overrides_path, remove_listed, remove_where};
+use raftgate_model::path::has_dot_segment;
 
 use crate::job::Facts;
-use crate::model::client_info::{is_consumer_claim, is_spelled_like};
-use crate::model::hostname::host_of;
-use crate::model::overrides::{overrides_method, overrides_path, remove_listed, remove_where};
-use crate::model::path::has_dot_segment;
 
 /// The headers that describe a connection or delimit a body.
 const FRAMING: [&str; 9] = [

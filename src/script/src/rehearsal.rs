@@ -8,16 +8,16 @@ use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version};
+use raftgate_model::Name;
+use raftgate_model::client_info::{ClientInfo, set_forwarded};
+use raftgate_model::path::{EscapedSlashes, normalize};
+use raftgate_model::spec::{Example, ExampleMessage, Script, Secret};
 
 use crate::engine::Engine;
 use crate::engines::Engines;
 use crate::job::{Facts, Failure, Job, Step, printable};
 use crate::lint::mistakes;
 use crate::message::{Message, Start};
-use crate::model::Name;
-use crate::model::client_info::{ClientInfo, set_forwarded};
-use crate::model::path::{EscapedSlashes, normalize};
-use crate::model::spec::{Example, ExampleMessage, Script, Secret};
 use crate::runner::spawn;
 
 /// The maximum time for all examples of a script.

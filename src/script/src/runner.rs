@@ -11,12 +11,12 @@ use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
+use raftgate_model::Name;
 use tokio::sync::oneshot;
 
 use crate::engine::CPU_TIME_MAX;
 use crate::engines::{Engines, IDLE_TIMEOUT};
 use crate::job::{Failure, Job, Step};
-use crate::model::Name;
 
 /// The stack size of a thread that runs scripts. Luau's compiler recurses for each nested expression.
 pub const STACK_BYTES: usize = 16 * 1024 * 1024;

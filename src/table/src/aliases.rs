@@ -2,8 +2,7 @@
 
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
-
-use crate::model::spec::Files;
+use raftgate_model::spec::Files;
 
 /// The content codings of precompressed files, each with its suffix.
 pub const CODINGS: [(&str, &str); 3] = [("br", ".br"), ("zstd", ".zst"), ("gzip", ".gz")];

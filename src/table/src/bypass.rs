@@ -1,6 +1,6 @@
 //! Detects requests that could bypass a guard because a backend interprets their path differently.
 //!
-//! Each possible interpretation ("reading") of the path ([`crate::model::folding`]) is looked up as
+//! Each possible interpretation ("reading") of the path ([`raftgate_model::folding`]) is looked up as
 //! written and in lower case, with and without a trailing slash. A rule found this way counts only
 //! if it takes precedence over the matched rule, whose own path is folded in the same way. A rule
 //! that explicitly names a particular spelling therefore still handles requests with that spelling.
@@ -11,17 +11,17 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use http::Method;
+use raftgate_model::Name;
+use raftgate_model::folding::{
+    Folding, READINGS_MAX, Reading, lower_case, readings, toggle_last_slash,
+};
+use raftgate_model::spec::{BackendRef, Files, Filter, PathMatch, PathMatchType};
 
 use super::index::conditions::RequestView;
 use super::index::key::{HostPattern, depth, suffixes};
 use super::index::rule::{Candidate, CompiledRule};
 use super::index::shard::fits;
 use super::request::Matched;
-use crate::model::Name;
-use crate::model::folding::{
-    Folding, READINGS_MAX, Reading, lower_case, readings, toggle_last_slash,
-};
-use crate::model::spec::{BackendRef, Files, Filter, PathMatch, PathMatchType};
 use crate::{Service, aliases};
 
 /// The reason why a request's path is ambiguous.

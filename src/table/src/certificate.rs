@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftgate_model::{Name, Revision};
 use rustls::sign::CertifiedKey;
-
-use crate::model::{Name, Revision};
 
 /// A compiled certificate, ready for TLS handshakes.
 #[derive(Debug)]

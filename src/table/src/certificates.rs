@@ -14,19 +14,19 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_base::time;
+use raftgate_model::hostname::wildcard_of;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::spec::Chain;
+use raftgate_model::spec::{CertificateSpec, Secret, parse_certificate_resource};
+use raftgate_model::{Kind, Name, Resource, Revision, Timestamp};
 
 use super::acme::{DEFAULT, Request};
 use super::certificate::Certificate;
 use super::compile::{Compilation, Compiled, reason};
 use super::index::key::{TextMap, text_map};
 use super::snapshot::Snapshot;
-use crate::model::hostname::wildcard_of;
-use crate::model::managed::ManagedBy;
-use crate::model::spec::Chain;
-use crate::model::spec::{CertificateSpec, Secret, parse_certificate_resource};
-use crate::model::{Kind, Name, Resource, Revision, Timestamp};
-use crate::secrets::{Keyring, SecretLocation};
-use crate::time;
 
 /// The certificates for one host, in order of precedence.
 type Ranked = OrdMap<(Revision, Name), Arc<Certificate>>;

@@ -1,11 +1,12 @@
 //! Verifies the live table incrementally by recompiling each resource and comparing the results.
 
+use raftgate_model::{Kind, Resource, ResourceKey, State};
+
 use super::certificate::Certificate;
 use super::compile::{Compiled, compile};
 use super::endpoints::with_endpoints;
 use super::index::rule::CompiledRoute;
 use super::snapshot::Snapshot;
-use crate::model::{Kind, Resource, ResourceKey, State};
 
 impl Snapshot {
     /// Verifies the next `count` resources of `state`, which must be the state that this snapshot
@@ -154,9 +155,9 @@ impl Snapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Name;
-    use crate::model::Operation;
     use crate::tests::documents::{apply, put};
+    use raftgate_model::Name;
+    use raftgate_model::Operation;
     use serde_json::{Value, json};
 
     fn key(name: &str) -> ResourceKey {

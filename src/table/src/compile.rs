@@ -8,6 +8,18 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
+use raftgate_base::observe::KnownBug;
+use raftgate_base::secrets::Keyring;
+use raftgate_model::kinds::SettingsReader;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::refusal::is_refusal;
+use raftgate_model::spec::{
+    Document, Expiries, FieldError, Filter, HeaderModifier, Parsed, PolicyOptions, PolicyRef,
+    RouteSettings, Rule, ServiceOptions, expiries, parse_consumer, parse_issuer_settings,
+    parse_listener, parse_policy_settings, parse_service_settings, parse_stream_route,
+};
+use raftgate_model::trial::TrialId;
+use raftgate_model::{Kind, Name, Resource, Revision, managed};
 use serde_json::Value;
 use smol_str::SmolStr;
 
@@ -24,18 +36,6 @@ use super::listeners::ListenerResource;
 use super::policies::Policy;
 use super::policy_secrets::{open_credentials, open_policy_secrets};
 use super::unreadable;
-use crate::model::kinds::SettingsReader;
-use crate::model::managed::ManagedBy;
-use crate::model::refusal::is_refusal;
-use crate::model::spec::{
-    Document, Expiries, FieldError, Filter, HeaderModifier, Parsed, PolicyOptions, PolicyRef,
-    RouteSettings, Rule, ServiceOptions, expiries, parse_consumer, parse_issuer_settings,
-    parse_listener, parse_policy_settings, parse_service_settings, parse_stream_route,
-};
-use crate::model::trial::TrialId;
-use crate::model::{Kind, Name, Resource, Revision, managed};
-use crate::observe::KnownBug;
-use crate::secrets::Keyring;
 
 /// A compiled resource.
 #[derive(Debug)]

@@ -3,9 +3,8 @@
 use std::sync::{Arc, LazyLock};
 
 use imbl::{OrdMap, OrdSet};
-
-use crate::model::spec::{CertificateName, ConsumerSpec, Expiries, TokenSubject};
-use crate::model::{Name, Revision, Timestamp};
+use raftgate_model::spec::{CertificateName, ConsumerSpec, Expiries, TokenSubject};
+use raftgate_model::{Name, Revision, Timestamp};
 
 /// A known client, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -210,8 +209,8 @@ mod tests {
 
     use super::*;
     use crate::Snapshot;
-    use crate::model::{Kind, Operation, ResourceKey, State};
     use crate::tests::documents::{apply, put};
+    use raftgate_model::{Kind, Operation, ResourceKey, State};
 
     #[test]
     fn a_shared_credential_belongs_to_the_older_consumer() {

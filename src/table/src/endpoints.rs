@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use raftgate_model::spec::{
+    Endpoint, Instance, InstanceStatus, ServiceOptions, parse_registration,
+};
+use raftgate_model::{EndpointKey, EndpointSource, Kind, Name, Resource, ResourceKey, State};
 
 use super::index::rule::{Service, ServiceId};
 use super::snapshot::Snapshot;
-use crate::model::spec::{Endpoint, Instance, InstanceStatus, ServiceOptions, parse_registration};
-use crate::model::{EndpointKey, EndpointSource, Kind, Name, Resource, ResourceKey, State};
 
 /// Returns the source under which a service's registrations are stored.
 pub fn registrations_of(service: &ServiceId) -> EndpointSource {
@@ -381,10 +383,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::model::{
+    use crate::tests::documents::{apply, put};
+    use raftgate_model::{
         Command, CommandBody, EndpointChange, EndpointChanges, Revision, Timestamp,
     };
-    use crate::tests::documents::{apply, put};
 
     /// Returns a service that selects the tag `a` from these stored documents.
     fn served(documents: &[Value]) -> Arc<Service> {

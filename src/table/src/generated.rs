@@ -11,14 +11,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
-
-use super::compile::reason;
-use crate::model::spec::{
+use raftgate_model::spec::{
     BackendRef, Instance, MostlyOne, RouteSpec, RouteTemplate, canonical, parse_route,
     route_template_of,
 };
-use crate::model::{EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State, Timestamp};
+use raftgate_model::{
+    EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State, Timestamp,
+};
+use serde_json::{Value, json};
+
+use super::compile::reason;
 
 /// The creation revision of generated resources, which makes them newer than all others.
 const CREATED: Revision = Revision(u64::MAX);
@@ -204,8 +206,8 @@ mod tests {
     use super::*;
     use crate::RequestView;
     use crate::Snapshot;
-    use crate::model::{Command, CommandBody, EndpointChange, EndpointChanges};
     use crate::tests::documents::{apply, put};
+    use raftgate_model::{Command, CommandBody, EndpointChange, EndpointChanges};
 
     fn view(path: &str) -> RequestView<'_> {
         let headers = Box::leak(Box::default());

@@ -9,6 +9,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use imbl::OrdSet;
+use raftgate_model::Name;
+use raftgate_model::folding::{Folding, lower_case};
+use raftgate_model::spec::{PathMatch, PathMatchType};
 
 use super::identity_templates::IdentityTemplates;
 use super::index::hosts::Hosts;
@@ -16,9 +19,6 @@ use super::index::key::{TextMap, text_map};
 use super::index::rule::{Candidate, CompiledRoute, CompiledRule, Service};
 use super::index::{Index, IndexPosition};
 use super::policies::references;
-use crate::model::Name;
-use crate::model::folding::{Folding, lower_case};
-use crate::model::spec::{PathMatch, PathMatchType};
 
 /// The rules in a snapshot that may have a guard. Cloning takes O(1) time.
 #[derive(Debug, Clone)]

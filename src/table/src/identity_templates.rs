@@ -6,11 +6,11 @@ use std::collections::HashMap;
 
 use http::HeaderName;
 use imbl::OrdMap;
+use raftgate_model::Name;
+use raftgate_model::client_info::is_consumer_claim;
+use raftgate_model::spec::{Filter, HeaderTemplate, TemplatePart, Variable};
 
 use super::index::rule::CompiledRoute;
-use crate::model::Name;
-use crate::model::client_info::is_consumer_claim;
-use crate::model::spec::{Filter, HeaderTemplate, TemplatePart, Variable};
 
 /// The number of templates for each header of each service.
 #[derive(Debug, Clone, Default)]

@@ -19,7 +19,7 @@
 //!    prefix and found the same way. A single template is compared directly; several form a trie
 //!    that is searched depth first, literal before parameter before rest. Regular expressions are
 //!    indexed by their leading literal elements. The expressions found at all depths are tested
-//!    together, longest first. A [refusal](crate::model::refusal) of unknown precedence comes
+//!    together, longest first. A [refusal](raftgate_model::refusal) of unknown precedence comes
 //!    before all types.
 //! 3. *Candidates* with the same pattern are sorted by precedence: method match, most headers, most
 //!    query parameters, oldest route, name, rule, match. The request goes to the first candidate
@@ -30,7 +30,7 @@
 //! active on which listener. A route that is not active on any listener is not in the index.
 //!
 //! Certificates have their own maps, keyed by server name ([`certificates`]). Their private keys
-//! are decrypted here with the node's [`Keyring`](crate::secrets::Keyring), once per change.
+//! are decrypted here with the node's [`Keyring`](raftgate_base::secrets::Keyring), once per change.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -97,10 +97,6 @@ pub mod troubles;
 mod unreadable;
 pub mod witness;
 
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{limits, observe, secrets, time};
-use raftgate_model as model;
-
 #[cfg(test)]
 mod tests;
 
@@ -112,7 +108,6 @@ pub use self::index::rule::{CompiledRule, Service, ServiceId, UsualCounter};
 #[doc(hidden)]
 pub use self::namespaces::IssuerProblem;
 pub use self::unreadable::closed_listener;
-pub use crate::model::spec::{CertificateError, Chain};
 pub use aliases::CODINGS;
 pub use bypass::Bypass;
 pub use certificate::Certificate;
@@ -128,6 +123,7 @@ pub use live::{Live, PUBLICATIONS_MAX, Publication};
 pub use monitored::MonitoredServices;
 pub use policies::{AttachedPolicy, Attachment, Policy};
 pub use policy_secrets::open_policy_secrets;
+pub use raftgate_model::spec::{CertificateError, Chain};
 pub use request::{Captures, Matched};
 pub use services::FALLBACK_CHAIN_MAX;
 pub use snapshot::{Counts, Snapshot};

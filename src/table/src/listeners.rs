@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use raftgate_model::hostname::wildcard_of;
+use raftgate_model::spec::{ListenerRole, ListenerSpec};
+use raftgate_model::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::Snapshot;
 use super::certificate::Certificate;
-use crate::model::hostname::wildcard_of;
-use crate::model::spec::{ListenerRole, ListenerSpec};
-use crate::model::{Name, Revision};
 
 /// The routes that a listener accepts. The listener passes this to each lookup, so that the limit
 /// still applies to its connections after it has left the table.

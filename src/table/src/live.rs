@@ -5,6 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arc_swap::ArcSwap;
+use raftgate_base::secrets::Keyring;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::{Endpoints, Published, Revision, State};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
@@ -12,10 +15,7 @@ use super::listeners::NodeListeners;
 use super::namespaces::IssuerResults;
 use super::snapshot::Snapshot;
 use super::trial::Trials;
-use crate::model::managed::ManagedBy;
-use crate::model::{Endpoints, Published, Revision, State};
 use crate::quota::Meters;
-use crate::secrets::Keyring;
 use crate::troubles::Troubles;
 use crate::witness::Monitor;
 

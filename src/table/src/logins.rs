@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftgate_base::secrets::{CookieKey, Keyring};
+use raftgate_model::Stored as _;
+use raftgate_model::login::{KEY_ID, LoginKey};
+use raftgate_model::spec::Login;
+use raftgate_model::{Name, Status};
 
 use super::acme::open_copies;
 use super::snapshot::Snapshot;
-use crate::model::Stored as _;
-use crate::model::login::{KEY_ID, LoginKey};
-use crate::model::spec::Login;
-use crate::model::{Name, Status};
-use crate::secrets::{CookieKey, Keyring};
 
 /// The decrypted key, and the status document that contains it.
 #[derive(Debug, Clone, Default)]

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use raftgate_model::Name;
 
 use super::index::rule::Service;
-use crate::model::Name;
 
 /// The services that have active health checks or endpoints with hostnames. Other services need no
 /// background work. Cloning takes O(1) time.

@@ -6,10 +6,10 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use imbl::OrdMap;
+use raftgate_model::Name;
+use raftgate_model::spec::{AllowedHosts, KeySource};
 
 use super::snapshot::Snapshot;
-use crate::model::Name;
-use crate::model::spec::{AllowedHosts, KeySource};
 
 /// Each namespace by its prefix, with its name as a team and the number of its policies.
 #[derive(Debug, Clone, Default)]

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::model::spec::{PolicyOptions, PolicySpec, Secret, ServiceOptions};
-use crate::model::{Kind, Name};
-use crate::secrets::{Keyring, SecretLocation};
+use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_model::spec::{PolicyOptions, PolicySpec, Secret, ServiceOptions};
+use raftgate_model::{Kind, Name};
 
 /// Decrypts all secrets in place. If that fails for one, returns the reason. The policy must still be
 /// applied, so that it refuses the requests that need the secret.

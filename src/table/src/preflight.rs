@@ -8,13 +8,13 @@ use std::ops::ControlFlow;
 
 use http::header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
 use http::{HeaderMap, HeaderName, Method};
+use raftgate_model::spec::{Filter, Place, PolicySpec};
 
 use super::AcceptedRoutes;
 use super::index::conditions::{Failure, RequestView, header_matches, queries_match};
 use super::index::rule::{Candidate, CompiledRule};
 use super::request::Matched;
 use super::snapshot::Snapshot;
-use crate::model::spec::{Filter, Place, PolicySpec};
 
 /// Headers that a browser may add to the real request without announcing them.
 const UNANNOUNCED: [&str; 6] = [

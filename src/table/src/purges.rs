@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use raftgate_model::purge::Purge;
+use raftgate_model::spec::CacheSettings;
+use raftgate_model::{Name, Status};
 
 use super::policies::AttachedPolicy;
 use super::snapshot::Snapshot;
-use crate::model::purge::Purge;
-use crate::model::spec::CacheSettings;
-use crate::model::{Name, Status};
 
 /// The purges of each route, oldest first. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]

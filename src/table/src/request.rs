@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use raftgate_model::spec::{PathMatchType, Pattern, RouteMatch};
 use smol_str::SmolStr;
 
 use super::AcceptedRoutes;
 use super::index::rule::CompiledRule;
 use super::index::shard::captures;
 use super::snapshot::Snapshot;
-use crate::model::spec::{PathMatchType, Pattern, RouteMatch};
 
 /// The rule that handles a request, together with the snapshot that it came from. The revision,
 /// rule and services are therefore always consistent.

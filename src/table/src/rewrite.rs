@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use http::Method;
+use raftgate_model::redirect::{ClientOrigin, location};
+use raftgate_model::request_text::RequestParts;
+use raftgate_model::spec::{Filter, PathModifier, RequestRedirect, UrlRewrite};
 
-use crate::model::redirect::{ClientOrigin, location};
-use crate::model::request_text::RequestParts;
-use crate::model::spec::{Filter, PathModifier, RequestRedirect, UrlRewrite};
 use crate::{Captures, Matched};
 
 /// Returns the URL rewrite filter, if there is one.

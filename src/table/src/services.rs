@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use raftgate_model::Name;
+use raftgate_model::spec::{Failover, ServiceOptions};
 
 use super::{CompiledRule, Service, Snapshot};
-use crate::model::Name;
-use crate::model::spec::{Failover, ServiceOptions};
 
 /// The maximum number of services that one request passes. It also ends a cycle.
 pub const FALLBACK_CHAIN_MAX: usize = 4;

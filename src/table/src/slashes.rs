@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_model::Name;
+use raftgate_model::folding::readings;
 
 use super::index::conditions::RequestView;
 use super::{CompiledRule, Matched, Service};
-use crate::model::Name;
-use crate::model::folding::readings;
 
 impl Matched {
     /// Returns true if another route, service or guard has a reading of the request's path.

@@ -7,13 +7,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use raftgate_model::hostname::specificity;
+use raftgate_model::spec::StreamMode;
+use raftgate_model::{Kind, Name, ResourceKey, Revision};
 
 use super::index::key::{ANY_HOST, HostPattern, suffixes};
 use super::index::rule::{CompiledRoute, CompiledRule};
 use super::{Matched, OpenListener, Snapshot};
-use crate::model::hostname::specificity;
-use crate::model::spec::StreamMode;
-use crate::model::{Kind, Name, ResourceKey, Revision};
 
 type Ranked = OrdMap<(Revision, Name), Arc<CompiledRule>>;
 

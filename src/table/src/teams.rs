@@ -3,10 +3,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use raftgate_model::Name;
+use raftgate_model::access::{Access, AccountSpec, Role, Scope};
+use raftgate_model::spec::Files;
+
 use super::snapshot::Snapshot;
-use crate::model::Name;
-use crate::model::access::{Access, AccountSpec, Role, Scope};
-use crate::model::spec::Files;
 
 /// The accounts that have a scope.
 #[derive(Debug, Default)]

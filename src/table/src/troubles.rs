@@ -6,10 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
+use raftgate_base::time;
+use raftgate_model::Name;
 
-use crate::model::Name;
 use crate::policy::client_address;
-use crate::time;
 
 /// The time for which a claimed address is remembered.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(600);

@@ -3,7 +3,7 @@
 //!
 //! | resource | replacement |
 //! |---|---|
-//! | a route | [refusals](crate::model::refusal) of all its rules. Hosts or listeners that are not a list of strings count as all |
+//! | a route | [refusals](raftgate_model::refusal) of all its rules. Hosts or listeners that are not a list of strings count as all |
 //! | a policy of listeners | a policy that responds with 500, unless no section could refuse a request |
 //! | a service with policies | a service whose policy is missing |
 //! | a listener with a hostname | a listener that keeps the host from others on the port, and has no routes |
@@ -12,14 +12,14 @@
 
 use std::sync::Arc;
 
+use raftgate_base::secrets::Keyring;
+use raftgate_model::refusal::{MARK, Unserved};
+use raftgate_model::spec::{ALL_LISTENERS, FieldError, Rule, canonical, may_be_guard, parse_route};
+use raftgate_model::{Kind, Name, Resource, managed};
 use serde_json::{Value, json};
 
 use super::compile::{Compilation, Compiled, compile, compiled_rule, reason, scope};
 use super::index::rule::{CompiledRoute, CompiledRule, Unusual};
-use crate::model::refusal::{MARK, Unserved};
-use crate::model::spec::{ALL_LISTENERS, FieldError, Rule, canonical, may_be_guard, parse_route};
-use crate::model::{Kind, Name, Resource, managed};
-use crate::secrets::Keyring;
 
 /// The reason why a guarded rule of an inactive route refuses its requests.
 pub(super) const INACTIVE: &str = "the rule has a guard, but its route is inactive because a Route and a GRPCRoute \

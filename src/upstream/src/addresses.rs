@@ -8,9 +8,10 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
+use raftgate_model::spec;
+
 use super::endpoint::socket::Socket;
 use super::monitor::host_name::{HostName, HostNames};
-use crate::model::spec;
 
 /// The value to which the largest weight is scaled if the weights must be rounded.
 const ROUNDED_MAX: f64 = 1_000_000_000.0;

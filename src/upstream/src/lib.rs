@@ -45,11 +45,6 @@ mod service;
 mod tls;
 pub mod wire;
 
-// Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{backoff, config, descriptors, observe, pb, secrets, time};
-use raftgate_model as model;
-use raftgate_table::{self as table, policy};
-
 pub use self::addresses::EndpointId;
 pub use self::body::body_copy::{BodyCopy, CopyWatch};
 pub use self::body::client_body::{ClientBody, ClientBodyError, GoAhead, Remainder, StreamBody};

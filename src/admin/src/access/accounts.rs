@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Extensions, HeaderMap};
+use raftgate_base::observe::KnownBug;
+use raftgate_base::tls::CallerName;
+use raftgate_model::access::{Access, Account, AccountDocument, Credential};
+use raftgate_model::{Digest, State, Timestamp};
 use tokio::time::Instant;
 
 use super::callers::{Claim, Identified};
@@ -15,12 +19,8 @@ use super::nodes::ClientCertificate;
 use super::oidc::Identity;
 use super::{Principal, Proof, identities};
 use crate::Shared;
-use crate::model::access::{Access, Account, AccountDocument, Credential};
-use crate::model::{Digest, State, Timestamp};
-use crate::observe::KnownBug;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{now, time};
-use crate::tls::CallerName;
 
 /// The maximum number of calls that wait for the leader before they are authenticated.
 pub(crate) const REFRESHES_MAX: usize = 256;

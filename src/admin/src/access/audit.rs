@@ -10,13 +10,13 @@ use std::time::Instant;
 
 use axum::extract::Request;
 use axum::response::Response;
+use raftgate_api::AuditGap;
+use raftgate_base::observe::{AuditEntry, AuditLog, AuditRecord, CounterVec, LineLog, LogThrottle};
+use raftgate_model::access::AccessChange;
+use raftgate_model::secret_text::masked;
+use raftgate_model::{CommandBody, Operation, Outcome};
 
 use super::Principal;
-use crate::api::AuditGap;
-use crate::model::access::AccessChange;
-use crate::model::secret_text::masked;
-use crate::model::{CommandBody, Operation, Outcome};
-use crate::observe::{AuditEntry, AuditLog, AuditRecord, CounterVec, LineLog, LogThrottle};
 use crate::protocol::call::is_write;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
@@ -241,7 +241,7 @@ impl Trail {
     }
 
     /// Records the resource of a command that names none itself.
-    pub(crate) fn resource(&self, kind: crate::model::Kind, name: &str) {
+    pub(crate) fn resource(&self, kind: raftgate_model::Kind, name: &str) {
         self.facts().entry.resources.push(format!("{kind}/{name}"));
     }
 

@@ -14,16 +14,16 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use raftgate_base::config::{AdminConfig, AdminToken};
+use raftgate_base::tls::CallerName;
+use raftgate_model::access::{Account, AccountDocument, Role, sha256, token_id};
+use raftgate_model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
+use raftgate_model::spec::{JwtMethod, KeySource};
+use raftgate_model::{Digest, Name, Timestamp};
 
 use super::oidc::{OidcError, Provider};
 use super::{Principal, Proof};
-use crate::config::{AdminConfig, AdminToken};
-use crate::model::access::{Account, AccountDocument, Role, sha256, token_id};
-use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
-use crate::model::spec::{JwtMethod, KeySource};
-use crate::model::{Digest, Name, Timestamp};
 use crate::protocol::problem::Problem;
-use crate::tls::CallerName;
 
 /// The clients that may call this node's admin API, in addition to the cluster's accounts.
 #[derive(Debug, Clone, Default)]
@@ -334,7 +334,7 @@ fn bearer(credentials: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::access::ANONYMOUS;
+    use raftgate_model::access::ANONYMOUS;
 
     impl Callers {
         fn caller(

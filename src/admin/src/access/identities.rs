@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use http::HeaderMap;
+use raftgate_model::access::{Access, Account, AccountDocument};
 
 use super::{Principal, Proof};
-use crate::model::access::{Access, Account, AccountDocument};
 use crate::protocol::problem::Problem;
 
 /// The maximum number of overlaps that a node remembers.

@@ -4,11 +4,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use raftgate_base::tls::{Validity, node_of};
+use raftgate_model::{NodeId, State, Timestamp};
+
 use super::Principal;
 use crate::Shared;
-use crate::model::{NodeId, State, Timestamp};
 use crate::protocol::problem::Problem;
-use crate::tls::{Validity, node_of};
 
 /// The verified certificate of a connection, and the node that it names.
 #[derive(Debug, Clone)]
@@ -69,9 +70,10 @@ pub(crate) fn check_authority(
         .cluster
         .node()
         .and_then(|node| node.signing_key());
-    let is_retired = |(key, certificate): (Arc<crate::tls::SigningKey>, &ClientCertificate)| {
-        key.retires(&certificate.0.0)
-    };
+    let is_retired =
+        |(key, certificate): (Arc<raftgate_base::tls::SigningKey>, &ClientCertificate)| {
+            key.retires(&certificate.0.0)
+        };
     if shared.shares_cluster_ca
         && matches!(client.proof, super::Proof::Certificate(_))
         && key.zip(certificate).is_some_and(is_retired)

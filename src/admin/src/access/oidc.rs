@@ -4,13 +4,13 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use raftgate_base::config::OidcConfig;
+use raftgate_model::Timestamp;
+use raftgate_model::spec::{ClaimPath, JwtMethod, KeySource, parse_policy};
+use raftgate_table::policy::{Checks, TokenError};
 use serde_json::{Value, json};
 use thiserror::Error;
 
-use crate::config::OidcConfig;
-use crate::model::Timestamp;
-use crate::model::spec::{ClaimPath, JwtMethod, KeySource, parse_policy};
-use crate::policy::{Checks, TokenError};
 use crate::protocol::problem::Problem;
 
 /// The tolerated clock skew. It is shorter than a policy's, because these tokens can change the
@@ -89,7 +89,11 @@ impl Provider {
     /// Verifies a token and returns its identity.
     pub(super) async fn verify(&self, token: &str, checks: &Checks) -> Result<Identity, Problem> {
         let verified = checks
-            .verify_token(token, &self.method, crate::policy::Purpose::Request)
+            .verify_token(
+                token,
+                &self.method,
+                raftgate_table::policy::Purpose::Request,
+            )
             .await;
         let claims = verified.map_err(|error| match error {
             TokenError::Refused(reason) => Problem::unauthorized(reason),

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
+use raftgate_api::openapi::Right;
+use raftgate_checks::{Fact, Finding, Rendered};
+use raftgate_model::access::{ANONYMOUS, Credential, Role, Scope, ScopeLimits};
+use raftgate_model::spelling::suggestion;
+use raftgate_model::{Digest, Kind, Name, Revision, Selection, State, Timestamp};
 
 use super::nodes::ClientNode;
-use crate::api::openapi::Right;
-use crate::checks::{Fact, Finding, Rendered};
-use crate::model::access::{ANONYMOUS, Credential, Role, Scope, ScopeLimits};
-use crate::model::spelling::suggestion;
-use crate::model::{Digest, Kind, Name, Revision, Selection, State, Timestamp};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::Detail;
 

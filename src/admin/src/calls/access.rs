@@ -1,13 +1,13 @@
 //! The calls for accounts and tokens.
 
 use http::Method;
+use raftgate_api as api;
+use raftgate_api::openapi::Right;
+use raftgate_model::access::AccountSpec;
 
 use super::entry::{Entry, Group};
 use super::parameters::*;
-use crate::api;
-use crate::api::openapi::Right;
 use crate::handlers::accounts;
-use crate::model::access::AccountSpec;
 
 pub(super) fn entries() -> Vec<Entry> {
     let group = Group {

@@ -1,9 +1,10 @@
 //! The calls that review a configuration.
 
+use raftgate_api as api;
+use raftgate_api::openapi::Right;
+
 use super::entry::{Entry, Group};
 use super::parameters::NAME;
-use crate::api;
-use crate::api::openapi::Right;
 use crate::handlers::advice as calls;
 
 pub(super) fn entries() -> Vec<Entry> {

@@ -1,11 +1,12 @@
 //! The calls for the state and the renewal of certificates.
 
+use raftgate_api as api;
+use raftgate_api::openapi::Right;
+use raftgate_model::Kind;
+
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, PREFIX};
-use crate::api;
-use crate::api::openapi::Right;
 use crate::handlers::certificates;
-use crate::model::Kind;
 
 pub(super) fn entries() -> Vec<Entry> {
     let group = Group {

@@ -6,14 +6,14 @@ use axum::Extension;
 use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use http::Method;
+use raftgate_api::openapi::{Body, Description, Parameter, Reply, Right};
+use raftgate_model::Kind;
 use schemars::JsonSchema;
 
 use super::parameters::{
     CALL_OPTIONS, DRY_RUN, IDEMPOTENCY_KEY, IMPACT, MESSAGE, STRICT, TRIAL_SETTINGS, WAIT,
 };
 use crate::Shared;
-use crate::api::openapi::{Body, Description, Parameter, Reply, Right};
-use crate::model::Kind;
 
 pub(super) const JSON: &str = "application/json";
 
@@ -134,7 +134,7 @@ impl Entry {
     pub(super) fn may_try(self, can_start: bool) -> Entry {
         let entry = self.accepts(&TRIAL_SETTINGS);
         match can_start {
-            true => entry.returns::<crate::api::WriteResult>(202, "The trial has started."),
+            true => entry.returns::<raftgate_api::WriteResult>(202, "The trial has started."),
             false => entry,
         }
     }

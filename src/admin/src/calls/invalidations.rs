@@ -1,11 +1,12 @@
 //! The calls that invalidate something on all nodes.
 
+use raftgate_api as api;
+use raftgate_api::openapi::Right;
+use raftgate_model::Kind;
+
 use super::entry::{Entry, Group};
 use super::parameters::{NAME, WAIT};
-use crate::api;
-use crate::api::openapi::Right;
 use crate::handlers::invalidations;
-use crate::model::Kind;
 
 pub(super) fn entries() -> Vec<Entry> {
     let group = Group {

@@ -21,12 +21,12 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use http::header;
+use raftgate_api::openapi::{self, Description, Location, Right};
+use raftgate_model::schema::json::file_schema;
 
 use self::entry::{Entry, JSON, is_versioned};
 use super::Shared;
 use super::protocol::call::admit;
-use crate::api::openapi::{self, Description, Location, Right};
-use crate::model::schema::json::file_schema;
 
 /// Builds a router with the calls whose right satisfies `is_wanted`.
 pub(super) fn routes(shared: &Arc<Shared>, is_wanted: fn(Right) -> bool) -> Router<Arc<Shared>> {

@@ -1,13 +1,14 @@
 //! The calls that the console, `status`, `top` and `tail` add to the API.
 
+use raftgate_api as api;
+use raftgate_api::openapi::{Body, Parameter, Right, Values};
+use raftgate_base::observe::{AuditRecord, Tailed, WithOptions};
+use raftgate_model::Kind;
+
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, CONTINUE, LIMIT, NAME, SELECTION, header, query};
-use crate::api;
-use crate::api::openapi::{Body, Parameter, Right, Values};
 use crate::handlers::overview::{audit, recent, requests, status, tail, traffic};
 use crate::handlers::{route_path, search};
-use crate::model::Kind;
-use crate::observe::{AuditRecord, Tailed, WithOptions};
 use crate::protocol::query::PAGE_ITEMS_MAX;
 
 const ROUTE_FILTERS: [Parameter; 2] = [

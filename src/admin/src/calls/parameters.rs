@@ -1,8 +1,9 @@
 //! The parameters and headers of the calls.
 
-use crate::api::openapi::{Location, Parameter, Values};
+use raftgate_api::openapi::{Location, Parameter, Values};
+use raftgate_table::PUBLICATIONS_MAX;
+
 use crate::protocol::query::PAGE_ITEMS_MAX;
-use crate::table::PUBLICATIONS_MAX;
 
 pub(super) const fn path(
     name: &'static str,

@@ -1,19 +1,19 @@
 //! Every call of the admin API.
 
 use http::Method;
+use raftgate_api::openapi::{Body, Right};
+use raftgate_api::{self as api, WriteResult};
+use raftgate_model::Kind;
 
 use super::entry::Entry;
 use super::entry::Group;
 use super::entry::JSON;
 use super::parameters::*;
 use super::{access, certificates, invalidations, openapi_document, overview, schema_document};
-use crate::api::openapi::{Body, Right};
-use crate::api::{self, WriteResult};
 use crate::handlers::{
     backup, config_document, config_upload, endpoints, explain, health, members, metrics, reads,
     registration, registries, resources, revisions, rollback, transaction, watch,
 };
-use crate::model::Kind;
 
 const YAML: &str = "application/yaml";
 const TEXT: &str = "text/plain";

@@ -1,9 +1,10 @@
 //! The calls that manage trials, and the parameters that start one.
 
+use raftgate_api as api;
+use raftgate_api::openapi::{Parameter, Right, Values};
+
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, TRIAL_ID, query};
-use crate::api;
-use crate::api::openapi::{Parameter, Right, Values};
 use crate::trials::calls;
 
 const STATE: Parameter = query(

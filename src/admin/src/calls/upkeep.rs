@@ -1,11 +1,11 @@
 //! The calls for automatic voters, invitations and rotations.
 
 use http::Method;
+use raftgate_api as api;
+use raftgate_api::openapi::{Right, Values};
 
 use super::entry::{Entry, Group};
 use super::parameters::path;
-use crate::api;
-use crate::api::openapi::{Right, Values};
 use crate::upkeep::{invitations, key_export, rotation, voters};
 
 pub(super) fn entries() -> Vec<Entry> {

@@ -1,9 +1,10 @@
 //! The calls for the usage of quotas.
 
+use raftgate_api as api;
+use raftgate_api::openapi::{Parameter, Right, Values};
+
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, query};
-use crate::api;
-use crate::api::openapi::{Parameter, Right, Values};
 use crate::handlers::usage;
 
 const FILTERS: [Parameter; 4] = [

@@ -11,15 +11,15 @@ use std::time::Instant;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::get;
 use axum::{Json, Router};
+use raftgate_base::config::ConsoleLogin;
+use raftgate_base::observe::LogThrottle;
+use raftgate_model::spec::JwtMethod;
+use raftgate_upstream::{CodeFlow, LoginError, OpenIdClient, token_lifetime};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::Shared;
-use crate::config::ConsoleLogin;
-use crate::model::spec::JwtMethod;
-use crate::observe::LogThrottle;
 use crate::protocol::problem::Problem;
-use crate::upstream::{CodeFlow, LoginError, OpenIdClient, token_lifetime};
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
 

@@ -11,11 +11,11 @@ use axum::Router;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use http::{HeaderMap, StatusCode, header};
+use raftgate_model::Digest;
 
 use super::Shared;
 use super::protocol::headers::already_has;
 use super::protocol::problem::Problem;
-use crate::model::Digest;
 
 /// The path and content of each file. `build.rs` lists them.
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console_files.rs"));

@@ -6,18 +6,21 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::header;
 use http::request::Parts;
-use serde_json::Value;
-use tokio::time::{Instant, sleep};
-
-use crate::access::Proof;
-use crate::access::nodes::ClientCertificate;
-use crate::model::access::{
+use raftgate_api as api;
+use raftgate_checks as checks;
+use raftgate_model::access::{
     AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountDocument,
     Credential, LIFETIME_DEFAULT, ScopeLimits, Token, account_name, deserialize, is_token_id,
     parse_lifetime, parse_sha256,
 };
-use crate::model::spec::FieldError;
-use crate::model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};
+use raftgate_model::spec::FieldError;
+use raftgate_model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::Shared;
+use crate::access::Proof;
+use crate::access::nodes::ClientCertificate;
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
@@ -29,7 +32,6 @@ use crate::protocol::target::Segments;
 use crate::write::WriteOptions;
 use crate::write::failure::{Shape, refused};
 use crate::write::proposal::propose;
-use crate::{Shared, api, checks};
 
 type Handled = Reply;
 

@@ -6,12 +6,16 @@ use std::sync::Arc;
 use axum::extract::Request;
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
+use raftgate_api as api;
+use raftgate_checks::advice::{Dismissed, Site};
+use raftgate_checks::{Class, Fact, codes};
+use raftgate_model::State;
+use raftgate_model::{Kind, Name, ResourceKey, Stored as _};
+use raftgate_table::Snapshot;
+use raftgate_table::witness::{self, openings};
 
-use crate::checks::advice::{Dismissed, Site};
-use crate::checks::{Class, Fact, codes};
+use crate::Shared;
 use crate::impact::guards::listeners;
-use crate::model::State;
-use crate::model::{Kind, Name, ResourceKey, Stored as _};
 use crate::protocol::body::offload;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
@@ -19,10 +23,7 @@ use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at};
 use crate::protocol::target::Segments;
-use crate::table::Snapshot;
-use crate::table::witness::{self, openings};
 use crate::write::proposal::write_status;
-use crate::{Shared, api};
 
 /// Returns the table of `state`, or an older one if this node does not compile it in time.
 async fn newest_table(shared: &Shared, call: &Call, state: &State) -> Arc<Snapshot> {

@@ -1,5 +1,5 @@
 //! `GET /v1/backup`: returns all resources and their history at one revision, as a file that
-//! `raftgate restore` accepts ([`crate::store::write_backup`]).
+//! `raftgate restore` accepts ([`raftgate_raft::store::write_backup`]).
 //!
 //! A dedicated thread streams the backup from an immutable state. If the backup is interrupted, the
 //! response body ends with an error, so a client cannot mistake it for a complete backup.
@@ -13,6 +13,9 @@ use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderValue, header};
+use raftgate_model::limits::ACME_LEVEL;
+use raftgate_model::{Stored, Timestamp};
+use raftgate_raft::store::write_backup;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -21,14 +24,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::is_current;
-use crate::model::limits::ACME_LEVEL;
-use crate::model::{Stored, Timestamp};
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::state_for;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, now};
-use crate::store::write_backup;
 
 /// The maximum number of concurrent backups on a node.
 pub(crate) const BACKUPS_MAX: usize = 4;

@@ -4,21 +4,23 @@ use std::collections::BTreeMap;
 
 use axum::extract::Request;
 use http::StatusCode;
+use raftgate_api::{self as api, CertificateState, field_names};
+use raftgate_base::secrets::Keyring;
+use raftgate_model::acme::{
+    Account, Budget, Order, Pause, RenewalRequest, Schedule, ordered_hosts,
+};
+use raftgate_model::kinds::columns::joined;
+use raftgate_model::{Kind, ResourceKey, State, Status, Stored as _, Timestamp, hostname};
+use raftgate_table::acme::{Issuer, Wanted, open_copies};
+use raftgate_table::{Certificate, Snapshot};
 
 use crate::Shared;
-use crate::api::{self, CertificateState, field_names};
-use crate::model::acme::{Account, Budget, Order, Pause, RenewalRequest, Schedule, ordered_hosts};
-use crate::model::kinds::columns::joined;
-use crate::model::{Kind, ResourceKey, State, Status, Stored as _, Timestamp, hostname};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{state_for, table_of};
 use crate::protocol::fields::Fields;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, json_at, now, ok_at, time};
-use crate::secrets::Keyring;
-use crate::table::acme::{Issuer, Wanted, open_copies};
-use crate::table::{Certificate, Snapshot};
 use crate::write::proposal::write_status;
 
 /// The maximum number of back-offs that the replacement of an account ends.

@@ -15,9 +15,9 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
+use raftgate_api::ConfigItem;
+use raftgate_model::{Kind, Resource, ResourceKey, Selection, State};
 
-use crate::api::ConfigItem;
-use crate::model::{Kind, Resource, ResourceKey, Selection, State};
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::state_for;
 use crate::protocol::document::Format;

@@ -26,6 +26,11 @@ use axum::extract::Request;
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
+use raftgate_checks::{Findings, codes};
+use raftgate_model::{
+    Activation, Chunk, CommandBody, IdempotencyKey, Kind, Operation, Outcome, Precondition,
+    Refusal, Revision, Selection, State, Transaction, UploadId,
+};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -33,11 +38,6 @@ use uuid::Uuid;
 
 use super::config_reader::{Batch, BodyReader, DesiredConfig, Reading};
 use super::step_deadlines::StepDeadlines;
-use crate::checks::{Findings, codes};
-use crate::model::{
-    Activation, Chunk, CommandBody, IdempotencyKey, Kind, Operation, Outcome, Precondition,
-    Refusal, Revision, Selection, State, Transaction, UploadId,
-};
 use crate::protocol::body::discard;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::document::Format;

@@ -1,13 +1,12 @@
 //! Describes the containers that the nodes have reported.
 
 use itertools::Itertools as _;
-
-use crate::checks::{Fact, Finding, codes};
-use crate::model::docker::{Container, Engine};
-use crate::model::managed::ManagedBy;
-use crate::model::spec::parse_docker;
-use crate::model::{Kind, Name, ResourceKey, State, Stored as _};
-use crate::table::Snapshot;
+use raftgate_checks::{Fact, Finding, codes};
+use raftgate_model::docker::{Container, Engine};
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::spec::parse_docker;
+use raftgate_model::{Kind, Name, ResourceKey, State, Stored as _};
+use raftgate_table::Snapshot;
 
 /// Returns the routes and the notes of a `Discovery`, if it has the type Docker.
 pub(super) fn of_discovery<'a>(

@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_api as api;
+use raftgate_model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
+use raftgate_model::{Kind, Name, Revision, State as Resources};
+use raftgate_table::{
+    Service, Snapshot, has_instances, instances_of, missing_instances, registrations_of,
+};
+use raftgate_upstream::{EndpointStatus, Exclusion};
 use serde_json::Value;
 
+use crate::Shared;
 use crate::members::Query;
-use crate::model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
-use crate::model::{Kind, Name, Revision, State as Resources};
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, now, ok_at, system_time, time};
 use crate::protocol::target::Segments;
-use crate::table::{
-    Service, Snapshot, has_instances, instances_of, missing_instances, registrations_of,
-};
-use crate::upstream::{EndpointStatus, Exclusion};
-use crate::{Shared, api};
 
 /// `GET /v1/services/{service}/endpoints?nodes=`
 pub(crate) async fn list(

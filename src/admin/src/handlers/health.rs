@@ -17,20 +17,20 @@ use axum::response::Response;
 use axum::routing::get;
 use http::StatusCode;
 use http::request::Parts;
+use raftgate_api::Readiness;
+use raftgate_model::{Kind, Name, Revision};
+use raftgate_raft::ClusterStatus;
+use raftgate_raft::Node;
+use raftgate_table::Snapshot;
+use raftgate_upstream::{EndpointId, EndpointRegistry, ExclusionReport};
 use tokio::time::Instant;
 
 use super::registries;
 use crate::Shared;
 use crate::access::accounts::{Refresh, authenticate};
-use crate::api::Readiness;
 use crate::cluster::Phase;
 use crate::listeners::Listener;
-use crate::model::{Kind, Name, Revision};
 use crate::protocol::render::json_at;
-use crate::raft::ClusterStatus;
-use crate::raft::Node;
-use crate::table::Snapshot;
-use crate::upstream::{EndpointId, EndpointRegistry, ExclusionReport};
 
 /// The number of committed but unapplied entries above which a node is considered lagging.
 const LAG_ENTRIES_MAX: u64 = 1000;
@@ -388,18 +388,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::path::EscapedSlashes;
-    use crate::model::{
+    use raftgate_base::secrets::{Keyring, SecretLocation};
+    use raftgate_model::path::EscapedSlashes;
+    use raftgate_model::{
         Command, CommandBody, Operation, ResourceKey, State as Resources, Timestamp, Transaction,
     };
-    use crate::secrets::{Keyring, SecretLocation};
 
     #[test]
     fn only_a_member_that_may_be_wrong_is_unready_after_a_divergence() {
         let is_named = |own: Option<&str>| {
-            let member = crate::raft::MemberStatus {
+            let member = raftgate_raft::MemberStatus {
                 id: 1,
-                role: crate::raft::Role::Voter,
+                role: raftgate_raft::Role::Voter,
                 peer_address: String::new(),
                 admin_address: String::new(),
                 version: String::new(),

@@ -1,18 +1,19 @@
-//! Cluster membership: `/v1/cluster/members` and `/v1/cluster/leader`. [`crate::raft`] describes
+//! Cluster membership: `/v1/cluster/members` and `/v1/cluster/leader`. [`raftgate_raft`] describes
 //! each change and when it is rejected. Every response contains this node's view of the cluster
 //! after the change.
 
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, StatusCode, header};
+use raftgate_admission::at;
+use raftgate_api::{self as api, field_names};
+use raftgate_model::NodeId;
+use raftgate_model::spec::FieldError;
+use raftgate_raft::{MemberChange, MemberError};
 use serde_json::Value;
 
 use super::reads::member;
 use crate::Shared;
-use crate::admission::at;
-use crate::api::{self, field_names};
-use crate::model::NodeId;
-use crate::model::spec::FieldError;
 use crate::protocol::body::Received;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::fields::Fields;
@@ -21,7 +22,6 @@ use crate::protocol::headers::IDEMPOTENCY_KEY;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, json_at, ok_at};
 use crate::protocol::target::Segments;
-use crate::raft::{MemberChange, MemberError};
 
 /// `POST /v1/cluster/members`: adds a node that is waiting to join. The node becomes a learner. The
 /// body is `{"peerAddress", "id"?}`.
@@ -154,7 +154,7 @@ pub(crate) async fn raise_feature_level(
 pub(crate) async fn put_note(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let body = body(&shared, &call, request).await?;
     let text = body["text"].as_str().unwrap_or_default().to_owned();
-    crate::write::proposal::propose(&shared, &call, crate::model::CommandBody::SetNote(text))
+    crate::write::proposal::propose(&shared, &call, raftgate_model::CommandBody::SetNote(text))
         .await?;
     Ok(members_response(&shared, StatusCode::OK, None))
 }

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use http::header;
+use raftgate_base::observe::Metrics;
+use raftgate_model::Timestamp;
+use raftgate_table::Snapshot;
+use raftgate_table::policy::limit_usage;
+use raftgate_table::troubles::Trouble;
 
 use super::accounts::lasting_tokens;
 use super::overview::keys;
 use crate::Shared;
-use crate::model::Timestamp;
-use crate::observe::Metrics;
-use crate::policy::limit_usage;
 use crate::protocol::body::offload;
-use crate::table::Snapshot;
-use crate::table::troubles::Trouble;
 
 /// The maximum number of excluded endpoints, and of tokens, that get their own series.
 const SERIES_MAX: usize = 1_000;

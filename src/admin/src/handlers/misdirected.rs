@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
+use raftgate_raft::NOT_A_PEER_ADDRESS;
 
 use crate::Shared;
-use crate::raft::NOT_A_PEER_ADDRESS;
 
 /// Rejects the call with a gRPC status, the only error format that the calling node understands.
 pub(crate) async fn peer_call(State(shared): State<Arc<Shared>>) -> Response {

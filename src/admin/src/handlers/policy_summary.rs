@@ -1,10 +1,9 @@
 //! Describes the sections of a policy in a few words.
 
 use itertools::Itertools as _;
-
-use crate::model::Name;
-use crate::model::spec::{Authentication, LimitKey, PolicySpec, RateLimit, format_duration};
-use crate::table::Snapshot;
+use raftgate_model::Name;
+use raftgate_model::spec::{Authentication, LimitKey, PolicySpec, RateLimit, format_duration};
+use raftgate_table::Snapshot;
 
 /// Returns the name and the main setting of each section.
 pub(super) fn sections(

@@ -5,11 +5,13 @@
 
 use axum::Extension;
 use http::StatusCode;
+use raftgate_api as api;
+use raftgate_checks::reason_of;
+use raftgate_model::{Digest, Kind, Name, Resource, ResourceKey, Revision, Selection, State};
+use raftgate_raft::MemberStatus;
+use raftgate_table::PUBLICATIONS_MAX;
 use serde::Deserialize;
 
-use crate::api;
-use crate::checks::reason_of;
-use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, Selection, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
@@ -22,8 +24,6 @@ use crate::protocol::query::Parameters;
 use crate::protocol::render::{
     Detail, Reply, Verbatim, ok_at, resource_text, system_time, text, text_at,
 };
-use crate::raft::MemberStatus;
-use crate::table::PUBLICATIONS_MAX;
 
 /// The maximum number of resources scanned for one page. With a `hostname` filter, a page may
 /// therefore be short or even empty although more pages follow.
@@ -297,7 +297,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::model::{Command, CommandBody, Operation, Timestamp, Transaction};
+    use raftgate_model::{Command, CommandBody, Operation, Timestamp, Transaction};
 
     fn state(names: &[&str]) -> State {
         let operations = names.iter().map(|name| Operation::Put {

@@ -7,23 +7,23 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
+use raftgate_api::RegistrationResult;
+use raftgate_model::limits::FAILOVER_LEVEL;
+use raftgate_model::spec::{canonical, format_duration, parse_registration};
+use raftgate_model::{
+    CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
+    EndpointChanges, EndpointSource, Kind, Name, Outcome, ResourceKey, State as Resources,
+};
+use raftgate_raft::ReadError;
 use serde_json::Value;
 use tokio::time::timeout_at;
 
 use crate::Shared;
-use crate::api::RegistrationResult;
-use crate::model::limits::FAILOVER_LEVEL;
-use crate::model::spec::{canonical, format_duration, parse_registration};
-use crate::model::{
-    CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
-    EndpointChanges, EndpointSource, Kind, Name, Outcome, ResourceKey, State as Resources,
-};
 use crate::protocol::body::Received;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, json_at};
 use crate::protocol::target::Segments;
-use crate::raft::ReadError;
 use crate::write::proposal::propose;
 use crate::write::scoped::check_replaced;
 use crate::write::write_result::Served;

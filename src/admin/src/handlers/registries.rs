@@ -2,13 +2,14 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::api;
-use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
+use raftgate_api as api;
+use raftgate_model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
+use raftgate_raft::RegistryStatus;
+use raftgate_table::{Snapshot, has_instances, instances_of, missing_instances};
+
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
 use crate::protocol::render::{Reply, ok_at, system_time};
-use crate::raft::RegistryStatus;
-use crate::table::{Snapshot, has_instances, instances_of, missing_instances};
 
 /// The maximum number of problems to list in each category: invalid routes, and services without
 /// endpoints.

@@ -3,24 +3,22 @@
 use axum::extract::Request;
 use axum::response::IntoResponse as _;
 use http::{HeaderValue, StatusCode, header};
-
-use crate::admission::may_have_script;
-use crate::protocol::consistency::state_for;
-use crate::protocol::target::Target;
+use raftgate_admission::may_have_script;
 
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Admitted;
+use crate::protocol::consistency::state_for;
 use crate::protocol::document::{Format, read_json};
 use crate::protocol::headers::{
     REVISION, already_has, body_format, conditions, response_format, tag_of,
 };
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, resource_text, text_at};
+use crate::protocol::target::Target;
 use crate::protocol::yaml::{resource_yaml, spec_as_json};
 use crate::write::content::Draft;
-use crate::write::secret_use::{SecretUse, sealer_for};
-
 use crate::write::failure::Shape;
+use crate::write::secret_use::{SecretUse, sealer_for};
 use crate::write::{WriteOptions, transact};
 
 /// `GET /v1/{kind-plural}/{name}`

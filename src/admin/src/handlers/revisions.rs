@@ -1,7 +1,7 @@
 //! `/v1/revisions`: the author, time and changes of each revision.
 //!
 //! The history is part of the state, and is limited in both entry count and size
-//! ([`crate::model::limits`]). Requesting a revision that has been dropped from the history returns
+//! ([`raftgate_model::limits`]). Requesting a revision that has been dropped from the history returns
 //! 410. Secrets stay sealed in the history and are shown as digests, as they are everywhere else.
 
 use std::convert::Infallible;
@@ -12,11 +12,11 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
+use raftgate_api as api;
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::{Change, HistoryEntry, Kind, Name, Revision, State, Version};
 
 use crate::access::Principal;
-use crate::api;
-use crate::model::secret_text::HIDDEN;
-use crate::model::{Change, HistoryEntry, Kind, Name, Revision, State, Version};
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::headers::{REVISION, number};

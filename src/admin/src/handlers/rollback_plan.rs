@@ -12,25 +12,25 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_admission::at;
+use raftgate_api::{self as api, field_names};
+use raftgate_base::secrets::Keyring;
+use raftgate_base::secrets::rotation::resealed;
+use raftgate_checks::risks::Present;
+use raftgate_checks::{Fact, Finding, Findings, codes};
+use raftgate_model::access::Scope;
+use raftgate_model::limits::{RESTORE_LEVEL, TRANSACTION_OPERATIONS_MAX};
+use raftgate_model::managed::{Control, ManagedBy};
+use raftgate_model::schema::walk::redact;
+use raftgate_model::spec::FieldError;
+use raftgate_model::{Change, Kind, Operation, ResourceKey, Revision, State, Version};
+use raftgate_table::{NodeListeners, RouteOutline};
 use serde_json::Value;
 
 use super::revisions::{check_present, kept_entry, no_longer_kept};
 use crate::access::Principal;
-use crate::admission::at;
-use crate::api::{self, field_names};
-use crate::checks::risks::Present;
-use crate::checks::{Fact, Finding, Findings, codes};
-use crate::model::access::Scope;
-use crate::model::limits::{RESTORE_LEVEL, TRANSACTION_OPERATIONS_MAX};
-use crate::model::managed::{Control, ManagedBy};
-use crate::model::schema::walk::redact;
-use crate::model::spec::FieldError;
-use crate::model::{Change, Kind, Operation, ResourceKey, Revision, State, Version};
 use crate::protocol::fields::{Fields, kind_at, name_at};
 use crate::protocol::problem::Problem;
-use crate::secrets::Keyring;
-use crate::secrets::rotation::resealed;
-use crate::table::{NodeListeners, RouteOutline};
 use crate::write::claims::Claims;
 use crate::write::content::gone;
 use crate::write::scoped::{check_displaced, check_replaced};

@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use axum::Extension;
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_checks::reason_of;
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::spec::{BackendRef, Filter, RouteMatch, format_duration};
+use raftgate_model::{Kind, Name, ResourceKey, hostname};
+use raftgate_table::policy::{Section, section_against_strangers, steps};
+use raftgate_table::{AttachedPolicy, Attachment, CompiledRule, Snapshot};
 
 use super::policy_summary::sections;
 use crate::access::Principal;
-use crate::api;
-use crate::checks::reason_of;
 use crate::listeners::Listener;
-use crate::model::secret_text::HIDDEN;
-use crate::model::spec::{BackendRef, Filter, RouteMatch, format_duration};
-use crate::model::{Kind, Name, ResourceKey, hostname};
-use crate::policy::{Section, section_against_strangers, steps};
 use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at};
 use crate::protocol::target::Segments;
-use crate::table::{AttachedPolicy, Attachment, CompiledRule, Snapshot};
 
 /// `GET /v1/{routes,grpcroutes}/{name}/path`
 pub(crate) async fn get(

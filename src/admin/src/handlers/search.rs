@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State as Shares;
 use axum::response::Response;
+use raftgate_api::{self as api, Page, SearchHit};
+use raftgate_model::schema::walk::references_in;
+use raftgate_model::{Kind, Name, Resource, ResourceKey, Selection, State};
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
 
 use super::overview::report::{NodeReport, endpoint_count};
 use super::route_path::protection;
 use crate::Shared;
-use crate::api::{self, Page, SearchHit};
 use crate::members::Query;
-use crate::model::schema::walk::references_in;
-use crate::model::{Kind, Name, Resource, ResourceKey, Selection, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;

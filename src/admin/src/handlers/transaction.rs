@@ -5,14 +5,14 @@ use std::sync::Arc;
 use axum::extract::Request;
 use bytes::Bytes;
 use http::StatusCode;
+use raftgate_admission::{at, may_have_script};
+use raftgate_api::{self as api, field_names};
+use raftgate_model::access::Scope;
+use raftgate_model::limits::TRANSACTION_OPERATIONS_MAX;
+use raftgate_model::spec::FieldError;
+use raftgate_model::{Precondition, Revision};
 use serde_json::Value;
 
-use crate::admission::{at, may_have_script};
-use crate::api::{self, field_names};
-use crate::model::access::Scope;
-use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
-use crate::model::spec::FieldError;
-use crate::model::{Precondition, Revision};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Admitted;
 use crate::protocol::document::read_json;
@@ -21,9 +21,8 @@ use crate::protocol::headers::no_conditions;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::Reply;
 use crate::write::content::{Content, Draft};
-use crate::write::secret_use::{SecretUse, sealer_for, secret_use};
-
 use crate::write::failure::Shape;
+use crate::write::secret_use::{SecretUse, sealer_for, secret_use};
 use crate::write::{WriteOptions, transact};
 
 /// `POST /v1/transactions`

@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 
 use axum::extract::Request;
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_checks::{Finding, codes};
+use raftgate_model::spec::Cost;
+use raftgate_model::usage::{Amount, Callers, ENTRY_ACCOUNTS_MAX, Entry, Totals, split_label};
+use raftgate_model::{Kind, Name, Status, Stored as _};
+use raftgate_table::policy::{Caller, Step};
+use raftgate_table::{AttachedPolicy, Snapshot};
 
-use crate::checks::{Finding, codes};
-use crate::model::spec::Cost;
-use crate::model::usage::{Amount, Callers, ENTRY_ACCOUNTS_MAX, Entry, Totals, split_label};
-use crate::model::{Kind, Name, Status, Stored as _};
-use crate::policy::{Caller, Step};
+use crate::Shared;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, now, ok_at};
-use crate::table::{AttachedPolicy, Snapshot};
 use crate::write::failure::Shape;
 use crate::write::proposal::{propose, result_of};
-use crate::{Shared, api};
 
 /// The estimated amount from which a quota can get a notice.
 const ESTIMATED_MIN: u64 = 100;

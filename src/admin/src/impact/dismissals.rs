@@ -1,11 +1,11 @@
 //! `POST /v1/dismissals`: records that the effect of a revision is intended.
 
 use axum::extract::Request;
+use raftgate_admission::at;
+use raftgate_api as api;
+use raftgate_checks::judge::dismissals::{Dismissed, id};
+use raftgate_model::{Revision, Stored};
 
-use crate::admission::at;
-use crate::api;
-use crate::checks::judge::dismissals::{Dismissed, id};
-use crate::model::{Revision, Stored};
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::current_state;
 use crate::protocol::fields::read;

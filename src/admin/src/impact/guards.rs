@@ -1,20 +1,20 @@
-//! Reports the [holes and losses](crate::table::witness) of the live table as notices.
+//! Reports the [holes and losses](raftgate_table::witness) of the live table as notices.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use raftgate_checks::guards::describe;
+use raftgate_checks::judge::dismissals::is_wholly_dismissed;
+use raftgate_checks::judge::suspect::is_managed;
+use raftgate_checks::{Finding, codes};
+use raftgate_model::{Kind, Name, State};
+use raftgate_table::witness::{self, FileListener};
 use tokio::sync::Mutex;
 
 use crate::Shared;
 use crate::access::Principal;
-use crate::checks::guards::describe;
-use crate::checks::judge::dismissals::is_wholly_dismissed;
-use crate::checks::judge::suspect::is_managed;
-use crate::checks::{Finding, codes};
-use crate::model::{Kind, Name, State};
 use crate::protocol::render::{now, time};
-use crate::table::witness::{self, FileListener};
 
 /// The delay after a new table, so that a burst of writes is examined once.
 const DELAY: Duration = Duration::from_secs(1);

@@ -7,20 +7,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_model::hostname::intersect;
+use raftgate_model::{Kind, ResourceKey, State};
+use raftgate_table::RouteOutline;
+use raftgate_table::impact::{
+    Assessment, Comparison, Effect, HARM_SHARE_MIN, Line, REQUESTS_MIN, Samples, Shape,
+};
 
 use super::wording::{former_route, predicted, sees, sees_requests, subject};
+use crate::Shared;
 use crate::access::Principal;
 use crate::members::{Query, Reports, ShapeQuery};
-use crate::model::hostname::intersect;
-use crate::model::{Kind, ResourceKey, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
-use crate::table::RouteOutline;
-use crate::table::impact::{
-    Assessment, Comparison, Effect, HARM_SHARE_MIN, Line, REQUESTS_MIN, Samples, Shape,
-};
-use crate::{Shared, api};
 
 /// The number of shapes from all members together, which is about 16 MiB of JSON.
 const SHAPES_MAX: usize = 32_000;

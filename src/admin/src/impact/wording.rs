@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_model::Kind;
+use raftgate_table::impact::{Effect, Line, RouteId};
 
 use crate::access::Principal;
-use crate::model::Kind;
-use crate::table::impact::{Effect, Line, RouteId};
 
 /// The number of hosts that a text names.
 const HOSTS_MAX: usize = 2;

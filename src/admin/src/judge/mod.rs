@@ -1,4 +1,4 @@
-//! Feeds the [judge](crate::checks::judge) with this node's requests, and collects the counts of all members.
+//! Feeds the [judge](raftgate_checks::judge) with this node's requests, and collects the counts of all members.
 //!
 //! `report` words the notices, and `verdict` responds to `GET /v1/revisions/{revision}/verdict`. The cluster never undoes a revision.
 
@@ -10,15 +10,15 @@ use std::sync::{MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
+use raftgate_api::MissingNode;
+use raftgate_checks::judge::evidence::Cases;
+use raftgate_checks::judge::harm::Harm;
+use raftgate_checks::judge::watch::{SUSPECTS_MAX, Watch};
+use raftgate_checks::judge::{evidence, harm, suspect};
+use raftgate_model::{NodeId, Revision};
 
 use crate::Shared;
-use crate::api::MissingNode;
-use crate::checks::judge::evidence::Cases;
-use crate::checks::judge::harm::Harm;
-use crate::checks::judge::watch::{SUSPECTS_MAX, Watch};
-use crate::checks::judge::{evidence, harm, suspect};
 use crate::members::Query;
-use crate::model::{NodeId, Revision};
 use crate::protocol::render::now;
 
 const INTERVAL: Duration = Duration::from_secs(1);

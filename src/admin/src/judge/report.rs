@@ -1,18 +1,18 @@
 //! Describes harm in notices and events.
 
 use itertools::Itertools as _;
+use raftgate_checks::judge::harm::Harm;
+use raftgate_checks::judge::suspect::{is_managed, undo_risk};
+use raftgate_checks::{Cause, Finding, codes};
+use raftgate_model::access::Role;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::trial::{Class, Sender, Symptom};
+use raftgate_model::{Kind, Revision, State};
+use raftgate_table::impact::Way;
 
 use crate::access::Principal;
-use crate::checks::judge::harm::Harm;
-use crate::checks::judge::suspect::{is_managed, undo_risk};
-use crate::checks::{Cause, Finding, codes};
 use crate::impact::wording::{named, percent};
-use crate::model::access::Role;
-use crate::model::managed::ManagedBy;
-use crate::model::trial::{Class, Sender, Symptom};
-use crate::model::{Kind, Revision, State};
 use crate::protocol::render::time;
-use crate::table::impact::Way;
 
 /// The number of effects that a notice or a verdict describes.
 pub(super) const EFFECTS_MAX: usize = 4;

@@ -1,23 +1,22 @@
 //! The verdict on one revision.
 
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_checks::judge::evidence::{Counts, Coverage, Evidence};
+use raftgate_checks::judge::harm::{Harm, SAMPLES_MIN, is_comparable};
+use raftgate_checks::judge::suspect::undone_by;
+use raftgate_checks::judge::{SERIES, outcomes};
+use raftgate_model::trial::Outcome;
+use raftgate_model::{Revision, State};
 
 use super::Hearing;
+use super::report::{EFFECTS_MAX, advice, detail, is_visible, other_cause, sees, summary};
 use crate::access::Principal;
-use crate::api::{self};
-use crate::checks::judge::evidence::{Counts, Coverage, Evidence};
-use crate::checks::judge::harm::{Harm, SAMPLES_MIN, is_comparable};
-use crate::checks::judge::suspect::undone_by;
-use crate::checks::judge::{SERIES, outcomes};
-use crate::model::trial::Outcome;
-use crate::model::{Revision, State};
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at};
 use crate::protocol::target::Segments;
-
-use super::report::{EFFECTS_MAX, advice, detail, is_visible, other_cause, sees, summary};
 
 /// Returns the number of affected requests that have been judged, or else that of connections.
 fn judged_requests(evidence: &Evidence, client: &Principal) -> f64 {

@@ -1,20 +1,20 @@
 //! Reads complete request bodies while enforcing the per-body size limit, the total memory budget
 //! and the call's deadline.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http::request::Parts;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use raftgate_model::limits::TRANSACTION_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
-
-use std::sync::Arc;
 
 use super::document::{Format, read_json};
 use super::headers::body_format;
 use super::problem::Problem;
-use crate::model::limits::TRANSACTION_BYTES_MAX;
 
 /// The maximum size of a body. A transaction's names and documents may use
 /// [`TRANSACTION_BYTES_MAX`], and the same amount is allowed for whitespace and the surrounding

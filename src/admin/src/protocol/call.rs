@@ -18,6 +18,8 @@ use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderValue, Method};
+use raftgate_api::openapi::Right;
+use raftgate_model::{Revision, State as Resources};
 use tokio::time::{Instant, timeout_at};
 
 use super::headers::{CLUSTER, CallOptions, REVISION, TIMEOUT_DEFAULT};
@@ -27,9 +29,7 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::{self, Refresh};
 use crate::access::audit::Trail;
-use crate::api::openapi::Right;
 use crate::cluster::Phase;
-use crate::model::{Revision, State as Resources};
 
 /// The names of a call's query parameters.
 type KnownParameters = Arc<[&'static str]>;
@@ -196,7 +196,7 @@ pub(crate) async fn admit(
 
 fn ephemeral_refusal(shared: &Shared) -> Problem {
     let members = shared.admin.cluster.status().members.into_iter();
-    let voters = members.filter(|member| member.role == crate::raft::Role::Voter);
+    let voters = members.filter(|member| member.role == raftgate_raft::Role::Voter);
     let voters: String = voters.map(|it| format!(" {}", it.admin_address)).collect();
     let separator = if voters.is_empty() { "" } else { ":" };
     Problem::conflict(format!(
@@ -238,7 +238,7 @@ async fn prepare_call(
         .admin
         .cluster
         .node()
-        .and_then(crate::raft::Node::slow_call_time);
+        .and_then(raftgate_raft::Node::slow_call_time);
     if options.can_wait_longer && needed > options.timeout {
         return Err(Problem::slow_links());
     }

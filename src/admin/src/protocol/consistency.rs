@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use raftgate_model::State;
+use raftgate_table::Snapshot;
+
 use super::call::{Call, wait_published};
 use super::problem::Problem;
 use crate::Shared;
 use crate::access::accounts;
-use crate::model::State;
-use crate::table::Snapshot;
 
 /// Returns the state to read from. This is an up-to-date state by default, or this node's local
 /// state if the request has `?consistency=local`.

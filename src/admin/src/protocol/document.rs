@@ -3,11 +3,11 @@
 
 use std::cell::Cell;
 
+use raftgate_api::documents::{StrictValue, explain_json};
 use serde::de::DeserializeSeed as _;
 use serde_json::Value;
 
 use super::problem::Problem;
-use crate::documents::{StrictValue, explain_json};
 
 /// The maximum number of JSON values in a body, counting all types and nesting levels.
 pub(super) const VALUES_MAX: usize = 1_000_000;

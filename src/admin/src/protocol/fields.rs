@@ -1,6 +1,11 @@
 //! Reads the fields of a JSON body, and reports each error with its path.
 
 use axum::extract::Request;
+use raftgate_admission::at;
+use raftgate_api::field_names;
+use raftgate_model::schema::escaped;
+use raftgate_model::spec::FieldError;
+use raftgate_model::{Kind, Name, ResourceKey};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -8,11 +13,6 @@ use super::body::Received;
 use super::call::Call;
 use super::problem::Problem;
 use crate::Shared;
-use crate::admission::at;
-use crate::api::field_names;
-use crate::model::schema::escaped;
-use crate::model::spec::FieldError;
-use crate::model::{Kind, Name, ResourceKey};
 
 pub(crate) async fn read<T: DeserializeOwned>(
     shared: &Shared,

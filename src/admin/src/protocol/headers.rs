@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use raftgate_model::limits::MESSAGE_BYTES_MAX;
+use raftgate_model::secret_text::masked;
+use raftgate_model::spec::parse_duration;
+use raftgate_model::{Precondition, ResourceKey, Revision};
 
 use super::document::Format;
 use super::problem::Problem;
-use crate::model::limits::MESSAGE_BYTES_MAX;
-use crate::model::secret_text::masked;
-use crate::model::spec::parse_duration;
-use crate::model::{Precondition, ResourceKey, Revision};
 
 /// The revision on which a response is based.
 pub(crate) const REVISION: HeaderName = HeaderName::from_static("raftgate-revision");
@@ -323,7 +323,7 @@ fn bad(name: &HeaderName, value: &str, expected: &str) -> Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Kind, Name};
+    use raftgate_model::{Kind, Name};
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         pairs

@@ -6,15 +6,15 @@
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
+use raftgate_api::{self as api, PROBLEM_TYPE_PREFIX, WriteOutcome};
+use raftgate_model::Revision;
+use raftgate_model::access::{AccessRefusal, ScopeError};
+use raftgate_model::secret_text::masked;
+use raftgate_model::spec::FieldError;
+use raftgate_raft::ReadError;
 use serde_json::Value;
 
 use super::render::sorted;
-use crate::api::{self, PROBLEM_TYPE_PREFIX, WriteOutcome};
-use crate::model::Revision;
-use crate::model::access::{AccessRefusal, ScopeError};
-use crate::model::secret_text::masked;
-use crate::model::spec::FieldError;
-use crate::raft::ReadError;
 
 /// The maximum number of errors in a problem. A longer list would not be useful and could make the
 /// response larger than the request.

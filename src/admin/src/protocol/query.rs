@@ -3,9 +3,9 @@
 
 use axum::extract::Query;
 use http::Uri;
+use raftgate_model::{Kind, Selection, check_prefix};
 
 use super::problem::Problem;
-use crate::model::{Kind, Selection, check_prefix};
 
 /// The size threshold for a page, in bytes. No more items are added once it is reached.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -6,14 +6,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
+use raftgate_api as api;
+use raftgate_model::schema::walk::{mask, redact};
+use raftgate_model::{Kind, Resource, Revision, Timestamp};
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use serde_json::ser::Formatter;
 
 use super::headers::REVISION;
-use crate::api;
-use crate::model::schema::walk::{mask, redact};
-use crate::model::{Kind, Resource, Revision, Timestamp};
 
 /// The result of a handler.
 pub(crate) type Reply = Result<Response, super::problem::Problem>;
@@ -164,7 +164,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::{Name, ResourceKey};
+    use raftgate_model::{Name, ResourceKey};
 
     #[test]
     fn a_resource_is_valid_json_with_its_spec_as_stored() {

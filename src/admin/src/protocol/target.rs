@@ -2,10 +2,10 @@
 
 use axum::extract::{FromRequestParts, Path};
 use http::request::Parts;
+use raftgate_admission::at;
+use raftgate_model::{Kind, Name, ResourceKey};
 use serde::de::DeserializeOwned;
 
-use crate::admission::at;
-use crate::model::{Kind, Name, ResourceKey};
 use crate::protocol::problem::Problem;
 
 /// The parameters of a path. Unlike [`Path`], it reports an error as a problem.

@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use itertools::Itertools as _;
+use raftgate_api::documents::{Form, Limits, ReadError, ResourceLocation, Sink, read_yaml};
+use raftgate_api::{self as api, field_names};
+use raftgate_model::{Kind, Resource, ResourceKey};
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
@@ -9,9 +12,6 @@ use super::body::BODY_BYTES_MAX;
 use super::document::VALUES_MAX;
 use super::problem::Problem;
 use super::render::{Detail, shown_value};
-use crate::api::{self, field_names};
-use crate::documents::{Form, Limits, ReadError, ResourceLocation, Sink, read_yaml};
-use crate::model::{Kind, Resource, ResourceKey};
 
 /// The size limits for a single resource and a single YAML document.
 pub(crate) const LIMITS: Limits = Limits {

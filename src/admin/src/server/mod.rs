@@ -19,6 +19,9 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
+use raftgate_base::descriptors;
+use raftgate_base::observe::{Counter, CounterVec};
+use raftgate_base::tls::{AdminTls, HandshakeLimit, HandshakePermit};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -32,9 +35,6 @@ use tracing::{debug, info, warn};
 use self::connections::{Activity, Connections, NEXT_CALL_TIMEOUT, TrackedBody};
 use super::access::audit::ClientAddress;
 use crate::access::nodes::ClientCertificate;
-use crate::descriptors;
-use crate::observe::{Counter, CounterVec};
-use crate::tls::{AdminTls, HandshakeLimit, HandshakePermit};
 
 /// The maximum number of open connections. The effective limit is also capped at half of the file
 /// descriptors that remain after the proxy's share.

@@ -1,18 +1,18 @@
 //! Tests the issuers' documents, and the choice among stored and issued certificates. The orders
 //! themselves are tested with real CAs in `tests/acme`.
 
+use raftgate_base::secrets::Keyring;
+use raftgate_model::Stored as _;
+use raftgate_model::acme::{Issued, certificate_id};
+use raftgate_model::limits::{ACME_LEVEL, FEATURE_LEVEL_MAX};
+use raftgate_model::{Command, CommandBody, StatusChanges, Timestamp};
+use raftgate_table::acme::secret_location;
 use rcgen::date_time_ymd;
 
 use super::access::Teams;
 use super::certificates::{TestCertificate, raise};
 use super::*;
 use crate::Cluster as _;
-use crate::model::Stored as _;
-use crate::model::acme::{Issued, certificate_id};
-use crate::model::limits::{ACME_LEVEL, FEATURE_LEVEL_MAX};
-use crate::model::{Command, CommandBody, StatusChanges, Timestamp};
-use crate::secrets::Keyring;
-use crate::table::acme::secret_location;
 
 const CA: &str = "https://ca.example/dir";
 
@@ -65,7 +65,7 @@ fn served(api: &Api, host: &str) -> Option<i64> {
     let (table, state) = (api.live.load(), api.cluster.state());
     assert_eq!(table.check(&state, None, usize::MAX), Ok(None));
     let expiry =
-        |table: &crate::table::Snapshot| Some(table.certificate_for(Some(host))?.not_after);
+        |table: &raftgate_table::Snapshot| Some(table.certificate_for(Some(host))?.not_after);
     assert_eq!(expiry(&table), expiry(&table.rebuilt(&state)));
     expiry(&table).map(|seconds| 1970 + (seconds + 86_400 * 30) / 31_556_952)
 }

@@ -13,6 +13,18 @@ use http::{HeaderMap, Request, response};
 use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use raftgate_base::observe::{AuditLog, Metrics};
+use raftgate_base::secrets::Keyring;
+use raftgate_model::path::EscapedSlashes;
+use raftgate_model::{
+    Command, CommandBody, Kind, Name, NodeId, Operation, Outcome, ResourceKey, Revision, State,
+    Timestamp, Transaction,
+};
+use raftgate_raft::{
+    ClusterStatus, MemberChange, MemberError, MemberLive, MemberStatus, NotAppliedKind,
+    ProposeError, ReadError, RegistryStatus, Role,
+};
+use raftgate_table::Live;
 use raftgate_testing::wait::Deadline;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -20,18 +32,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::conformance::{self, Seen};
-use crate::model::path::EscapedSlashes;
-use crate::model::{
-    Command, CommandBody, Kind, Name, NodeId, Operation, Outcome, ResourceKey, Revision, State,
-    Timestamp, Transaction,
-};
-use crate::observe::{AuditLog, Metrics};
-use crate::raft::{
-    ClusterStatus, MemberChange, MemberError, MemberLive, MemberStatus, NotAppliedKind,
-    ProposeError, ReadError, RegistryStatus, Role,
-};
-use crate::secrets::Keyring;
-use crate::table::Live;
 use crate::{AdminState, AuditFile, Callers, Cluster, Listener, Phase, ServingOptions, router};
 
 /// The simulated failure.
@@ -244,7 +244,7 @@ impl Cluster for FakeCluster {
         Some((1, statuses.collect()))
     }
 
-    fn renew_endpoint(&self, _: crate::model::EndpointKey) -> std::time::Duration {
+    fn renew_endpoint(&self, _: raftgate_model::EndpointKey) -> std::time::Duration {
         std::time::Duration::ZERO
     }
 

@@ -1,10 +1,10 @@
 //! Tests that private keys are sealed when written and shown only as digests when read.
 
+use raftgate_model::{Command, CommandBody, StateRecord, Timestamp};
 use rcgen::{CertificateParams, KeyPair};
 
 use super::api::TestResponse;
 use super::*;
-use crate::model::{Command, CommandBody, StateRecord, Timestamp};
 
 /// A certificate chain and its key in PEM format.
 pub(super) struct TestCertificate {

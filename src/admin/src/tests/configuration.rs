@@ -5,13 +5,12 @@ use std::io;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-
+use raftgate_model::StateRecord;
+use raftgate_model::limits::TRANSACTION_OPERATIONS_MAX;
 use raftgate_testing::wait::until;
 
 use super::api::TestResponse;
 use super::*;
-use crate::model::StateRecord;
-use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 const MANY: usize = TRANSACTION_OPERATIONS_MAX + 500;
@@ -52,9 +51,9 @@ async fn the_kind_and_name_may_be_spelled_as_in_a_file() {
     let api = Api::open();
     let item = json!({"kind": "service", "metadata": {"name": "a"}, "spec": service(1)});
     put(&api, "", item.to_string()).await;
-    let key = crate::model::ResourceKey::new(
-        crate::model::Kind::Service,
-        crate::model::Name::new("a").unwrap(),
+    let key = raftgate_model::ResourceKey::new(
+        raftgate_model::Kind::Service,
+        raftgate_model::Name::new("a").unwrap(),
     );
     assert!(api.cluster.state().get(&key).is_some());
 }

@@ -10,9 +10,9 @@ use axum::response::Response;
 use boon::{Compiler, SchemaIndex, Schemas};
 use http::{HeaderMap, Method, header};
 use http_body_util::BodyExt as _;
+use raftgate_api::openapi::{document, for_each_schema};
 use serde_json::{Value, json};
 
-use crate::api::openapi::{document, for_each_schema};
 use crate::calls::descriptions;
 
 /// The operation ID and status of each response so far.

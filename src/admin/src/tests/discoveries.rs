@@ -1,8 +1,9 @@
 //! Tests writing registries and the services that use them.
 
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+
 use super::certificates::raise;
 use super::*;
-use crate::model::limits::FEATURE_LEVEL_MAX;
 
 #[tokio::test]
 async fn a_service_that_follows_dns_addresses_without_a_port_gets_a_warning() {

@@ -1,12 +1,13 @@
 //! Tests the checks that protect the cluster: request origins, retained secrets, placeholders and
 //! strict writes.
 
+use raftgate_model::Name;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+
 use super::api::TestResponse;
 use super::certificates::raise;
 use super::*;
 use crate::check_resources;
-use crate::model::Name;
-use crate::model::limits::FEATURE_LEVEL_MAX;
 
 /// Writes the resource `x` through each call that accepts a spec.
 async fn write_each_way(

@@ -31,6 +31,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::StatusCode;
+use raftgate_base::observe::{Counter, Metrics};
+use raftgate_base::tls::{ClientFiles, client_config};
+use raftgate_model::Revision;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -38,9 +41,6 @@ use tokio::sync::oneshot;
 use self::api::{Api, Fault, put_operation, route, service};
 use super::protocol::body::BODY_BYTES_MAX;
 use super::{Callers, Cluster as _, Phase, serve};
-use crate::model::Revision;
-use crate::observe::{Counter, Metrics};
-use crate::tls::{ClientFiles, client_config};
 
 #[tokio::test]
 async fn a_resource_is_created_read_updated_and_deleted() {

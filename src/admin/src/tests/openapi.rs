@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use http::{HeaderMap, HeaderValue, Method, header};
 use itertools::Itertools as _;
+use raftgate_api::openapi::{Location, Right, document};
+use raftgate_model::access::token_id;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::{Kind, Name};
 
 use super::certificates::{TestCertificate, raise};
 use super::conformance::{Checker, STRICT};
 use super::*;
-use crate::api::openapi::{Location, Right, document};
 use crate::calls::descriptions;
-use crate::model::access::token_id;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{Kind, Name};
 
 /// Returns a valid spec. Kinds that have no required fields need no entry.
 fn example(kind: Kind) -> Value {

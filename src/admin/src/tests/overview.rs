@@ -2,12 +2,13 @@
 
 use std::time::SystemTime;
 
+use raftgate_base::observe::kept::{KeptAttempt, KeptRequest};
+use raftgate_base::observe::{AccessEntry, Completed, RouteSeries};
+use raftgate_model::Timestamp;
+
 use super::access::{Teams, assert_problem};
 use super::certificates::TestCertificate;
 use super::*;
-use crate::model::Timestamp;
-use crate::observe::kept::{KeptAttempt, KeptRequest};
-use crate::observe::{AccessEntry, Completed, RouteSeries};
 
 /// Counts requests as the proxy would.
 fn count(api: &Api, route: &str, code: &str, requests: usize) {

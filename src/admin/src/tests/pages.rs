@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use raftgate_model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, Timestamp, Transaction,
+};
 use serde_json::{Value, json};
 
 use super::api::Api;
-use crate::model::{
-    Command, CommandBody, Kind, Name, Operation, ResourceKey, Timestamp, Transaction,
-};
 
 const KINDS: [Kind; 3] = [Kind::Route, Kind::GrpcRoute, Kind::Service];
 

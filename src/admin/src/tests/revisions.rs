@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use raftgate_model::limits::HISTORY_REVISIONS_MAX;
+use raftgate_model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, Timestamp, Transaction,
+};
+use raftgate_raft::store::Backup;
 
 use super::certificates::{TestCertificate, raise};
 use super::*;
-use crate::model::limits::HISTORY_REVISIONS_MAX;
-use crate::model::{
-    Command, CommandBody, Kind, Name, Operation, ResourceKey, Timestamp, Transaction,
-};
-use crate::store::Backup;
 
 #[tokio::test]
 async fn history_records_the_author_and_changes() {

@@ -63,7 +63,7 @@ async fn a_search_cannot_probe_hashes_masked_values_or_other_teams() {
     let viewer = teams.account("viewer", &json!({"role": "viewer"})).await;
     let scoped = json!({"role": "editor", "scope": {"prefixes": ["shop-"]}});
     let shop = teams.account("shop", &scoped).await;
-    let hash = format!("q={:.12}", crate::model::access::sha256(key).to_string());
+    let hash = format!("q={:.12}", raftgate_model::access::sha256(key).to_string());
     for (token, query, count) in [
         (&teams.admin, "q=%22c2Vj", 1),
         (&viewer, "q=%22c2Vj", 0),

@@ -7,6 +7,10 @@ use std::time::Duration;
 use http::{Request, header};
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raftgate_base::observe::Metrics;
+use raftgate_base::tls::pki::Pki;
+use raftgate_base::tls::{AdminTls, client_config};
+use raftgate_model::Revision;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -15,10 +19,6 @@ use tokio_rustls::TlsConnector;
 
 use super::api::{Api, service};
 use super::dismissed;
-use crate::model::Revision;
-use crate::observe::Metrics;
-use crate::tls::pki::Pki;
-use crate::tls::{AdminTls, client_config};
 use crate::{Callers, Secured, serve};
 
 /// An admin API served over TLS on loopback.

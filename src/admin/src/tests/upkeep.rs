@@ -1,18 +1,19 @@
 //! Tests the calls for voters, invitations and rotations.
 
-use raftgate_testing::wait::{eventually, until};
 use std::sync::Arc;
+
+use raftgate_base::config::RenewalConfig;
+use raftgate_base::tls::{Authority, PeerFiles, PeerTls, Signer, Subject};
+use raftgate_model::limits::{FEATURE_LEVEL_MAX, UPKEEP_LEVEL};
+use raftgate_model::spec::SESSION_KEY;
+use raftgate_raft::store::{self, StoreOptions};
+use raftgate_raft::{Node, NodeOptions, Transport};
+use raftgate_testing::wait::{eventually, until};
 
 use super::certificates::raise;
 use super::*;
-use crate::config::RenewalConfig;
-use crate::model::limits::{FEATURE_LEVEL_MAX, UPKEEP_LEVEL};
-use crate::model::spec::SESSION_KEY;
-use crate::raft::{Node, NodeOptions, Transport};
-use crate::store::{self, StoreOptions};
-use crate::tls::{Authority, PeerFiles, PeerTls, Signer, Subject};
 
-async fn start_signing_node(dir: &std::path::Path, live: &crate::table::Live) -> Node {
+async fn start_signing_node(dir: &std::path::Path, live: &raftgate_table::Live) -> Node {
     let ca = Authority::create(1).unwrap();
     let own = Authority::load(&ca.certificate, &ca.key)
         .unwrap()
@@ -46,7 +47,7 @@ async fn start_signing_node(dir: &std::path::Path, live: &crate::table::Live) ->
     .unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_address = listener.local_addr().unwrap().to_string();
-    let metrics = crate::observe::Metrics::new();
+    let metrics = raftgate_base::observe::Metrics::new();
     let store = StoreOptions {
         dir: dir.join("data"),
         node_id: Some(1),
@@ -80,7 +81,10 @@ async fn start_signing_node(dir: &std::path::Path, live: &crate::table::Live) ->
 /// Makes each call on a real node, because they need its CA.
 pub(super) async fn make_each_call() -> Api {
     let dir = tempfile::tempdir().unwrap();
-    let live = crate::table::Live::with_keyring(Arc::new(crate::secrets::Keyring::of_bytes(&[1])));
+    let live =
+        raftgate_table::Live::with_keyring(Arc::new(raftgate_base::secrets::Keyring::of_bytes(&[
+            1,
+        ])));
     let node = start_signing_node(dir.path(), &live).await;
     let api = Api::on_node(Default::default(), live, Some(Arc::new(node.clone())));
     let send = async |call: &str, body: Value, status: u16| {

@@ -3,20 +3,21 @@
 use std::cmp::Reverse;
 
 use futures_util::future::join_all;
-
-use super::conclusion::{Decision, check_scope, conclude};
-use crate::access::Principal;
-use crate::members::Query;
-use crate::model::trial::{
+use raftgate_api as api;
+use raftgate_model::trial::{
     Cause, Counts, Ended, Judged, Point, Progress, Record, Running, TrialId, Verdict,
 };
-use crate::model::{State, Stored as _};
+use raftgate_model::{State, Stored as _};
+
+use super::conclusion::{Decision, check_scope, conclude};
+use crate::Shared;
+use crate::access::Principal;
+use crate::members::Query;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, state_for};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at, time};
 use crate::protocol::target::Segments;
-use crate::{Shared, api};
 
 /// The number of requests below which a promotion warns.
 const FEW_REQUESTS: u64 = 1_000;

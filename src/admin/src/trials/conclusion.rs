@@ -6,24 +6,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::observe::AuditEntry;
+use raftgate_model::access::{AccessRefusal, Role, Scope};
+use raftgate_model::limits::MESSAGE_BYTES_MAX;
+use raftgate_model::trial::{Cause, Ended, Progress, Running, Verdict};
+use raftgate_model::{
+    Activation, Command, CommandBody, Kind, Name, Operation, Refusal, Revision, State,
+    StatusChanges, Stored as _, Transaction, UploadId,
+};
+use raftgate_table::RouteOutline;
 use tokio::time::Instant;
 
 use crate::Shared;
 use crate::access::audit::Trail;
 use crate::access::{Principal, Proof};
 use crate::handlers::invalidations::purges_of_services;
-use crate::model::access::{AccessRefusal, Role, Scope};
-use crate::model::limits::MESSAGE_BYTES_MAX;
-use crate::model::trial::{Cause, Ended, Progress, Running, Verdict};
-use crate::model::{
-    Activation, Command, CommandBody, Kind, Name, Operation, Refusal, Revision, State,
-    StatusChanges, Stored as _, Transaction, UploadId,
-};
-use crate::observe::AuditEntry;
 use crate::protocol::call::Call;
 use crate::protocol::problem::{Problem, unreadable};
 use crate::protocol::render::now;
-use crate::table::RouteOutline;
 use crate::write::claims::Claims;
 use crate::write::failure::{Shape, not_proposed};
 use crate::write::proposal::{check_command, propose, result_of};
@@ -186,7 +186,7 @@ async fn promote(
     });
     match propose(shared, &call, activation).await? {
         // A client has just discarded the upload.
-        crate::model::Outcome::Refused {
+        raftgate_model::Outcome::Refused {
             refusal: Refusal::Upload { .. },
             ..
         } => Ok(()),

@@ -5,6 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use raftgate_model::trial::{Cause, Progress, Running, TrialId, Verdict};
+use raftgate_model::{NodeId, State, Stored as _, UploadId};
+use raftgate_raft::controller::{self, Controller, Leadership};
+use raftgate_table::trial::GRANT_TIME;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -12,11 +16,7 @@ use super::conclusion::{Decision, conclude, conflict, discard};
 use super::member::Report;
 use super::run::Run;
 use crate::Shared;
-use crate::controller::{self, Controller, Leadership};
 use crate::members::Query;
-use crate::model::trial::{Cause, Progress, Running, TrialId, Verdict};
-use crate::model::{NodeId, State, Stored as _, UploadId};
-use crate::table::trial::GRANT_TIME;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval until the first node is ready.

@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use raftgate_model::trial::Tally;
+use raftgate_table::Snapshot;
+use raftgate_upstream::Exclusion;
 use serde::{Deserialize, Serialize};
 
 use crate::Shared;
 use crate::cluster::Phase;
 use crate::members::Order;
-use crate::model::trial::Tally;
 use crate::protocol::render::now;
-use crate::table::Snapshot;
-use crate::upstream::Exclusion;
 
 /// The time for which a trial waits for a new issuer. After that, its requests show the failure.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@
 //! | `conclusion` | promotes or discards a trial, and stores its verdict |
 //! | `calls` | the calls under `/v1/trials` |
 //!
-//! [`crate::model::trial`] has the stored form and the statistical rule.
+//! [`raftgate_model::trial`] has the stored form and the statistical rule.
 
 pub(crate) mod calls;
 mod conclusion;

@@ -1,10 +1,11 @@
 //! Aborts the trials that a write takes back, although it changes nothing.
 
+use raftgate_checks::{Finding, codes};
+use raftgate_model::trial::{Cause, Running, Verdict};
+use raftgate_model::{ResourceKey, State, Stored as _};
+
 use super::conclusion::{Decision, conclude};
 use crate::Shared;
-use crate::checks::{Finding, codes};
-use crate::model::trial::{Cause, Running, Verdict};
-use crate::model::{ResourceKey, State, Stored as _};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 

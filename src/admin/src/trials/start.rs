@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_admission::at;
+use raftgate_model::limits::TRIAL_LEVEL;
+use raftgate_model::schema::walk::references_in;
+use raftgate_model::trial::{
+    Record, Running, Settings, TEAM_TRIALS_MAX, TRIALS_MAX, TrialId, parse_share,
+};
+use raftgate_model::{
+    Chunk, CommandBody, Digest, IdempotencyKey, Kind, Outcome, Refusal, Resource, ResourceKey,
+    State, Stored as _, Transaction,
+};
 use serde_json::Value;
 
 use super::calls::{find, of_running};
 use crate::Shared;
-use crate::admission::at;
-use crate::model::limits::TRIAL_LEVEL;
-use crate::model::schema::walk::references_in;
-use crate::model::trial::{
-    Record, Running, Settings, TEAM_TRIALS_MAX, TRIALS_MAX, TrialId, parse_share,
-};
-use crate::model::{
-    Chunk, CommandBody, Digest, IdempotencyKey, Kind, Outcome, Refusal, Resource, ResourceKey,
-    State, Stored as _, Transaction,
-};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{change_word, now};
@@ -180,7 +180,7 @@ pub(crate) async fn start(
         .map(|(_, running)| running)
         .find(is_same)
     {
-        let note = crate::checks::codes::trial_exists(running.record.id.to_string());
+        let note = raftgate_checks::codes::trial_exists(running.record.id.to_string());
         return Ok(WriteResult {
             warnings: vec![note],
             ..started(of_running(&running.record, None))

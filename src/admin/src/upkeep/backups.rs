@@ -7,15 +7,15 @@ use std::io;
 use std::sync::Weak;
 use std::time::Duration;
 
+use raftgate_base::config::BackupConfig;
 use raftgate_base::sandbox;
+use raftgate_model::{Revision, Timestamp};
+use raftgate_raft::Node;
+use raftgate_raft::store::BackupShelf;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{INTERVAL, key_export};
 use crate::Shared;
-use crate::config::BackupConfig;
-use crate::model::{Revision, Timestamp};
-use crate::raft::Node;
-use crate::store::BackupShelf;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which a due backup waits for a quorum, and for this node to catch up.

@@ -2,18 +2,19 @@
 
 use axum::extract::Request;
 use http::StatusCode;
+use raftgate_api as api;
+use raftgate_base::tls::Ticket;
+use raftgate_model::upkeep::{Enrolment, Invitation};
+use raftgate_model::{NodeId, State, Stored as _};
+use raftgate_raft::{MemberStatus, Role};
 
 use super::{Documents, checked_state, duration, signing_node, write};
-use crate::model::upkeep::{Enrolment, Invitation};
-use crate::model::{NodeId, State, Stored as _};
+use crate::Shared;
 use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, json_at, now, ok_at, time};
 use crate::protocol::target::Segments;
-use crate::raft::{MemberStatus, Role};
-use crate::tls::Ticket;
-use crate::{Shared, api};
 
 const OPEN_MAX: usize = 100;
 const ADDRESSES_MAX: usize = 3;

@@ -2,15 +2,17 @@
 //!
 //! `secrets export` needs no running node, so it leaves a mark in the data directory.
 
+use raftgate_api as api;
+use raftgate_base::secrets::exports;
+use raftgate_model::Stored as _;
+use raftgate_model::limits::UPKEEP_LEVEL;
+use raftgate_model::upkeep::KeyExport;
+
 use super::{Documents, checked_state, write};
-use crate::model::Stored as _;
-use crate::model::limits::UPKEEP_LEVEL;
-use crate::model::upkeep::KeyExport;
+use crate::Shared;
 use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at};
-use crate::secrets::exports;
-use crate::{Shared, api};
 
 /// Returns the IDs of the keys that exist outside the data directories.
 pub(super) fn exported(shared: &Shared) -> Vec<String> {

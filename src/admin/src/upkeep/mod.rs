@@ -11,17 +11,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::observe::AuditEntry;
 use raftgate_base::task::Task;
+use raftgate_base::tls::SigningKey;
+use raftgate_model::limits::UPKEEP_LEVEL;
+use raftgate_model::{State, units};
+use raftgate_raft::{Event, Host, Node, TroubleKind};
 
 use crate::Shared;
-use crate::model::limits::UPKEEP_LEVEL;
-use crate::model::{State, units};
-use crate::observe::AuditEntry;
 use crate::protocol::call::Call;
 use crate::protocol::consistency::current_state;
 use crate::protocol::problem::Problem;
-use crate::raft::{Event, Host, Node, TroubleKind};
-use crate::tls::SigningKey;
 use crate::write::proposal::{write_own, write_status};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -136,7 +136,7 @@ fn duration(
     seconds: RangeInclusive<u64>,
 ) -> Result<Option<Duration>, Problem> {
     let [min, max] = [seconds.start(), seconds.end()]
-        .map(|&limit| crate::model::spec::format_duration(Duration::from_secs(limit)));
+        .map(|&limit| raftgate_model::spec::format_duration(Duration::from_secs(limit)));
     let parse = |text| {
         let valid = units::duration(text).filter(|duration| seconds.contains(&duration.as_secs()));
         valid.ok_or_else(|| {

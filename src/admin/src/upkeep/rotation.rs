@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use http::StatusCode;
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_base::secrets::rotation::{Holder, unreadable};
+use raftgate_model::Stored as _;
+use raftgate_model::upkeep::{Rotation, SoleAuthority};
+use raftgate_raft::{Node, RotationStep};
 
 use super::{checked_state, invitations, signing_node, write};
-use crate::api;
 use crate::members::node_list;
-use crate::model::Stored as _;
-use crate::model::upkeep::{Rotation, SoleAuthority};
 use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, json_at, ok_at};
-use crate::raft::{Node, RotationStep};
-use crate::secrets::rotation::{Holder, unreadable};
 
 pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let state = checked_state(&shared, &call).await?;
@@ -25,7 +25,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let stored = unreadable(&state, &[])
         .into_iter()
         .filter_map(|(holder, _)| match &holder {
-            Holder::Status(key) if key.starts_with(crate::model::login::LoginKey::PREFIX) => None,
+            Holder::Status(key) if key.starts_with(raftgate_model::login::LoginKey::PREFIX) => None,
             _ => Some(holder.to_string()),
         });
     let unrotated = node.into_iter().flat_map(Node::unrotated_secrets);

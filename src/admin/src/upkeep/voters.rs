@@ -1,12 +1,12 @@
 //! `PUT /v1/cluster/voters`.
 
 use axum::extract::Request;
+use raftgate_api as api;
+use raftgate_model::Stored as _;
+use raftgate_model::spec::format_duration;
+use raftgate_model::upkeep::VoterGoal;
 
 use super::{checked_state, duration, write};
-use crate::api;
-use crate::model::Stored as _;
-use crate::model::spec::format_duration;
-use crate::model::upkeep::VoterGoal;
 use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;

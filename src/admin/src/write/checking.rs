@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raftgate_checks::risks::Present;
+use raftgate_checks::{self as checks, Change, Effect, Finding, Findings, Place, Written, codes};
+use raftgate_model::{ResourceKey, Revision, State};
+use raftgate_table::Snapshot;
 use tokio::time::Instant;
 
 use crate::Shared;
-use crate::checks::risks::Present;
-use crate::checks::{self, Change, Effect, Finding, Findings, Place, Written, codes};
 use crate::members::Query;
-use crate::model::{ResourceKey, Revision, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::{Call, wait_published};
 use crate::protocol::render::now;
-use crate::table::Snapshot;
 
 /// Returns the findings about a write to `state`. The table is loaded immediately, so the future can run
 /// while the write is committed.

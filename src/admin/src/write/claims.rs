@@ -1,10 +1,11 @@
 //! Checks that a team's route takes neither a reserved listener nor another team's host or port.
 
-use crate::model::access::Scope;
-use crate::model::spec::parse_stream_route;
-use crate::model::{Kind, Name, ResourceKey};
+use raftgate_model::access::Scope;
+use raftgate_model::spec::parse_stream_route;
+use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_table::{NodeListeners, RouteOutline, Snapshot};
+
 use crate::protocol::problem::Problem;
-use crate::table::{NodeListeners, RouteOutline, Snapshot};
 
 /// A scope, and the configuration in which its routes make their claims.
 pub(crate) struct Claims<'a> {

@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raftgate_admission::{Sealer, at, document};
+use raftgate_checks::Written;
+use raftgate_model::access::{Scope, ScopeError};
+use raftgate_model::limits::{
+    DOCUMENT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+};
+use raftgate_model::spec::FieldError;
+use raftgate_model::{Kind, Operation, ResourceKey};
+use raftgate_table::Snapshot;
 use serde_json::Value;
 
-use crate::admission::{Sealer, at, document};
-use crate::checks::Written;
-use crate::model::access::{Scope, ScopeError};
-use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::model::spec::FieldError;
-use crate::model::{Kind, Operation, ResourceKey};
 use crate::protocol::problem::Problem;
-use crate::table::Snapshot;
 
 /// The maximum number of regular expressions in the table. Each one uses several kilobytes on every
 /// node. The check uses the receiving node's live table, so concurrent writes through different
@@ -215,7 +217,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::{Command, CommandBody, Name, State, Timestamp, Transaction};
+    use raftgate_model::{Command, CommandBody, Name, State, Timestamp, Transaction};
 
     #[test]
     fn limits_are_checked_before_proposing() {

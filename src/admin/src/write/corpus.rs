@@ -13,16 +13,16 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::{env, fs};
 
+use raftgate_admission::{Sealer, document};
+use raftgate_base::secrets::Keyring;
+use raftgate_checks::{Effect, Written};
+use raftgate_model::schema::json::spec_schema;
+use raftgate_model::spec::feature_level;
+use raftgate_model::{Kind, Name, ResourceKey, State};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use crate::admission::{Sealer, document};
-use crate::checks::{Effect, Written};
-use crate::model::schema::json::spec_schema;
-use crate::model::spec::feature_level;
-use crate::model::{Kind, Name, ResourceKey, State};
 use crate::protocol::render::{Detail, shown, shown_value};
-use crate::secrets::Keyring;
 
 /// The number of documents in which the same field is mutated.
 const REPEATS_MAX: usize = 2;

@@ -2,13 +2,14 @@
 //!
 //! Only this module decides how a failed write is reported. A rejection is deterministic and final,
 //! `notApplied` means that nothing was proposed, and `unknown` means that the outcome cannot be
-//! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries
+//! determined. Nothing is retried here, because [`raftgate_raft::Node::propose`] already retries
 //! whenever it is safe to do so.
 
-use crate::model::spec::FieldError;
-use crate::model::{Refusal, ResourceKey, Revision};
+use raftgate_model::spec::FieldError;
+use raftgate_model::{Refusal, ResourceKey, Revision};
+use raftgate_raft::{NotAppliedKind, ProposeError};
+
 use crate::protocol::problem::Problem;
-use crate::raft::{NotAppliedKind, ProposeError};
 
 /// The style in which errors refer to the parts of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
+use raftgate_admission::at;
+use raftgate_model::schema::walk::references_in;
+use raftgate_model::{CommandBody, Kind, Name, Operation, ResourceKey, State};
+use raftgate_table::FALLBACK_CHAIN_MAX;
 use serde_json::Value;
 
-use crate::admission::at;
-use crate::model::schema::walk::references_in;
-use crate::model::{CommandBody, Kind, Name, Operation, ResourceKey, State};
 use crate::protocol::problem::Problem;
-use crate::table::FALLBACK_CHAIN_MAX;
 
 /// Returns the fallback in a service's spec, which is its only reference to a service.
 fn fallback_in(spec: &[u8]) -> Option<Name> {

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
+use raftgate_checks::{Finding, codes};
+use raftgate_model::{Kind, Name, ResourceKey, Revision};
+use raftgate_raft::MemberLive;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Shared;
-use crate::checks::{Finding, codes};
 use crate::members::Query;
-use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::protocol::call::Call;
-use crate::raft::MemberLive;
 
 /// The maximum time to wait for registries.
 const WAIT_MAX: Duration = Duration::from_secs(3);

@@ -8,18 +8,18 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use memchr::memmem;
+use raftgate_model::access::ScopeLimits;
+use raftgate_model::{Command, CommandBody, Resource, Selection, State};
+use raftgate_table::{RouteOutline, Snapshot};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout_at;
 
 use super::content::PATTERNS_MAX;
 use crate::Shared;
 use crate::access::Principal;
-use crate::model::access::ScopeLimits;
-use crate::model::{Command, CommandBody, Resource, Selection, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
-use crate::table::{RouteOutline, Snapshot};
 
 /// The number of regular expressions in the table up to which teams may add some.
 const TEAM_PATTERNS_MAX: usize = PATTERNS_MAX / 10 * 9;

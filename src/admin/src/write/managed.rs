@@ -1,10 +1,10 @@
 //! Refuses writes of the resources that a controller derives from Kubernetes objects or Docker labels.
 
+use raftgate_model::docker::Container;
+use raftgate_model::managed::{Control, ManagedBy, is_unread};
+use raftgate_model::{CommandBody, Operation, State, Stored as _};
 use serde_json::Value;
 
-use crate::model::docker::Container;
-use crate::model::managed::{Control, ManagedBy, is_unread};
-use crate::model::{CommandBody, Operation, State, Stored as _};
 use crate::protocol::problem::Problem;
 
 pub(super) fn check(state: &State, body: &CommandBody) -> Result<(), Problem> {

@@ -33,6 +33,13 @@ use std::sync::Arc;
 
 use http::header;
 use http::request::Parts;
+use raftgate_admission::at;
+use raftgate_api as api;
+use raftgate_checks::{Effect, Findings, risks};
+use raftgate_model::trial::Settings;
+use raftgate_model::{
+    CommandBody, Digest, IdempotencyKey, Precondition, Resource, State, Transaction,
+};
 use sha2::{Digest as _, Sha256};
 
 use self::checking::{examine, present};
@@ -47,14 +54,8 @@ use super::protocol::call::{Call, wait_published};
 use super::protocol::headers::idempotency_key;
 use super::protocol::problem::Problem;
 use super::protocol::render::{Detail, change_word, created_change, now, shown_value};
-use crate::admission::at;
-use crate::checks::{Effect, Findings, risks};
 use crate::impact::prediction::{Period, predict};
-use crate::model::trial::Settings;
-use crate::model::{
-    CommandBody, Digest, IdempotencyKey, Precondition, Resource, State, Transaction,
-};
-use crate::{api, trials};
+use crate::trials;
 
 /// The options of a write request.
 #[derive(Debug)]

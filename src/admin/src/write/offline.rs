@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raftgate_admission::{Sealer, at, check_placeholders, document, under};
+use raftgate_api::AllAdvice;
+use raftgate_base::secrets::Keyring;
+use raftgate_checks::{self as checks, Change, Effect, Findings, Place, Written};
+use raftgate_model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use raftgate_model::schema::respell::respelled;
+use raftgate_model::schema::walk::secrets;
+use raftgate_model::spec::FieldError;
+use raftgate_model::{Kind, Operation, ResourceKey, State};
+use raftgate_table::Snapshot;
 use serde_json::Value;
 
-use crate::admission::{Sealer, at, check_placeholders, document, under};
-use crate::api::AllAdvice;
-use crate::checks::{self, Change, Effect, Findings, Place, Written};
-use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::model::schema::respell::respelled;
-use crate::model::schema::walk::secrets;
-use crate::model::spec::FieldError;
-use crate::model::{Kind, Operation, ResourceKey, State};
 use crate::protocol::fields::Fields;
 use crate::protocol::render::now;
-use crate::secrets::Keyring;
-use crate::table::Snapshot;
 
 /// The number of errors at which validation stops.
 const ERRORS_MAX: usize = 100;

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use raftgate_api::NodePorts;
+use raftgate_checks::{Fact, Finding, codes};
+use raftgate_model::{Kind, Revision};
+use raftgate_raft::MemberLive;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::write_result::WriteResult;
 use crate::Shared;
-use crate::api::NodePorts;
-use crate::checks::{Fact, Finding, codes};
 use crate::handlers::overview::ports;
-use crate::model::{Kind, Revision};
 use crate::protocol::call::Call;
-use crate::raft::MemberLive;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WARNINGS_MAX: usize = 20;

@@ -2,22 +2,23 @@
 
 use std::sync::Arc;
 
+use raftgate_base::observe::KnownBug;
+use raftgate_model::access::Credential;
+use raftgate_model::limits::ACCESS_LEVEL;
+use raftgate_model::{
+    Attributed, Command, CommandBody, IdempotencyKey, Outcome, Refusal, Revision, State,
+    StatusChanges, Transaction,
+};
+use raftgate_raft::ProposeError;
+
 use super::failure::{Shape, not_proposed, refused};
 use super::write_result::WriteResult;
 use super::{fallbacks, growth, managed};
 use crate::Shared;
-use crate::model::access::Credential;
-use crate::model::limits::ACCESS_LEVEL;
-use crate::model::{
-    Attributed, Command, CommandBody, IdempotencyKey, Outcome, Refusal, Revision, State,
-    StatusChanges, Transaction,
-};
-use crate::observe::KnownBug;
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::now;
-use crate::raft::ProposeError;
 
 /// Converts an outcome into a result, or into the problem that explains the rejection.
 pub(crate) fn result_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Problem> {
@@ -177,5 +178,5 @@ pub(crate) async fn preview(
 
 pub(super) fn byte_count(transaction: &Transaction) -> usize {
     let operations = transaction.operations.iter();
-    operations.map(crate::model::Operation::byte_count).sum()
+    operations.map(raftgate_model::Operation::byte_count).sum()
 }

@@ -1,21 +1,21 @@
 //! The checks of a scoped write that depend on the current configuration. The new documents are
 //! checked earlier, by [`Draft`](super::content::Draft).
 
+use raftgate_checks::Written;
+use raftgate_model::access::{Scope, ScopeError};
+use raftgate_model::{
+    CommandBody, Operation, Outcome, Precondition, Refusal, ResourceKey, Revision, State,
+    Transaction,
+};
+use raftgate_table::{Others, RouteOutline, Snapshot};
 use tokio::time::Instant;
 
 use super::claims::Claims;
 use super::proposal::{attempt_key, propose};
 use crate::Shared;
-use crate::checks::Written;
-use crate::model::access::{Scope, ScopeError};
-use crate::model::{
-    CommandBody, Operation, Outcome, Precondition, Refusal, ResourceKey, Revision, State,
-    Transaction,
-};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
-use crate::table::{Others, RouteOutline, Snapshot};
 
 /// Checks that the scope covers the document that a write to `key` replaces or deletes. An admin
 /// may have put more into it than the team could.

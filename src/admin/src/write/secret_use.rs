@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftgate_admission::Sealer;
+use raftgate_model::Kind;
+use raftgate_model::schema::Protection;
+use raftgate_model::schema::walk::{FoundSecret, secrets};
+use raftgate_raft::Node;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Shared;
-use crate::admission::Sealer;
-use crate::model::Kind;
-use crate::model::schema::Protection;
-use crate::model::schema::walk::{FoundSecret, secrets};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::document::read_json;
 use crate::protocol::problem::Problem;
-use crate::raft::Node;
 
 /// The time that a call waits for the first sealing key, even if none is expected.
 const KEY_TIMEOUT: Duration = Duration::from_secs(3);

@@ -4,14 +4,14 @@ use std::collections::HashSet;
 
 use axum::response::Response;
 use http::{StatusCode, header};
+use raftgate_api as api;
+use raftgate_checks::{Class, Finding, Findings, merged};
+use raftgate_model::{Operation, ResourceKey, ResultItem, Revision};
+use raftgate_raft::MemberLive;
 
 use crate::access::Principal;
-use crate::api;
-use crate::checks::{Class, Finding, Findings, merged};
-use crate::model::{Operation, ResourceKey, ResultItem, Revision};
 use crate::protocol::headers::tag_of;
 use crate::protocol::render::{change_word, text, text_at};
-use crate::raft::MemberLive;
 
 /// The result of a committed or previewed write.
 #[derive(Debug, Default)]
@@ -139,7 +139,7 @@ impl WriteResult {
     }
 
     /// Returns false if the write has certainly changed no resource of this kind.
-    pub(crate) fn may_change(&self, kind: crate::model::Kind) -> bool {
+    pub(crate) fn may_change(&self, kind: raftgate_model::Kind) -> bool {
         let mut changed = self.results.iter().filter(|it| it.is_changed);
         self.uploaded.is_some() || changed.any(|it| it.item.key.kind == kind)
     }

@@ -1,9 +1,8 @@
 //! Converts other spellings of a resource's kind and name to `{kind, name, spec}`.
 
+use raftgate_model::Kind;
 use serde_json::{Map, Value};
 use thiserror::Error;
-
-use crate::model::Kind;
 
 /// A `metadata` field that cannot be converted to a name.
 #[derive(Debug, Error)]

@@ -3,12 +3,12 @@
 
 use std::cell::Cell;
 
+use raftgate_model::typography::{self, is_special_space};
 use serde::de::DeserializeSeed as _;
 use serde_json::Value;
 
 use super::flow::too_deep_at;
 use super::strict::StrictValue;
-use crate::model::typography::{self, is_special_space};
 
 /// Returns the byte offset in `text` at which the JSON parser stopped.
 pub fn json_error_offset(text: &[u8], error: &serde_json::Error) -> usize {

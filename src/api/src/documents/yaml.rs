@@ -10,6 +10,7 @@
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
+use raftgate_model::typography::FENCE_ADVICE;
 use serde_norway::Deserializer;
 
 use super::flow::{DEPTH_MAX, too_deep_at};
@@ -18,7 +19,6 @@ use super::merge::Merging;
 use super::mistakes::{explain_yaml, fence_at, misplaced_space};
 use super::resources::{Budget, Reading};
 use super::{Limits, ReadError, Sink};
-use crate::model::typography::FENCE_ADVICE;
 
 /// Passes the resources of all YAML documents to `sink`, and returns the number of non-empty
 /// documents.

@@ -1,9 +1,8 @@
 //! The values in a message. A resource stays apart from the text, so that it can be hidden.
 
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::{Kind, ResourceKey, Revision};
 use serde::{Deserialize, Serialize};
-
-use crate::model::secret_text::HIDDEN;
-use crate::model::{Kind, ResourceKey, Revision};
 
 /// A test of whether a reader may learn that a resource exists.
 pub type Knows<'a> = &'a dyn Fn(Kind, &str) -> bool;

@@ -14,13 +14,13 @@ mod rendered;
 #[cfg(test)]
 mod tests;
 
+use raftgate_model::secret_text::masked;
+use raftgate_model::{NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 pub use self::code::{Class, Code};
 pub use self::fact::{Fact, Knows};
 pub use self::rendered::{Cause, RELATED_MAX, Rendered, merged};
-use crate::model::secret_text::masked;
-use crate::model::{NodeId, Revision};
 
 /// Something that a check has noticed. Members exchange it as JSON.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

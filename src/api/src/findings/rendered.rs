@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
+use raftgate_model::{Name, NodeId, ResourceKey, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Alert;
-use crate::model::{Name, NodeId, ResourceKey, Revision};
 
 /// The number of further findings that a merged one describes.
 pub const RELATED_MAX: usize = 3;

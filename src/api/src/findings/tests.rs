@@ -1,10 +1,10 @@
 use std::{env, fs};
 
+use raftgate_model::Kind;
 use raftgate_testing::in_repository;
 
 use super::codes::{self, ALL};
 use super::*;
-use crate::model::Kind;
 
 fn is_own(_: Kind, name: &str) -> bool {
     name.starts_with("shop-")

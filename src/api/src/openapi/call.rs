@@ -1,10 +1,9 @@
 //! The description of one call.
 
 use http::Method;
+use raftgate_model::Kind;
+use raftgate_model::access::Role;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-
-use crate::model::Kind;
-use crate::model::access::Role;
 
 /// Everything that a client needs to know about a call.
 #[derive(Debug, Clone)]

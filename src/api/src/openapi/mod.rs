@@ -9,13 +9,14 @@ mod schemas;
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
+use raftgate_model::Name;
 use serde_json::{Map, Value, json};
 
 pub use self::call::{Body, Content, Description, Location, Parameter, Reply, Right, Values};
 use self::schemas::Schemas;
 pub use self::schemas::for_each_schema;
+
 use super::{Problem, kind_schema};
-use crate::model::Name;
 
 const OVERVIEW: &str = "Any node accepts any call, and forwards writes to the leader. Unknown \
     query parameters and unknown fields in requests are rejected. Later versions may add fields to \

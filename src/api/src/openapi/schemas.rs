@@ -1,12 +1,12 @@
 //! The schemas of the document: the structs of `api`, and a version of some of them for each kind.
 
+use raftgate_model::Kind;
+use raftgate_model::schema::json::spec_schema;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use super::Body;
-use crate::model::Kind;
-use crate::model::schema::json::spec_schema;
 use crate::{Page, Resource};
 
 /// The schemas that have a `kind` and a `spec` whose structure depends on it.

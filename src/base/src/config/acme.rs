@@ -8,13 +8,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Uri;
 use percent_encoding::percent_decode_str;
+use raftgate_model::acme::api_url;
+use raftgate_model::spec::ServerAddress;
 use serde::Deserialize;
 
 use super::ConfigError;
 use super::file::{AcmeFile, CredentialsFile, Route53File};
 use super::validate::Checked;
-use crate::model::acme::api_url;
-use crate::model::spec::ServerAddress;
 
 /// The `acme` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

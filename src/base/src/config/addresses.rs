@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use raftgate_model::spec::StreamMode;
 use rustix::io::Errno;
 
 use super::{ConfigError, ListenerConfig, NodeConfig};
-use crate::model::spec::StreamMode;
 
 /// Returns false if the kernel has no IPv6 at all, so that not even `[::]` can be bound.
 pub(super) fn has_ipv6() -> bool {

@@ -5,12 +5,13 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use raftgate_model::access::{Role, parse_sha256, sha256};
+use raftgate_model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
+use raftgate_model::{Digest, Name};
+
 use super::ConfigError;
 use super::file::{AdminFile, AdminTlsFile, ClientsChoice, OidcFile, TokenFile};
 use super::validate::{Checked, address, host_and_port};
-use crate::model::access::{Role, parse_sha256, sha256};
-use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
-use crate::model::{Digest, Name};
 
 /// The length below which a token is considered guessable.
 const TOKEN_CHARS_MIN: usize = 12;

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use raftgate_model::Name;
+
 use super::ConfigError;
 use super::file::KubernetesFile;
 use super::validate::Checked;
-use crate::model::Name;
 
 /// One table of the section.
 #[derive(Debug, Clone, PartialEq, Eq)]

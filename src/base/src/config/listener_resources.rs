@@ -3,10 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
+use raftgate_model::spec::{self, ListenerSpec};
+
 use super::file::ListenerResourcesFile;
 use super::validate::Checked;
 use super::{ClientAuth, ConfigError, ListenerConfig, ListenerTlsConfig, TlsVersion};
-use crate::model::spec::{self, ListenerSpec};
 
 /// The addresses that `Listener` resources may use on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,11 +1,12 @@
 //! The keys of a `[[listener]]` that say what it serves: `protocol`, `routes` and `tls.mode`.
 
+use raftgate_model::spec::{ListenerRole, STREAM_IDLE_TIMEOUT, StreamMode};
+
 use super::ConfigError;
 use super::file::ListenerFile;
 use super::listener_tls::ListenerTlsFile;
 use super::validate::Checked;
 use super::value::Span;
-use crate::model::spec::{ListenerRole, STREAM_IDLE_TIMEOUT, StreamMode};
 
 /// Returns the value of a key in any letter case.
 fn choice<T: Copy>(key: String, text: Option<&str>, values: &[(&str, T)]) -> Checked<Option<T>> {

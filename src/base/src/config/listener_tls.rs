@@ -4,12 +4,12 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use raftgate_model::redirect::HttpsRedirect;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::{ClientAuth, ConfigError, ListenerConfig, ListenerTlsConfig, TlsVersion};
-use crate::model::redirect::HttpsRedirect;
 
 /// Resolves a listener's `redirect_to_https`. The port for `true` is set by [`aim_redirects`].
 pub(super) fn redirect(

@@ -5,13 +5,13 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use raftgate_model::Name;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::file::FilesFile;
 use super::validate::Checked;
 use super::{ConfigError, KubernetesConnection, NodeConfig};
-use crate::model::Name;
 use crate::observe::kept::KEPT_BYTES_DEFAULT;
 
 /// A handle to the current [`LocalConfig`], which a reload replaces. Clones share it.

@@ -1,12 +1,12 @@
 //! Explains common mistakes in a node's configuration, for which the TOML parser and serde report
 //! only a symptom. No explanation quotes a value, because it could be a token.
 
+use raftgate_model::spelling::suggestion;
+use raftgate_model::typography;
 use serde::Deserialize as _;
 use toml::{Table, Value};
 
 use super::file::NodeFile;
-use crate::model::spelling::suggestion;
-use crate::model::typography;
 
 /// The top-level sections.
 pub(super) const SECTIONS: [&str; 9] = [

@@ -39,6 +39,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::IpNet;
+use raftgate_model::redirect::HttpsRedirect;
+use raftgate_model::spec::ListenerRole;
 use thiserror::Error;
 
 pub use self::docker::DockerSocket;
@@ -51,9 +53,7 @@ pub use local::{ConsoleLogin, LocalConfig, LocalSettings};
 pub use source::{Overrides, gives_key};
 pub use upkeep::{BackupConfig, RenewalConfig};
 
-pub use crate::model::path::EscapedSlashes;
-use crate::model::redirect::HttpsRedirect;
-use crate::model::spec::ListenerRole;
+pub use raftgate_model::path::EscapedSlashes;
 
 /// A node's complete configuration. The file's keys have the same names as the fields, except that
 /// `listeners` is written `[[listener]]`.

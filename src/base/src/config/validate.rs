@@ -8,6 +8,10 @@ use std::thread;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use raftgate_model::hostname::to_ascii;
+use raftgate_model::limits::EPHEMERAL_TIMEOUT;
+use raftgate_model::spec::http3_obstacle;
+use raftgate_model::spec::{canonical_network, hostname_or_wildcard};
 
 use super::addresses::{check_address_conflicts, check_exposure, has_ipv6, use_ipv4_wildcards};
 use super::file::{
@@ -21,10 +25,6 @@ use super::{
     NodeConfig, OnStorageFailure, PeerTlsConfig, SecretsConfig, TracingConfig,
 };
 use super::{acme, kubernetes, listener_resources, listener_roles, listener_tls};
-use crate::model::hostname::to_ascii;
-use crate::model::limits::EPHEMERAL_TIMEOUT;
-use crate::model::spec::http3_obstacle;
-use crate::model::spec::{canonical_network, hostname_or_wildcard};
 
 /// The maximum duration that any key accepts.
 const SPAN_MAX: Duration = Duration::from_secs(86_400);

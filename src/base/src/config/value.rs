@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use raftgate_model::units;
 use serde::de::{Deserialize, Deserializer, Error};
 use toml::Value;
-
-use crate::model::units;
 
 /// A duration such as `"250ms"`, `"1.5s"` or `"1h30m"`.
 #[derive(Debug, Clone, Copy)]

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::NodeId;
+use raftgate_model::trial::TrialId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::line_log::{LineLog, LogEntry};
-use crate::model::NodeId;
-use crate::model::trial::TrialId;
 
 /// A handle to the access log.
 pub type AccessLog = LineLog<AccessEntry>;

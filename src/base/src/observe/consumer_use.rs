@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
 use itertools::Itertools as _;
+use raftgate_model::{Name, Timestamp};
 
 use super::Metrics;
-use crate::model::{Name, Timestamp};
 
 /// The number of consumers above which the half that has been idle longest is forgotten.
 const CONSUMERS_MAX: usize = 100_000;

@@ -10,13 +10,13 @@ use prometheus::{
     Encoder, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     TextEncoder, core::Collector,
 };
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 
 use super::counted_routes::CountedRoutes;
 use super::policy_failures::FailingPolicies;
 use super::route_series::NamedRoutes;
 use super::tail::Tails;
 use super::traffic::Traffic;
-use crate::model::limits::FEATURE_LEVEL_MAX;
 
 /// A value that only increases.
 pub type Counter = IntCounter;

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftgate_model::{Name, Revision};
+
 use super::{LogThrottle, Metrics};
-use crate::model::{Name, Revision};
 use crate::time;
 
 /// The time for which a failure is a problem.

@@ -4,11 +4,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftgate_model::{Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::kept::KeptRequest;
 use super::{Metrics, RouteFilter};
-use crate::model::{Name, Revision, Timestamp};
 
 /// The length of one period. It is the longest time that counts as recent traffic.
 const PERIOD: Duration = Duration::from_secs(40);

@@ -2,9 +2,8 @@
 
 use std::net::IpAddr;
 
+use raftgate_model::client_info::belongs_to;
 use serde::{Deserialize, Serialize};
-
-use crate::model::client_info::belongs_to;
 
 /// The facts that identify a request and its sender.
 #[derive(Debug, Clone, Copy, Default)]

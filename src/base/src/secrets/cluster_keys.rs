@@ -534,8 +534,8 @@ mod tests {
         );
     }
 
-    use crate::model::{Kind, Name};
     use crate::secrets::{SealError, SecretLocation};
+    use raftgate_model::{Kind, Name};
 
     #[test]
     fn a_key_seals_only_once_shared_and_still_opens_after_a_restart() {

@@ -8,14 +8,14 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::rand::SystemRandom;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use raftgate_model::spec::SealedSecret;
+use raftgate_model::{Kind, Name};
 use thiserror::Error;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use super::file::{KeyFileError, read_keys};
 use super::key::Key;
-use crate::model::spec::SealedSecret;
-use crate::model::{Kind, Name};
 
 /// The location of a secret. A sealed secret can only be opened at its original location.
 #[derive(Debug, Clone, Copy)]

@@ -7,15 +7,15 @@ use std::fmt;
 
 use bytes::Bytes;
 use itertools::Itertools as _;
+use raftgate_model::acme::SealedCopies;
+use raftgate_model::schema::Protection;
+use raftgate_model::schema::walk::sealed_secrets;
+use raftgate_model::spec::canonical;
+use raftgate_model::trial::{Running, TrialId};
+use raftgate_model::{Kind, Operation, ResourceKey, State, Stored as _};
 use serde_json::Value;
 
 use super::{Keyring, OpenError, SealError, SecretLocation};
-use crate::model::acme::SealedCopies;
-use crate::model::schema::Protection;
-use crate::model::schema::walk::sealed_secrets;
-use crate::model::spec::canonical;
-use crate::model::trial::{Running, TrialId};
-use crate::model::{Kind, Operation, ResourceKey, State, Stored as _};
 
 /// The text before a key's ID in a stored document.
 const MARKER: &[u8] = br#""keyId":""#;
@@ -191,8 +191,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::schema::Type;
-    use crate::model::{Chunk, Command, CommandBody, Name, Timestamp, Transaction, UploadId};
+    use raftgate_model::schema::Type;
+    use raftgate_model::{Chunk, Command, CommandBody, Name, Timestamp, Transaction, UploadId};
 
     /// Returns a document for each declared secret, which `seal` builds from its location.
     fn documents(ty: &Type, path: &str, seal: &dyn Fn(&str) -> Value) -> Vec<Value> {

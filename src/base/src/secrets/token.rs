@@ -3,8 +3,7 @@
 use std::io;
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
-
-use crate::model::access::NewToken;
+use raftgate_model::access::NewToken;
 
 /// Returns a new token with 256 secret bits.
 ///

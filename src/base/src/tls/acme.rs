@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::hmac;
+use raftgate_model::acme::KeyType;
 use rcgen::{
     CertificateParams, CustomExtension, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256,
     PKCS_ECDSA_P384_SHA384, PKCS_RSA_SHA256, RsaKeySize,
@@ -12,8 +13,6 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
-
-use crate::model::acme::KeyType;
 
 /// The ALPN identifier of TLS-ALPN-01 (RFC 8737 §6.2).
 pub const ALPN_ACME: &[u8] = b"acme-tls/1";

@@ -7,6 +7,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use raftgate_model::NodeId;
+use raftgate_model::pem::{self, PemError};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -17,8 +19,6 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 use super::names::{Identity, Validity, node_uri, proxy_uri};
-use crate::model::NodeId;
-use crate::model::pem::{self, PemError};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);

@@ -33,7 +33,8 @@ pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
         // `token create --env` puts the certificates themselves into the variable.
         Some(text) if text.to_string_lossy().starts_with("-----BEGIN") => {
             let reader = Reader::new("ca", "RAFTGATE_CA".as_ref());
-            let certificates = crate::model::pem::certificates(text.as_os_str().as_encoded_bytes());
+            let certificates =
+                raftgate_model::pem::certificates(text.as_os_str().as_encoded_bytes());
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(
                 certificates.map_err(|error| reader.error(Problem::Pem(error)))?,

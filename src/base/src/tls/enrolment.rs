@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use raftgate_model::{Digest, NodeId, Timestamp};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::verify_tls13_signature;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -26,7 +27,6 @@ use tokio_rustls::client::TlsStream;
 use super::names::Identity;
 use super::provider;
 use super::signer::{hash_of, verify};
-use crate::model::{Digest, NodeId, Timestamp};
 
 pub(super) const ALPN: &[u8] = b"raftgate-enrol/1";
 const MESSAGE_BYTES_MAX: u64 = 16 * 1024;

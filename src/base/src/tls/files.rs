@@ -5,14 +5,13 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raftgate_model::pem::{self, PemError};
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use thiserror::Error;
 use zeroize::Zeroizing;
-
-use crate::model::pem::{self, PemError};
 
 /// The maximum file size, which is enough for a bundle of several hundred CAs.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

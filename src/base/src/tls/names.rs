@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use raftgate_model::NodeId;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer as _;
 
 use super::Subject;
-use crate::model::NodeId;
 
 /// The ID that stands for the proxy certificate, which all ephemeral nodes share.
 pub const ANY_EPHEMERAL: NodeId = 0;
@@ -204,14 +204,14 @@ impl Validity {
     /// Returns the period of the chain in a PEM text.
     #[doc(hidden)]
     pub fn of_pem(text: &str) -> Option<Validity> {
-        Validity::of_chain(&crate::model::pem::certificates(text.as_bytes()).ok()?).ok()
+        Validity::of_chain(&raftgate_model::pem::certificates(text.as_bytes()).ok()?).ok()
     }
 
     /// Returns the period of the first certificate, which ends early if one of its issuers does.
     pub(super) fn of_chain(certificates: &[CertificateDer<'_>]) -> Result<Validity, String> {
         let own = Validity::of(certificates.first().ok_or("is missing")?)?;
         Ok(Validity {
-            ends_at: crate::model::spec::chain_end(certificates),
+            ends_at: raftgate_model::spec::chain_end(certificates),
             ..own
         })
     }

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::danger::ClientCertVerifier;
@@ -30,7 +31,6 @@ use super::peer_verifier::PeerVerifier;
 use super::provider;
 use super::renewal::Renewing;
 use super::{Signer, enrolment};
-use crate::model::{EPHEMERAL_IDS, NodeId};
 
 /// The application protocol that peers negotiate.
 const ALPN: &[u8] = b"h2";

@@ -9,8 +9,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use raftgate_model::NodeId;
+
 use super::{AdminFiles, Authority, ClientFiles, Issued, PeerFiles, PeerTls, Subject};
-use crate::model::NodeId;
 
 /// A CA and a directory of the certificates that it signed.
 pub struct Pki {

@@ -20,6 +20,7 @@ use std::time::{Duration, SystemTime};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use itertools::Itertools as _;
+use raftgate_model::{Digest, Timestamp, pem};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -32,7 +33,6 @@ use super::names::{Identity, parse};
 use super::{Authority, AuthorityError, FileError, NodeKey, PeerFiles, Validity, provider};
 use crate::config::{NodeConfig, RenewalConfig};
 use crate::durable::{self, PRIVATE, PUBLIC};
-use crate::model::{Digest, Timestamp, pem};
 use crate::sandbox;
 
 /// A CA with its key.

@@ -4,8 +4,8 @@ use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use raftgate_model::Digest;
 
-use crate::model::Digest;
 use crate::secrets::random_bytes;
 
 const PREFIX: &str = "rgi_";
@@ -125,6 +125,6 @@ mod tests {
             );
         }
         assert_eq!(Ticket::parse(end).err(), Some(TicketError::Missing));
-        assert!(!crate::model::secret_text::masked(&text).contains(end));
+        assert!(!raftgate_model::secret_text::masked(&text).contains(end));
     }
 }

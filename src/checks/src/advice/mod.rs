@@ -11,14 +11,15 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use raftgate_model::spec::{Filter, Rule};
+use raftgate_model::{Kind, Operation, ResourceKey, Revision, State, Stored};
+use raftgate_table::Snapshot;
 use serde::{Deserialize, Serialize};
 
 pub use self::site::Site;
+
 use crate::change::{Change, Check, apply};
 use crate::findings::Findings;
-use crate::model::spec::{Filter, Rule};
-use crate::model::{Kind, Operation, ResourceKey, Revision, State, Stored};
-use crate::table::Snapshot;
 use crate::written::Written;
 use crate::{Code, Finding};
 

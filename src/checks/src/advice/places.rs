@@ -2,13 +2,13 @@
 
 use http::{HeaderMap, Method};
 use itertools::iproduct;
+use raftgate_model::hostname::intersect;
+use raftgate_model::spec::{Filter, Place, Sections};
+use raftgate_model::{Kind, ResourceKey};
+use raftgate_table::decision::Facts;
+use raftgate_table::{AttachedPolicy, CompiledRule, RequestView};
 
 use super::site::Site;
-use crate::model::hostname::intersect;
-use crate::model::spec::{Filter, Place, Sections};
-use crate::model::{Kind, ResourceKey};
-use crate::table::decision::Facts;
-use crate::table::{AttachedPolicy, CompiledRule, RequestView};
 use crate::{Fact, Finding, codes};
 
 fn guarded_place(policy: Sections<'_>) -> Option<&Place> {

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::spec::{
+    AuthStyle, Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections,
+    route_template_of,
+};
+use raftgate_model::{Kind, Name, ResourceKey, known_method};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::places;
 use super::site::Site;
-use crate::model::managed::ManagedBy;
-use crate::model::spec::{
-    AuthStyle, Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections,
-    route_template_of,
-};
-use crate::model::{Kind, Name, ResourceKey, known_method};
 use crate::{Finding, codes};
 
 type PolicyRule = fn(&Site<'_>, &ResourceKey, Sections<'_>) -> Option<Finding>;

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use itertools::iproduct;
-
-use crate::model::spec::{Filter, Guard, Place};
-use crate::model::{Kind, Name, ResourceKey, State, hostname};
-use crate::table::witness::FileListener;
-use crate::table::{CompiledRule, Snapshot};
+use raftgate_model::spec::{Filter, Guard, Place};
+use raftgate_model::{Kind, Name, ResourceKey, State, hostname};
+use raftgate_table::witness::FileListener;
+use raftgate_table::{CompiledRule, Snapshot};
 
 /// A configuration that is examined.
 #[derive(Debug)]

@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raftgate_admission::{Sealer, document};
 use raftgate_base::secrets::Keyring;
+use raftgate_model::Name;
 use serde_json::Value;
 
 use super::*;
-use crate::admission::{Sealer, document};
-use crate::model::Name;
 use crate::{Class, Effect, Place, codes, examine};
 
 type Resources = BTreeMap<String, Value>;

@@ -1,6 +1,6 @@
 //! Fisher's exact test, which is valid for any number of requests.
 
-use crate::model::trial::Share;
+use raftgate_model::trial::Share;
 
 /// Returns ln(n!), by Stirling's series.
 fn ln_factorial(n: f64) -> f64 {

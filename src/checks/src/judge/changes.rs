@@ -5,8 +5,8 @@ use std::hash::BuildHasher as _;
 use std::ops::Range;
 use std::time::Instant;
 
-use crate::model::schema::walk::references_in;
-use crate::model::{Digest, Kind, Name, ResourceKey, Revision, State};
+use raftgate_model::schema::walk::references_in;
+use raftgate_model::{Digest, Kind, Name, ResourceKey, Revision, State};
 
 /// The number of changed resources that are kept.
 const CHANGES_MAX: usize = 4_096;

@@ -1,8 +1,7 @@
 //! The record that the effect of a revision is intended.
 
+use raftgate_model::{Revision, State, Stored};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Revision, State, Stored};
 
 /// The status document of a dismissed revision. Older nodes store it without reading it.
 #[derive(Debug, Serialize, Deserialize)]

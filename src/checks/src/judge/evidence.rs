@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgate_model::trial::{Outcomes, Response};
+use raftgate_model::{NodeId, Revision};
+use raftgate_table::impact::{Cohort, Way};
 use serde::{Deserialize, Serialize};
 
 use super::handling::Difference;
-use crate::model::trial::{Outcomes, Response};
-use crate::model::{NodeId, Revision};
-use crate::table::impact::{Cohort, Way};
 
 /// The ends of the periods after a revision in which harm may begin, in seconds.
 pub(super) const PERIOD_ENDS: [f64; 9] = [0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 300.0];

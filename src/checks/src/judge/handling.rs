@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use itertools::Itertools as _;
+use raftgate_model::spec::Filter;
+use raftgate_model::trial::Sender;
+use raftgate_table::impact::Observation;
+use raftgate_table::{CompiledRule, Service};
 use serde::{Deserialize, Serialize};
-
-use crate::model::spec::Filter;
-use crate::model::trial::Sender;
-use crate::table::impact::Observation;
-use crate::table::{CompiledRule, Service};
 
 /// The number of rules, and of services, that a cohort remembers.
 const KEPT_MAX: usize = 4;

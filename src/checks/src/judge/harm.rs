@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::trial::{Class, Norm, Outcome, Outcomes, Sender, Share, Symptom};
+use raftgate_model::{Kind, NodeId, ResourceKey, Revision, State};
+use raftgate_table::impact::{Cohort, HARM_SHARE_MIN, Way};
 
 use super::chance::by_chance;
 use super::dismissals::is_dismissed;
 use super::evidence::{Cases, Counts, Evidence, PERIOD_ENDS};
 use super::suspect::Suspect;
-use crate::model::managed::ManagedBy;
-use crate::model::trial::{Class, Norm, Outcome, Outcomes, Sender, Share, Symptom};
-use crate::model::{Kind, NodeId, ResourceKey, Revision, State};
-use crate::table::impact::{Cohort, HARM_SHARE_MIN, Way};
 
 /// The number of requests below which one client may have caused a symptom, unless that is a 5xx.
 pub const SAMPLES_MIN: f64 = 10.0;

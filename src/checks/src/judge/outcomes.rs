@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use raftgate_api::OutcomeCount;
+use raftgate_model::trial::{Class, Norm, Outcome, Response, Share, Symptom};
+use raftgate_table::impact::Cohort;
 
 use super::chance::by_chance;
 use super::evidence::Counts;
-use crate::model::trial::{Class, Norm, Outcome, Response, Share, Symptom};
-use crate::table::impact::Cohort;
 
 /// The probability below which more failures of a known kind count as new.
 const NEW_CHANCE: f64 = 0.05;
@@ -75,7 +75,7 @@ pub fn waiting(counts: &Counts) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::trial::Outcomes;
+    use raftgate_model::trial::Outcomes;
 
     #[test]
     fn a_usual_wait_does_not_count() {

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::schema::walk::{references_in, secrets};
+use raftgate_model::trial::{Class, Outcome, Sender, Symptom};
+use raftgate_model::{Change, HistoryEntry, Kind, ResourceKey, Revision, State};
 use serde_json::Value;
 
 use super::changes::{EVERYTHING, id_of};
 use super::handling::Difference;
-use crate::model::managed::ManagedBy;
-use crate::model::schema::walk::{references_in, secrets};
-use crate::model::trial::{Class, Outcome, Sender, Symptom};
-use crate::model::{Change, HistoryEntry, Kind, ResourceKey, Revision, State};
 
 /// The sections of a policy that do nothing but refuse clients.
 const REFUSING: [&str; 7] = [

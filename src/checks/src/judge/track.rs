@@ -6,14 +6,14 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
+use raftgate_model::Revision;
+use raftgate_model::trial::{Norm, Outcome, Outcomes, Response, Sender};
+use raftgate_table::impact::{Observation, Way};
 
 use super::changes::{Changes, USES_MAX};
 use super::evidence::{Counts, PERIOD_ENDS};
 use super::handling::{Difference, Handler, Handlers};
 use super::harm::SAMPLES_MIN;
-use crate::model::Revision;
-use crate::model::trial::{Norm, Outcome, Outcomes, Response, Sender};
-use crate::table::impact::{Observation, Way};
 
 /// The number of requests in a control group.
 const SEEN_MAX: usize = 200;

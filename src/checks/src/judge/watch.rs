@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
+use raftgate_model::{Revision, State};
+use raftgate_table::Snapshot;
+use raftgate_table::impact::{Cohort, Observation};
 
 use super::changes::Changes;
 use super::evidence::{Cases, Coverage, Evidence};
 use super::track::{LATEST, RECENT, Track};
-use crate::model::{Revision, State};
-use crate::table::Snapshot;
-use crate::table::impact::{Cohort, Observation};
 
 /// The number of revisions that a node reports as suspects.
 pub const SUSPECTS_MAX: usize = 16;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use instant_acme::{AccountBuilder, ExternalAccountKey, NewAccount};
+use raftgate_model::Stored as _;
+use raftgate_model::acme::Account;
+use raftgate_model::spec::AccountBinding;
 use zeroize::Zeroizing;
 
 use super::failure::{Failure, with_fresh_nonce};
 use super::job::Job;
-use crate::model::Stored as _;
-use crate::model::acme::Account;
-use crate::model::spec::AccountBinding;
 
 const KEY_TIMEOUT: Duration = Duration::from_secs(5);
 

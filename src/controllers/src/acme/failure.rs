@@ -2,9 +2,8 @@
 
 use instant_acme::{Error, Problem};
 use itertools::Itertools as _;
-
-use crate::controller::WriteError;
-use crate::model::Timestamp;
+use raftgate_model::Timestamp;
+use raftgate_raft::controller::WriteError;
 
 const MESSAGE_CHARS_MAX: usize = 500;
 /// The start of the problem types that RFC 8555 §6.7 defines.

@@ -9,18 +9,18 @@ use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error};
+use raftgate_base::config::AcmeConfig;
+use raftgate_model::Timestamp;
+use raftgate_model::acme::RETRY_AFTER_MAX;
+use raftgate_model::spec::{RegistryServers, ServerAddress, ServiceTls};
+use raftgate_table::acme::Issuer;
+use raftgate_table::{Live, ServiceId};
+use raftgate_upstream::{Connector, HttpClient};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::failure::{Failure, Limit, NoResponse};
 use super::now;
-use crate::config::AcmeConfig;
-use crate::model::Timestamp;
-use crate::model::acme::RETRY_AFTER_MAX;
-use crate::model::spec::{RegistryServers, ServerAddress, ServiceTls};
-use crate::table::acme::Issuer;
-use crate::table::{Live, ServiceId};
-use crate::upstream::{Connector, HttpClient};
 
 /// The time for one response. A CA may validate before it responds, and a webhook may be slow.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,8 +74,8 @@ impl Sender {
     pub(super) fn for_tests() -> Sender {
         Sender {
             id: ServiceId {
-                name: crate::model::Name::new("test").unwrap(),
-                created_revision: crate::model::Revision::ZERO,
+                name: raftgate_model::Name::new("test").unwrap(),
+                created_revision: raftgate_model::Revision::ZERO,
             },
             tls: Arc::default(),
             live: Arc::new(Live::with_keyring(Arc::default())),

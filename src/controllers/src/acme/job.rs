@@ -3,6 +3,11 @@
 use std::rc::Rc;
 
 use instant_acme::{CertificateIdentifier, Identifier, NewOrder};
+use raftgate_base::tls::acme::new_key;
+use raftgate_model::Stored as _;
+use raftgate_model::acme::{HOUR, Issued, Order, Pause, Progress, Schedule, ordered_hosts};
+use raftgate_model::spec::Chain;
+use raftgate_model::{Timestamp, pem};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::failure::{Effect, Failure, with_fresh_nonce};
@@ -10,11 +15,6 @@ use super::http::Sender;
 use super::order::OpenOrder;
 use super::work::{Obtained, Task, Work};
 use super::{Context, account, dns, now, timing};
-use crate::model::Stored as _;
-use crate::model::acme::{HOUR, Issued, Order, Pause, Progress, Schedule, ordered_hosts};
-use crate::model::spec::Chain;
-use crate::model::{Timestamp, pem};
-use crate::tls::acme::new_key;
 
 /// The milliseconds after its finalization in which an order may be unknown to a replica of the CA.
 const REPLICATION_MAX: u64 = 600_000;

@@ -3,10 +3,11 @@
 //! ACME does not say what a limit applies to, so the text of the problem decides. A limit that names
 //! none of the order's hosts is taken to apply to the account or the address.
 
+use raftgate_model::Timestamp;
+use raftgate_model::acme::Pause;
+
 use super::failure::{Failure, Limit};
 use super::work::Work;
-use crate::model::Timestamp;
-use crate::model::acme::Pause;
 
 /// The milliseconds of a pause whose end the server has not named.
 const DEFAULT_PAUSE: u64 = 120_000;

@@ -1,9 +1,10 @@
 //! Finds the certificates that no member can decrypt, which must be ordered again.
 
+use raftgate_base::secrets::rotation::lacking_in_status;
+use raftgate_model::acme::{Issued, Schedule};
+use raftgate_model::{Status, Stored as _, Timestamp};
+
 use super::work::Changes;
-use crate::model::acme::{Issued, Schedule};
-use crate::model::{Status, Stored as _, Timestamp};
-use crate::secrets::rotation::lacking_in_status;
 
 /// Returns the changes that make them due. `is_lost` accepts the IDs of a certificate and of a key.
 pub(super) fn make_due(
@@ -30,10 +31,10 @@ pub(super) fn make_due(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::limits::FEATURE_LEVEL_MAX;
-    use crate::model::{Command, CommandBody, State, StatusChanges};
-    use crate::secrets::Keyring;
-    use crate::table::acme::secret_location;
+    use raftgate_base::secrets::Keyring;
+    use raftgate_model::limits::FEATURE_LEVEL_MAX;
+    use raftgate_model::{Command, CommandBody, State, StatusChanges};
+    use raftgate_table::acme::secret_location;
 
     #[test]
     fn a_certificate_is_due_once_the_keys_of_all_its_copies_are_lost() {

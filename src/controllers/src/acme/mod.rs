@@ -47,6 +47,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock::now;
+use raftgate_base::config::AcmeConfig;
+use raftgate_base::observe::Metrics;
+use raftgate_base::secrets::SecretLocation;
+use raftgate_base::task::Task;
+use raftgate_model::acme::SealedCopies;
+use raftgate_model::spec::{Secret, ServiceTls};
+use raftgate_model::{Kind, Status};
+use raftgate_raft::Node;
+use raftgate_raft::controller::{self, Controller, Leadership, WriteError};
+use raftgate_table::Live;
+use raftgate_table::acme::{Issuer, open_copies, secret_location};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use zeroize::Zeroizing;
 
@@ -54,17 +65,6 @@ use self::failure::Failure;
 use self::http::Sender;
 use self::planner::Planner;
 use self::work::Changes;
-use crate::config::AcmeConfig;
-use crate::controller::{self, Controller, Leadership, WriteError};
-use crate::model::acme::SealedCopies;
-use crate::model::spec::{Secret, ServiceTls};
-use crate::model::{Kind, Status};
-use crate::observe::Metrics;
-use crate::raft::Node;
-use crate::secrets::SecretLocation;
-use crate::table::Live;
-use crate::table::acme::{Issuer, open_copies, secret_location};
-use crate::task::Task;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -8,16 +8,16 @@ use instant_acme::{
     AuthorizationState, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier,
     OrderStatus,
 };
+use raftgate_base::tls::acme::signing_request;
+use raftgate_model::Stored as _;
+use raftgate_model::acme::{Challenge, Order, ordered_hosts};
+use raftgate_model::spec::ChallengeKind;
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use super::failure::{Effect, Failure, with_fresh_nonce};
 use super::job::Job;
 use super::{dns, now, timing};
-use crate::model::Stored as _;
-use crate::model::acme::{Challenge, Order, ordered_hosts};
-use crate::model::spec::ChallengeKind;
-use crate::tls::acme::signing_request;
 
 /// The time that members get to publish the challenges. A slower one must not block the order.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,15 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 
-use super::timing;
-use super::work::{Changes, Task, Work};
-use crate::model::Stored as _;
-use crate::model::acme::{
+use raftgate_model::Stored as _;
+use raftgate_model::acme::{
     Budget, HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule,
 };
-use crate::model::{Status, Timestamp};
-use crate::table::Snapshot;
-use crate::table::acme::{Source, Wanted};
+use raftgate_model::{Status, Timestamp};
+use raftgate_table::Snapshot;
+use raftgate_table::acme::{Source, Wanted};
+
+use super::timing;
+use super::work::{Changes, Task, Work};
 
 /// The maximum number of jobs at one CA. A slow CA therefore does not delay another.
 const JOBS_MAX: usize = 6;

@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use raftgate_model::Stored;
+use raftgate_model::acme::{Account, Issued, Order, SealedCopies};
+use raftgate_model::{Published, Revision, Status};
+use raftgate_raft::controller::WriteError;
+use raftgate_table::acme::secret_location;
 use tokio::task::{Id, JoinSet};
 
 use super::job::Job;
 use super::plan::{Arrivals, Pass};
 use super::work::{Changes, Work};
 use super::{Context, Node, lost, now};
-use crate::controller::WriteError;
-use crate::model::Stored;
-use crate::model::acme::{Account, Issued, Order, SealedCopies};
-use crate::model::{Published, Revision, Status};
-
-use crate::table::acme::secret_location;
 
 /// The longest sleep, which bounds the effect of a jump of the wall clock.
 const SLEEP_MAX: Duration = Duration::from_secs(10);

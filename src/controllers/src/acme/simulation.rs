@@ -7,23 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
+use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_model::Stored as _;
+use raftgate_model::acme::{HOUR, Issued, Order, Pause, Progress};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::spec::canonical;
+use raftgate_model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges, Timestamp,
+    Transaction,
+};
+use raftgate_table::Snapshot;
+use raftgate_table::acme::secret_location;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
 
 use super::failure::{Effect, Failure, Limit};
 use super::plan::{Arrivals, Pass};
 use super::work::{Changes, Obtained, Task, Work};
-use crate::model::Stored as _;
-use crate::model::acme::{HOUR, Issued, Order, Pause, Progress};
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::spec::canonical;
-use crate::model::{
-    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges, Timestamp,
-    Transaction,
-};
-use crate::secrets::{Keyring, SecretLocation};
-use crate::table::Snapshot;
-use crate::table::acme::secret_location;
 
 const SEEDS_VARIABLE: &str = "RAFTGATE_ACME_SEEDS";
 const MINUTE: u64 = 60_000;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use raftgate_base::backoff::Backoff;
+use raftgate_model::Timestamp;
+use raftgate_model::acme::{BACKOFF_MAX, HOUR, Schedule};
+
 use super::failure::{Effect, Failure};
-use crate::backoff::Backoff;
-use crate::model::Timestamp;
-use crate::model::acme::{BACKOFF_MAX, HOUR, Schedule};
 
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * HOUR;

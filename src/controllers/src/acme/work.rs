@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftgate_base::secrets::Keyring;
+use raftgate_model::Stored as _;
+use raftgate_model::acme::{
+    HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, predecessor_id,
+};
+use raftgate_model::spec::Chain;
+use raftgate_model::{Status, Timestamp};
+use raftgate_table::acme::{Issuer, open_copies, secret_location};
 
 use super::failure::{Effect, Failure};
 use super::{limit, timing};
-use crate::model::Stored as _;
-use crate::model::acme::{
-    HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, predecessor_id,
-};
-use crate::model::spec::Chain;
-use crate::model::{Status, Timestamp};
-use crate::secrets::Keyring;
-use crate::table::acme::{Issuer, open_copies, secret_location};
 
 /// The milliseconds for which a finalized order is kept if the CA names no expiry.
 const ORDER_LIFETIME: u64 = 24 * HOUR;

@@ -4,14 +4,14 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_raft::DISCOVERY_CONTROLLER;
+use raftgate_raft::controller::{Controller, Leadership};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::sources::Sources;
 use super::target::Target;
 use super::{Extension, Options};
-use crate::controller::{Controller, Leadership};
-use crate::raft::DISCOVERY_CONTROLLER;
 
 /// How long a node waits for a leader before following the registries itself. The wait is long
 /// because a partition often also cuts the node off from the registries, and because each

@@ -3,11 +3,12 @@
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
+use raftgate_model::Resource;
+use raftgate_raft::RegistryStatus;
+use raftgate_raft::controller::Leadership;
+
 use super::Options;
 use super::target::Target;
-use crate::controller::Leadership;
-use crate::model::Resource;
-use crate::raft::RegistryStatus;
 
 /// Work that runs on the discovery thread until it is dropped.
 pub type Work = Pin<Box<dyn Future<Output = ()>>>;

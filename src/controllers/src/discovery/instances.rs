@@ -8,9 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use raftgate_model::spec::{DropGuard, Instance, InstanceStatus};
 use tokio::time::Instant;
-
-use crate::model::spec::{DropGuard, Instance, InstanceStatus};
 
 /// The window within which departures are counted together and an arrival can replace a departure.
 const DROP_WINDOW: Duration = Duration::from_secs(60);

@@ -26,13 +26,14 @@ mod target;
 use std::io;
 use std::sync::Arc;
 
+use raftgate_base::observe::Metrics;
+use raftgate_base::task::{Running, Task};
+use raftgate_raft::Node;
+use raftgate_table::Live;
+
 use self::controller::DiscoveryController;
 pub use self::extension::{Extension, Following, Work};
 pub use self::target::Target;
-use crate::observe::Metrics;
-use crate::raft::Node;
-use crate::table::Live;
-use crate::task::{Running, Task};
 
 /// The dependencies of service discovery.
 #[derive(Clone)]
@@ -71,7 +72,7 @@ impl Discovery {
 
 /// Returns the task that follows the registries while this node is the leader.
 pub fn task(options: Options, extension: Option<Extension>) -> Task {
-    crate::controller::task(options.node.clone(), move || {
+    raftgate_raft::controller::task(options.node.clone(), move || {
         DiscoveryController::new(options, extension)
     })
 }

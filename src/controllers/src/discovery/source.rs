@@ -7,6 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use raftgate_base::observe::Metrics;
+use raftgate_model::limits::DEPLOY_OPTIONS_LEVEL;
+use raftgate_model::spec::{Instance, RouteTemplate};
+use raftgate_model::{EndpointChange, EndpointSource, Name, Revision, State};
+use raftgate_raft::RegistryStatus;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -14,11 +19,6 @@ use super::Options;
 use super::instances::{Counts, InstanceSet, Instances};
 use super::registries::{self, Access, NAMES, Report, Settings};
 use super::target::Target;
-use crate::model::limits::DEPLOY_OPTIONS_LEVEL;
-use crate::model::spec::{Instance, RouteTemplate};
-use crate::model::{EndpointChange, EndpointSource, Name, Revision, State};
-use crate::observe::Metrics;
-use crate::raft::RegistryStatus;
 
 /// The minimum time between writes. The first change after a pause is written immediately.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
@@ -507,7 +507,7 @@ pub(super) fn mark_empty_list(change: &mut EndpointChange, state: &State) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::spec::DropGuard;
+    use raftgate_model::spec::DropGuard;
 
     fn listed(ports: &[u16]) -> Vec<Instance> {
         ports

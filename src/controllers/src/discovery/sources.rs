@@ -4,6 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use raftgate_base::observe::Metrics;
+use raftgate_model::spec::{parse_service, route_template_of};
+use raftgate_model::{
+    EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
+};
+use raftgate_raft::RegistryStatus;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::MissedTickBehavior;
@@ -12,12 +18,6 @@ use super::registries::{NAMES, Settings};
 use super::source::{Source, remove_metrics};
 use super::target::Target;
 use super::{Extension, Following, Options, docker};
-use crate::model::spec::{parse_service, route_template_of};
-use crate::model::{
-    EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
-};
-use crate::observe::Metrics;
-use crate::raft::RegistryStatus;
 
 /// The interval at which the state is checked and the status is reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_model::{EndpointChange, EndpointChanges, State};
+use raftgate_raft::controller::Leadership;
+use raftgate_raft::{Node, RegistryStatus};
+use raftgate_table::Live;
 use tokio::sync::watch;
-
-use crate::controller::Leadership;
-use crate::model::{EndpointChange, EndpointChanges, State};
-use crate::raft::{Node, RegistryStatus};
-use crate::table::Live;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -7,11 +7,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use raftgate_api::documents::{self, Form, Limits, ResourceLocation, Sink};
+use raftgate_api::{AccessResult, Account, Page};
 use reqwest::Method;
 use serde_json::{Map, Value, json};
 
 use super::{account_path, accounts, lists, role, scope};
-use crate::api::{AccessResult, Account, Page};
 use crate::arguments::{AccountArguments, AccountCommand, Output};
 use crate::client::Client;
 use crate::formats::sniff;

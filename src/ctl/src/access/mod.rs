@@ -4,7 +4,9 @@ pub(super) mod account;
 pub(super) mod token;
 
 use itertools::Itertools as _;
+use raftgate_api::{AccessHistory, AccessResult, FirstAccount, Identity, Page, WriteOutcome};
 use raftgate_base::secrets::new_token;
+use raftgate_model::access::sha256;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -12,8 +14,6 @@ use super::arguments::{AccessCommand, Output};
 use super::client::{CallError, Client};
 use super::print::{note, or_dash, out, print_or_parse, table, warning};
 use super::stored::segment;
-use crate::api::{AccessHistory, AccessResult, FirstAccount, Identity, Page, WriteOutcome};
-use crate::model::access::sha256;
 
 /// Runs a command under `access`.
 pub(super) async fn run(client: &Client, command: &AccessCommand) -> anyhow::Result<()> {

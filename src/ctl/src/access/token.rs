@@ -2,17 +2,17 @@
 //! receives only its hash.
 
 use anyhow::{Context as _, ensure};
+use raftgate_api::{AccessResult, NewToken, Token};
 use raftgate_base::secrets::new_token;
+use raftgate_model::access::{is_token_id, sha256, token_id};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{account_path, accounts, expiry_of};
-use crate::api::{AccessResult, NewToken, Token};
 use crate::arguments::Connection;
 use crate::arguments::{Output, TokenCommand, TokenSettings};
 use crate::client::Client;
 use crate::init::shell_quote;
-use crate::model::access::{is_token_id, sha256, token_id};
 use crate::print::{GOOD, note, out, print_or_parse, styled, table};
 
 /// Runs a command under `token`.
@@ -140,20 +140,20 @@ async fn list(client: &Client, account: Option<&str>, output: Output) -> anyhow:
 
 /// Returns the shell commands that set the members' addresses and their CA.
 async fn variables(client: &Client, connection: &Connection) -> anyhow::Result<String> {
-    let cluster: crate::api::ClusterStatus = client.get("/v1/cluster").await?;
+    let cluster: raftgate_api::ClusterStatus = client.get("/v1/cluster").await?;
     let permanent = cluster
         .members
         .into_iter()
-        .filter(|member| !crate::model::EPHEMERAL_IDS.contains(&member.id));
+        .filter(|member| !raftgate_model::EPHEMERAL_IDS.contains(&member.id));
     let servers = Vec::from_iter(permanent.map(|member| member.admin_address)).join(",");
     let mut text = format!("export RAFTGATE_SERVER={}\n", shell_quote(&servers));
     if let Some(ca) = connection.resolved()?.ca {
         // The client has accepted it, so it is either a file or the text itself.
         let pem = std::fs::read_to_string(&ca).unwrap_or_else(|_| ca.display().to_string());
-        let certificates = crate::model::pem::certificates(pem.as_bytes())?;
+        let certificates = raftgate_model::pem::certificates(pem.as_bytes())?;
         text += &format!(
             "export RAFTGATE_CA={}\n",
-            shell_quote(crate::tls::to_pem(&certificates).trim())
+            shell_quote(raftgate_base::tls::to_pem(&certificates).trim())
         );
     }
     Ok(text)

@@ -10,12 +10,12 @@ use std::sync::Mutex;
 
 use anyhow::bail;
 use humantime::format_rfc3339_seconds;
+use raftgate_api::Table;
+use raftgate_model::Kind;
 
-use crate::api::Table;
 use crate::client::{CallError, Client};
 use crate::documents::Files;
 use crate::kubernetes::{Conflict, Created};
-use crate::model::Kind;
 use crate::print::{check_strict, warning};
 use crate::reading::lock;
 use crate::stored::find;

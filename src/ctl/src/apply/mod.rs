@@ -16,6 +16,8 @@ use std::time::Duration;
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
+use raftgate_api::{FieldError, WriteOutcome, WriteResult};
+use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use reqwest::Method;
 
 use check::check;
@@ -33,10 +35,8 @@ use super::node_warning::reworded;
 use super::print::{out, warning};
 use super::prompt::{confirm_warnings, should_prompt};
 use super::reading::{Reading, lock};
-use crate::api::{FieldError, WriteOutcome, WriteResult};
 use crate::findings::messages;
 use crate::findings::print_findings;
-use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::older_nodes::is_risk;
 
 /// Creates or updates the resources in the files.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::iter;
 
 use anyhow::bail;
+use raftgate_api::{Change, MemberLive, OperationCounts, ResourceResult, WriteResult};
+use raftgate_model::Revision;
 
-use crate::api::{Change, MemberLive, OperationCounts, ResourceResult, WriteResult};
 use crate::arguments::ApplyArguments;
 use crate::findings::print_findings;
-use crate::model::Revision;
 use crate::older_nodes::is_silent;
 use crate::print::{DIM, GOOD, WARN, note, or_dash, out, styled, warning};
 

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
+use raftgate_model::access::{LIFETIME_DEFAULT, Role, parse_lifetime};
+use raftgate_model::units;
 
 use super::Output;
-use crate::model::access::{LIFETIME_DEFAULT, Role, parse_lifetime};
-use crate::model::units;
 
 /// Commands under `access`.
 #[derive(Debug, Subcommand)]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use raftgate_model::{Kind, ResourceKey};
 
 use super::access::{AccessCommand, AccountCommand, TokenCommand};
 use super::certificate::CertificateCommand;
@@ -14,7 +15,6 @@ use super::middleware::{CacheCommand, LogoutArguments};
 use super::overview::{RequestArguments, TopArguments};
 use super::reach::{HistoryFilter, RollbackOptions, SelectionArguments, message, resource};
 use super::values::{Kinds, header, kind, kind_names, kinds, revisions, timeout};
-use crate::model::{Kind, ResourceKey};
 
 /// Commands that use the admin API of a running node.
 #[derive(Debug, Subcommand)]

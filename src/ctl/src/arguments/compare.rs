@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Args, value_parser};
 use http::{Method, Uri};
+use raftgate_model::hostname::host_of;
+use raftgate_model::spec::ServerAddress;
 
 use super::Output;
-use crate::model::hostname::host_of;
-use crate::model::spec::ServerAddress;
 
 /// The flags of `compare`.
 #[derive(Debug, Args)]

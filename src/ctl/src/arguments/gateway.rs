@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::model::Name;
+use raftgate_model::Name;
 
 /// A Kubernetes Gateway whose routes are imported, and the listeners that serve them.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,7 +12,7 @@ pub struct ImpactArguments {
     pub impact: Option<String>,
     /// Exit with status 4 if a larger share would be harmed, or any request would lose a guard;
     /// implies --impact
-    #[arg(long, value_name = "PERCENT", value_parser = crate::model::trial::parse_share)]
+    #[arg(long, value_name = "PERCENT", value_parser = raftgate_model::trial::parse_share)]
     pub max_harm: Option<f64>,
 }
 
@@ -37,6 +37,6 @@ impl Verification {
 
 fn watching_time(text: &str) -> Result<Duration, &'static str> {
     let time =
-        crate::model::units::duration(text).filter(|time| (1..=300).contains(&time.as_secs()));
+        raftgate_model::units::duration(text).filter(|time| (1..=300).contains(&time.as_secs()));
     time.ok_or("expected a duration from 1s to 5m, such as 30s")
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use ipnet::IpNet;
+use raftgate_base::config::{ConfigError, NodeConfig, Overrides};
+use raftgate_model::units;
 
-use crate::config::{ConfigError, NodeConfig, Overrides};
-use crate::model::units;
 use crate::setup::layout::SYSTEM_FILE;
 
 /// The file of the node on this machine.

@@ -27,6 +27,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 pub use clap_complete::Shell;
 pub use compare::CompareArguments;
+use raftgate_model::secret_text::HIDDEN;
 
 pub use self::access::*;
 pub use self::certificate::*;
@@ -44,7 +45,6 @@ pub use self::reach::*;
 pub use self::trial::*;
 pub use self::upkeep::*;
 pub use self::values::*;
-use crate::model::secret_text::HIDDEN;
 
 /// The commands that accept the flags of [`Verification`].
 const VERIFIED: [&str; 9] = [
@@ -200,7 +200,7 @@ fn with_joined_duration<T: Into<OsString>>(words: impl IntoIterator<Item = T>) -
     let is_duration = |word: &str| {
         word.starts_with(|it: char| it.is_ascii_digit())
             && word.ends_with(['s', 'm', 'h'])
-            && crate::model::units::duration(word).is_some()
+            && raftgate_model::units::duration(word).is_some()
     };
     let mut joined: Vec<OsString> = Vec::new();
     for word in words.into_iter().map(Into::into) {
@@ -379,7 +379,7 @@ mod tests {
         );
         for name in found {
             assert!(
-                !crate::config::gives_key(&name, "x"),
+                !raftgate_base::config::gives_key(&name, "x"),
                 "{name} would be an unknown key of the configuration"
             );
         }

@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-
-use crate::config::Overrides;
+use raftgate_base::config::Overrides;
 
 /// Options that select the local node that a command runs or operates on.
 #[derive(Debug, Args)]

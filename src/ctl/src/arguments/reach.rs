@@ -2,10 +2,10 @@
 
 use clap::Args;
 use itertools::Itertools as _;
+use raftgate_model::limits::MESSAGE_BYTES_MAX;
+use raftgate_model::{Kind, Name, ResourceKey, check_prefix};
 
 use super::values::kind;
-use crate::model::limits::MESSAGE_BYTES_MAX;
-use crate::model::{Kind, Name, ResourceKey, check_prefix};
 
 /// The part of the resources that files stand for.
 #[derive(Debug, Clone, Default, Args)]

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use raftgate_model::trial::{Expectation, Settings, TrialId, parse_share};
 
 use super::Output;
-use crate::model::trial::{Expectation, Settings, TrialId, parse_share};
 
 /// The flags that turn a write into a trial.
 #[derive(Debug, Clone, Default, Args)]

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::model::spec::{format_duration, parse_duration};
-use crate::model::spelling::suggestion;
-use crate::model::{Kind, units};
+use raftgate_model::spec::{format_duration, parse_duration};
+use raftgate_model::spelling::suggestion;
+use raftgate_model::{Kind, units};
 
 /// The resource kinds that `get` shows.
 #[derive(Debug, Clone, Copy)]

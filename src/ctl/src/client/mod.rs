@@ -4,7 +4,7 @@
 //! unavailable. A write carries the same idempotency key to every server, so it takes effect only
 //! once even if it is resent after a lost response.
 //!
-//! Requests and responses are the structs of [`crate::api`]. A command that prints a whole response
+//! Requests and responses are the structs of [`raftgate_api`]. A command that prints a whole response
 //! requests a [`Value`] instead, which keeps the fields that this version does not know.
 
 mod download;
@@ -20,6 +20,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_api::{AccessResult, Problem, WriteOutcome, WriteResult};
+use raftgate_base::tls::{ClientFiles, advice, client_config};
+use raftgate_model::Revision;
 use reqwest::header::{CONTENT_TYPE, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
@@ -29,9 +32,6 @@ use thiserror::Error;
 use uuid::Uuid;
 
 use super::arguments::Connection;
-use crate::api::{AccessResult, Problem, WriteOutcome, WriteResult};
-use crate::model::Revision;
-use crate::tls::{ClientFiles, advice, client_config};
 pub(super) use download::OtherCluster;
 pub(super) use upload::RESPONSE_TIME_MAX;
 pub(super) use waiting::QUIET_TIME;

@@ -3,10 +3,10 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::Context as _;
+use raftgate_base::config::{NodeConfig, Overrides};
 use sha2::{Digest as _, Sha256};
 
 use crate::arguments::{Connection, OwnNode};
-use crate::config::{NodeConfig, Overrides};
 
 impl Connection {
     /// Fills in the options that are missing from the node's file, if one is named.
@@ -49,9 +49,10 @@ impl Connection {
         if let Some(tls) = NodeConfig::load(Some(path), Overrides::default())?
             .admin
             .tls
-            && let Some(leaf) = crate::model::pem::certificates(&std::fs::read(tls.cert)?)?.first()
+            && let Some(leaf) =
+                raftgate_model::pem::certificates(&std::fs::read(tls.cert)?)?.first()
         {
-            let hash = crate::model::Digest(Sha256::digest(leaf).into());
+            let hash = raftgate_model::Digest(Sha256::digest(leaf).into());
             crate::print::note(format!(
                 "the certificate of this node's console has the SHA-256 fingerprint {hash}"
             ));

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use raftgate_api::{FieldError, Problem, WriteOutcome};
 use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::api::{FieldError, Problem, WriteOutcome};
 use crate::older_nodes;
 
 /// Reads an error response. A body in another format results in a problem with only the status.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
+use raftgate_api::WriteResult;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Body, Method};
 use thiserror::Error;
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Attempt, Call, CallError, Client, receive, root_cause};
-use crate::api::WriteResult;
 
 /// The server-side timeout for each step of an upload, sent as `Raftgate-Timeout`. This is the
 /// largest allowed value, because reading a file can delay the next chunk.

@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use itertools::Itertools;
+use raftgate_api::Readiness;
 use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
 use super::Client;
-use crate::api::Readiness;
 use crate::print::note;
 
 /// The time for which a call may run without a message.

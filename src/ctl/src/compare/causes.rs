@@ -7,12 +7,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use itertools::Itertools as _;
+use raftgate_api::{Candidate, Explanation};
 use serde::Serialize;
 
 use super::edges::Edge;
 use super::plan::Request;
 use super::response::{Difference, Part, Severity};
-use crate::api::{Candidate, Explanation};
 use crate::arguments::CompareArguments;
 
 /// One difference of one request.

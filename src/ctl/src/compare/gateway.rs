@@ -10,6 +10,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
+use raftgate_base::tls::{ClientFiles, client_config};
+use raftgate_model::spec::ServerAddress;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -20,8 +22,6 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::plan::Request;
 use super::response::{BODY_BYTES_MAX, Response};
 use crate::arguments::CompareArguments;
-use crate::model::spec::ServerAddress;
-use crate::tls::{ClientFiles, client_config};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// The time after which a body counts as endless.

@@ -6,11 +6,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use flate2::read::MultiGzDecoder;
+use raftgate_model::secret_text::masked;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::plan::Plan;
-use crate::model::secret_text::masked;
 use crate::overview::printable;
 
 const LINE_BYTES_MAX: u64 = 256 * 1024;

@@ -24,6 +24,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
 use itertools::Itertools as _;
+use raftgate_api::{ExplainRequest, Explanation, Probes};
 
 use self::accepted::Accepted;
 use self::causes::Found;
@@ -32,7 +33,6 @@ use self::gateway::Gateway;
 use self::plan::{Plan, Request, Source};
 use self::response::{Response, Verdict, judge};
 use self::successes::Successes;
-use crate::api::{ExplainRequest, Explanation, Probes};
 use crate::arguments::CompareArguments;
 use crate::client::{CallError, Client};
 use crate::explain::grouped;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use http::Method;
 use itertools::Itertools as _;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use raftgate_api::{Probe, Probes};
+use raftgate_model::hostname::{host_of, intersect};
+use raftgate_model::spec::ServerAddress;
 
 use super::edges::{self, Edge};
 use super::report::Report;
-use crate::api::{Probe, Probes};
 use crate::arguments::CompareArguments;
-use crate::model::hostname::{host_of, intersect};
-use crate::model::spec::ServerAddress;
 use crate::overview::printable;
 
 /// The number of requests that are sent for each masked path.

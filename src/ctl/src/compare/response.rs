@@ -7,13 +7,13 @@ use flate2::read::{GzDecoder, ZlibDecoder};
 use http::HeaderMap;
 use http::response::Parts;
 use itertools::Itertools as _;
+use raftgate_model::managed::digest;
 use serde::Serialize;
 use tokio_rustls::rustls::{self, CertificateError};
 
 use super::edges::Edge;
 use super::plan::Source;
 use super::words::{Change, change, is_separator};
-use crate::model::managed::digest;
 
 /// The length of the start of a body that is compared.
 pub(super) const BODY_BYTES_MAX: usize = 4 << 20;

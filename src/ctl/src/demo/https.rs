@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use raftgate_base::tls::{Authority, Subject};
 use reqwest::Method;
 use serde_json::json;
 
 use super::nodes::Nodes;
-use crate::tls::{Authority, Subject};
 
 const DAYS: u32 = 90;
 

@@ -9,13 +9,13 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use raftgate_api::Readiness;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::directory::Directory;
-use crate::api::Readiness;
 use crate::arguments::Connection;
 use crate::client::Client;
 use crate::client::QUIET_TIME;
@@ -366,7 +366,7 @@ fn addresses() -> io::Result<[Vec<SocketAddr>; 5]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{NodeConfig, Overrides};
+    use raftgate_base::config::{NodeConfig, Overrides};
 
     #[tokio::test]
     async fn configurations_are_valid_use_distinct_addresses_and_are_removed() {

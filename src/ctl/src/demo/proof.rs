@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use raftgate_api::{Registration, RegistrationResult, WriteResult};
+use raftgate_base::tls::ClientFiles;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -11,10 +13,8 @@ use tokio::time::Instant;
 use super::backend::Backend;
 use super::nodes::{Node, Nodes};
 use super::screen::Screen;
-use crate::api::{Registration, RegistrationResult, WriteResult};
 use crate::client::{self, Client};
 use crate::print::{BAD, GOOD, STRONG, or_dash, styled};
-use crate::tls::ClientFiles;
 
 /// The time for one step, which allows for an overloaded machine.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,8 +5,7 @@ use std::io;
 
 use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
-
-use crate::observe::Background;
+use raftgate_base::observe::Background;
 
 /// A non-blocking writer for stdout.
 #[derive(Debug)]

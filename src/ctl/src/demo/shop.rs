@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use futures_util::future::join_all;
 use itertools::Itertools as _;
+use raftgate_api::{ConfigItem, Transaction};
+use raftgate_base::tls::{Authority, ClientFiles, Subject};
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::json;
@@ -18,10 +20,8 @@ use tokio::time::sleep;
 use super::backend::{Backend, Behaviour};
 use super::nodes::Nodes;
 use super::screen::Screen;
-use crate::api::{ConfigItem, Transaction};
 use crate::client::{self, Client};
 use crate::stored::put;
-use crate::tls::{Authority, ClientFiles, Subject};
 
 const CHANGES: &str = include_str!("shop.yaml");
 /// The files that the user can try.

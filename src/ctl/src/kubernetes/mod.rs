@@ -22,15 +22,16 @@ mod parents;
 
 use std::collections::BTreeMap;
 
+use raftgate_model::Name;
+use raftgate_model::managed::{ObjectType, RuleConverter};
 use serde_json::{Map, Value, json};
 
 use self::conflicts::ConflictFinder;
 pub(super) use self::conflicts::{Conflict, Created};
+
 use self::gateways::Gateways;
 use super::arguments::GatewayArgument;
 use super::formats::other_gateway;
-use crate::model::Name;
-use crate::model::managed::{ObjectType, RuleConverter};
 
 type Fields = Map<String, Value>;
 
@@ -166,7 +167,7 @@ impl Kubernetes {
         };
         let is_stream = served
             .parse()
-            .is_ok_and(crate::model::Kind::is_stream_route);
+            .is_ok_and(raftgate_model::Kind::is_stream_route);
         let created = metadata
             .get("creationTimestamp")
             .and_then(Value::as_str)

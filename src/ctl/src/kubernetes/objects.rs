@@ -1,11 +1,11 @@
 //! Converts RequestPolicies, BackendPolicies and Consumers for `raftgate check`, which has no Secrets
 //! and no Services to look at.
 
+use raftgate_model::managed::{OBJECT_GROUP, ObjectType, Resolver, digest};
+use raftgate_model::{Kind, Name};
 use serde_json::{Value, json};
 
 use super::{Fields, NAMESPACE_DEFAULT, resource_name};
-use crate::model::managed::{OBJECT_GROUP, ObjectType, Resolver, digest};
-use crate::model::{Kind, Name};
 
 /// Returns valid values in place of those that an object refers to.
 struct Placeholders<'a> {

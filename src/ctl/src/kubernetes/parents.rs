@@ -1,10 +1,10 @@
 //! Converts a route's `parentRefs` to the listeners that serve it.
 
+use raftgate_model::Name;
 use serde_json::{Value, json};
 
 use super::gateways::{Binding, Gateway};
 use super::{Fields, GROUP, Reading, objects, text};
-use crate::model::Name;
 
 impl Reading<'_> {
     /// Replaces `parentRefs` with `listeners`, which is omitted if all listeners serve the route.

@@ -1,11 +1,11 @@
 //! Tests the conversion of Kubernetes documents, including warnings and errors.
 
 use clap::Parser as _;
+use raftgate_model::spec::{parse_grpc_route, parse_route};
 
 use super::*;
 use crate::arguments::{Arguments, ClientCommand, Command};
 use crate::documents::{Kept, read_file};
-use crate::model::spec::{parse_grpc_route, parse_route};
 
 fn read(text: &str) -> Result<(Vec<Value>, Vec<String>), String> {
     let kept = Kept::of_text("f.yaml", text).map_err(|error| error.to_string())?;

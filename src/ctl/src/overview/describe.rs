@@ -2,15 +2,15 @@
 
 use anyhow::{anyhow, bail};
 use itertools::Itertools as _;
+use raftgate_api::{Endpoint, EndpointViews, RecentErrors, Resource, RoutePath, Status, Traffic};
+use raftgate_model::Kind;
 
 use super::status::print_problem;
 use super::{
     FIGURE_HEADINGS, figure_cells, milliseconds, printable, warn_missing, with_parameters,
 };
-use crate::api::{Endpoint, EndpointViews, RecentErrors, Resource, RoutePath, Status, Traffic};
 use crate::arguments::kind;
 use crate::client::{CallError, Client};
-use crate::model::Kind;
 use crate::print::{STRONG, or_dash, out, styled, table};
 use crate::stored::segment;
 

@@ -6,10 +6,11 @@ pub(super) mod status;
 pub(super) mod tail;
 pub(super) mod top;
 
+use raftgate_api::{Figures, MissingNode};
+
 use super::client::with_query;
 use super::print::warning;
 use super::stored::segment;
-use crate::api::{Figures, MissingNode};
 
 /// The headings of [`figure_cells`].
 const FIGURE_HEADINGS: [&str; 5] = ["REQUESTS/S", "4XX", "5XX", "P50", "P99"];
@@ -43,7 +44,9 @@ fn share_cell(share: f64, part_of_gateway: Option<f64>) -> String {
 fn milliseconds(seconds: f64) -> String {
     match seconds {
         // A quantile is at most the last bound.
-        _ if crate::observe::BUCKET_BOUNDS.last() == Some(&seconds) => format!(">{seconds}s"),
+        _ if raftgate_base::observe::BUCKET_BOUNDS.last() == Some(&seconds) => {
+            format!(">{seconds}s")
+        }
         10.0.. => format!("{seconds:.1}s"),
         _ => format!("{:.1}ms", seconds * 1000.0),
     }

@@ -2,11 +2,11 @@
 
 use anyhow::ensure;
 use itertools::Itertools as _;
+use raftgate_api::{KeptRequest, KeptRequests};
 use serde_json::Value;
 
 use super::tail::{clipped, parameters};
 use super::{milliseconds, printable, warn_missing, with_parameters};
-use crate::api::{KeptRequest, KeptRequests};
 use crate::arguments::RequestArguments;
 use crate::client::{CallError, Client};
 use crate::print::{note, or_dash, out, print_or_parse, table, warning};

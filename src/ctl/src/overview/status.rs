@@ -2,12 +2,12 @@
 
 use anyhow::bail;
 use itertools::Itertools as _;
+use raftgate_api::findings::RELATED_MAX;
+use raftgate_api::{Alert, NodeStatus, Status, Stretch};
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{FIGURE_HEADINGS, figure_cells, printable, warn_missing};
-use crate::api::findings::RELATED_MAX;
-use crate::api::{Alert, NodeStatus, Status, Stretch};
 use crate::arguments::Output;
 use crate::client::Client;
 use crate::older_nodes;

@@ -3,11 +3,11 @@
 use std::io;
 
 use itertools::Itertools as _;
+use raftgate_api::TailNotice;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{milliseconds, printable, with_parameters};
-use crate::api::TailNotice;
 use crate::arguments::{Output, RequestArguments};
 use crate::client::Client;
 use crate::print::{STRONG, columns, ignore_broken_pipe, note, styled, write, write_event};

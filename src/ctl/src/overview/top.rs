@@ -3,10 +3,10 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use raftgate_api::{Figures, Traffic};
 use tokio::time::sleep;
 
 use super::{FIGURE_HEADINGS, figure_cells, warn_missing, with_parameters};
-use crate::api::{Figures, Traffic};
 use crate::arguments::{Output, TopArguments};
 use crate::client::Client;
 use crate::print::{print_or_parse, table};

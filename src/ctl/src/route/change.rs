@@ -1,11 +1,11 @@
 //! Edits a spec for `route set`, changing only the parts named by flags.
 
 use anyhow::bail;
+use raftgate_model::spec::split_url;
 use serde_json::{Map, Value, json};
 
 use super::shares;
 use crate::arguments::RouteArguments;
-use crate::model::spec::split_url;
 
 type Fields = Map<String, Value>;
 

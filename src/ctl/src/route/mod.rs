@@ -9,6 +9,8 @@ mod shares;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::ensure;
+use raftgate_api::{Transaction, Users};
+use raftgate_model::Name;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -22,8 +24,6 @@ use super::node_warning::in_flags;
 use super::print::out;
 use super::prompt::{confirm_warnings, should_prompt};
 use super::stored::{add_if_unchanged, find, put};
-use crate::api::{Transaction, Users};
-use crate::model::Name;
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;

@@ -1,4 +1,4 @@
-//! Redeems an invitation ([`crate::tls::enrolment`]), and writes the new node's files.
+//! Redeems an invitation ([`raftgate_base::tls::enrolment`]), and writes the new node's files.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -7,6 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow, bail};
 use futures_util::future::join_all;
+use raftgate_base::tls::enrolment::{self, Admission, Application, ConnectError, Decision};
+use raftgate_base::tls::{NodeKey, Ticket};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::{Digest, Timestamp};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
@@ -17,11 +21,7 @@ use super::layout::Layout;
 use super::node_file::NodeFile;
 use crate::arguments::MachineArguments;
 use crate::client::SLOW_CALL_TIME_MAX;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{Digest, Timestamp};
 use crate::print::{out, warning};
-use crate::tls::enrolment::{self, Admission, Application, ConnectError, Decision};
-use crate::tls::{NodeKey, Ticket};
 
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The time for two round trips on the slowest supported link.

@@ -6,11 +6,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use raftgate_base::config::NodeConfig;
 
 use super::{quoted, service};
 use crate::arguments::MachineArguments;
 use crate::certs::{KEY_MODE, PUBLIC_MODE, write};
-use crate::config::NodeConfig;
 
 /// The first line of a file that these commands have written.
 pub(super) const MARK: &str =

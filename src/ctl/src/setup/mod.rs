@@ -14,19 +14,20 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, bail, ensure};
+use raftgate_base::config::NodeConfig;
+use raftgate_base::tls::{Authority, NodeKey, SigningKey, Subject, Ticket};
+use raftgate_model::access::Credential;
+use raftgate_model::upkeep::Invitation;
+use raftgate_model::{StatusChanges, Stored as _, Timestamp, pem};
 
 pub(crate) use self::layout::system_node;
+
 use self::layout::{CREATING, Layout};
 use self::node_file::NodeFile;
 use crate::arguments::{CreateArguments, MachineArguments, SetupCommand};
-use crate::config::NodeConfig;
 use crate::init::shell_quote;
-use crate::model::access::Credential;
-use crate::model::upkeep::Invitation;
-use crate::model::{StatusChanges, Stored as _, Timestamp, pem};
 use crate::on_runtime;
 use crate::print::{out, warning};
-use crate::tls::{Authority, NodeKey, SigningKey, Subject, Ticket};
 
 const CLUSTER_NAME: &str = "raftgate";
 

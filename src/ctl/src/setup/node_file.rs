@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use anyhow::{Context as _, ensure};
 use itertools::Itertools as _;
+use raftgate_base::config::NodeConfig;
 use serde_json::json;
 
 use super::host;
 use super::layout::{Layout, MARK};
 use crate::arguments::MachineArguments;
-use crate::config::NodeConfig;
 use crate::init::toml_string;
 
 pub(super) struct NodeFile<'a> {

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use raftgate_api::{Readiness, Status};
 use tokio::time::{Instant, sleep};
 
 use super::layout::Layout;
-use crate::api::{Readiness, Status};
 use crate::arguments::Arguments;
 use crate::certs::{PUBLIC_MODE, write};
 use crate::client::Client;

@@ -3,13 +3,15 @@
 mod rotate;
 
 use itertools::Itertools as _;
+use raftgate_api::{
+    ClusterStatus, Invitation, Invitations, KeyDismissal, NewInvitation, VoterGoal,
+};
+use raftgate_base::tls::Ticket;
 use reqwest::Method;
 
-use crate::api::{ClusterStatus, Invitation, Invitations, KeyDismissal, NewInvitation, VoterGoal};
 use crate::arguments::{AnyClusterCommand, Connection, InviteArguments};
 use crate::client::Client;
 use crate::print::{note, or_dash, out, table};
-use crate::tls::Ticket;
 
 const INVITATIONS: &str = "/v1/cluster/invitations";
 

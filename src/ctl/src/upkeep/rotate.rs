@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use itertools::Itertools as _;
+use raftgate_api::{ClusterStatus, Member, NewRotation, Rotation, RotationStep};
+use raftgate_model::EPHEMERAL_IDS;
 use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{ClusterStatus, Member, NewRotation, Rotation, RotationStep};
 use crate::arguments::{Connection, Output, TokenCommand};
 use crate::client::{CallError, Client};
-use crate::model::EPHEMERAL_IDS;
 use crate::print::{note, out, warning};
 use crate::prompt::confirm;
 

@@ -2,10 +2,10 @@
 
 use ipnet::IpNet;
 use itertools::Itertools as _;
+use raftgate_model::{Kind, Name};
 use serde_json::{Value, json};
 
 use super::{Reader, list, snippets, urls, valid};
-use crate::model::{Kind, Name};
 
 #[derive(Default)]
 pub(crate) struct Guards {

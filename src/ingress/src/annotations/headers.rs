@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::managed::FilterType;
+use raftgate_model::managed::ManagedBy;
 use serde_json::{Value, json};
 
 use super::urls::expand;
-use crate::model::managed::FilterType;
-use crate::model::managed::ManagedBy;
 use crate::object::Path;
 
 /// The message whose header changes.

@@ -11,6 +11,9 @@ mod urls;
 
 use std::collections::BTreeMap;
 
+use raftgate_model::Kind;
+use raftgate_model::managed::{ManagedBy, validated};
+use raftgate_model::spec::IngressSettings;
 use serde_json::{Map, Value};
 
 pub(crate) use self::canary::Canary;
@@ -18,10 +21,8 @@ pub(crate) use self::guards::{AuthTarget, Basic, Clients, External, Guards};
 pub(crate) use self::headers::{HeaderEdit, Side, Statics, modifier};
 pub(crate) use self::traffic::unverified_tls;
 pub(crate) use self::urls::{Redirect, expand, is_url, rewrite_redirect, substitute};
+
 use crate::Finding;
-use crate::model::Kind;
-use crate::model::managed::{ManagedBy, validated};
-use crate::model::spec::IngressSettings;
 
 pub(crate) const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 

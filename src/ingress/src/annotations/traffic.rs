@@ -1,10 +1,10 @@
 //! The annotations that do not guard access.
 
+use raftgate_model::Kind;
+use raftgate_model::managed::FilterType;
 use serde_json::{Map, Value, json};
 
 use super::{Options, Reader, Redirect, Statics, list, urls, valid, valid_rule};
-use crate::model::Kind;
-use crate::model::managed::FilterType;
 use crate::object::Path;
 
 /// The longest `timeouts.idle`, in seconds.

@@ -2,10 +2,10 @@
 //! become placeholders, and all other text stays literal.
 
 use http::Uri;
+use raftgate_model::managed::FilterType;
 use serde_json::{Value, json};
 
 use super::valid_rule;
-use crate::model::managed::FilterType;
 
 /// A redirect.
 #[derive(Clone)]

@@ -12,16 +12,17 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools as _;
+use raftgate_model::Name;
+use raftgate_model::limits::{FEATURE_LEVEL_MAX, NGINX_LEVEL};
+use raftgate_model::managed::{Budget, ManagedBy};
+use raftgate_model::spec::IngressSettings;
 use serde_json::Value;
 use thiserror::Error;
 
 pub(crate) use self::objects::Given;
 use self::objects::{Key, key_of, texts};
 pub use self::review::{DIFFERENCES, Move};
-use crate::model::Name;
-use crate::model::limits::{FEATURE_LEVEL_MAX, NGINX_LEVEL};
-use crate::model::managed::{Budget, ManagedBy};
-use crate::model::spec::IngressSettings;
+
 use crate::{Context, Finding, Ingress, Ingresses, Verdict, plan_host};
 
 const VERSION: &str = "networking.k8s.io/v1";

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use raftgate_model::ResourceKey;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use serde_json::Value;
 
 use super::{config_map, flags};
-use crate::model::ResourceKey;
-use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::{Cluster, Known};
 
 /// The kind, namespace and name of an object.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use itertools::Itertools as _;
+use raftgate_model::hostname::wildcard_of;
+use raftgate_model::spec::IngressSettings;
 
 use super::Report;
 use crate::annotations::{AuthTarget, PREFIX, Refusal, Side};
 use crate::locations::{self, Location, Role, Written};
-use crate::model::hostname::wildcard_of;
-use crate::model::spec::IngressSettings;
 use crate::object::PathType;
 use crate::rules::cookie_path;
 use crate::server::passed_root;

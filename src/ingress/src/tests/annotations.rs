@@ -1,10 +1,10 @@
 //! Tests the verdict on each annotation, and that only a refused Ingress responds with 500.
 
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use serde_json::{Value, json};
 
 use super::world::{World, ingress};
 use crate::Verdict::{Differs, Refused, Unchanged};
-use crate::model::limits::FEATURE_LEVEL_MAX;
 
 #[test]
 fn annotations_get_their_verdicts() {

@@ -26,12 +26,12 @@ use std::fs;
 use std::path::Path;
 
 use itertools::Itertools as _;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::world::{World, ingress, report};
 use crate::Finding;
-use crate::model::limits::FEATURE_LEVEL_MAX;
 
 /// A certificate for `shop.test` and `*.shop.test`, which is also a CA. It is valid for 100 years.
 const PEM: &str = "-----BEGIN CERTIFICATE-----

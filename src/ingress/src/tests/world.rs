@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use itertools::Itertools as _;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::redirect::ClientOrigin;
+use raftgate_model::spec::{Filter, IngressSettings, canonical, parse_kubernetes};
+use raftgate_model::{
+    Command, CommandBody, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
 use raftgate_table::{Matched, OpenListener, RequestView, Snapshot, rewrite::modified_path};
 use serde_json::{Value, json};
 
 use crate::annotations::PREFIX;
 use crate::check::{CheckError, Given, Options, Report, check};
-use crate::model::managed::ManagedBy;
-use crate::model::redirect::ClientOrigin;
-use crate::model::spec::{Filter, IngressSettings, canonical, parse_kubernetes};
-use crate::model::{
-    Command, CommandBody, Name, Operation, ResourceKey, State, Timestamp, Transaction,
-};
 use crate::{Context, Finding, Ingress, Ingresses, plan_host};
 
 pub(super) fn settings(own: &Value) -> IngressSettings {
@@ -141,7 +141,7 @@ impl World {
         let put = |(key, spec): (&ResourceKey, &Value)| {
             let spec = canonical(spec).unwrap();
             assert!(
-                crate::model::schema::walk::feature_level(key.kind, &spec) <= level,
+                raftgate_model::schema::walk::feature_level(key.kind, &spec) <= level,
                 "{key}"
             );
             Operation::Put {

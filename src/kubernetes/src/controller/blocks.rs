@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Method};
 use memchr::memmem::Finder;
-
-use crate::model::acme::CHALLENGE_PATH;
-use crate::model::{Kind, Name, ResourceKey, State};
-use crate::table::decision::Facts;
-use crate::table::policy::{Section, section_against_strangers, section_for_requests};
-use crate::table::{CompiledRule, RequestView, Snapshot};
+use raftgate_model::acme::CHALLENGE_PATH;
+use raftgate_model::{Kind, Name, ResourceKey, State};
+use raftgate_table::decision::Facts;
+use raftgate_table::policy::{Section, section_against_strangers, section_for_requests};
+use raftgate_table::{CompiledRule, RequestView, Snapshot};
 
 /// A policy that makes a route useless.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

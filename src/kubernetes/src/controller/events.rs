@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use itertools::Itertools as _;
+use raftgate_ingress::Verdict;
+use raftgate_model::managed::ManagedBy;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::findings::SKIPPED;
 use super::status::View;
-use crate::ingress::Verdict;
-use crate::model::managed::ManagedBy;
 use crate::server::{Call, Id, Object, ObjectKind};
 use crate::translation::{Fault, digest};
 

@@ -1,12 +1,13 @@
-//! Assigns the [holes and losses](crate::table::witness) of the live table to objects.
+//! Assigns the [holes and losses](raftgate_table::witness) of the live table to objects.
 
 use std::collections::BTreeMap;
 
+use raftgate_model::managed::{ManagedBy, namespace_prefix};
+use raftgate_model::{Kind, Name, ResourceKey, State};
+use raftgate_table::witness::Class;
+
 use super::served::Served;
-use crate::model::managed::{ManagedBy, namespace_prefix};
-use crate::model::{Kind, Name, ResourceKey, State};
 use crate::server::{Id, ObjectKind};
-use crate::table::witness::Class;
 use crate::translation::Fault;
 
 /// The reason for requests that get around a guard.

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::schema::walk::references_in;
+use raftgate_model::{Kind, Operation, ResourceKey, State};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::model::managed::ManagedBy;
-use crate::model::schema::walk::references_in;
-use crate::model::{Kind, Operation, ResourceKey, State};
 use crate::server::DELETION_DELAY;
 use crate::translation::Translation;
 

@@ -23,6 +23,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
+use raftgate_controllers::discovery::{Following, Options, Target};
+use raftgate_model::spec::{Front, GatewayMode, GatewaySettings, IngressSettings, KubernetesSpec};
+use raftgate_model::{ResourceKey, State};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -35,10 +38,7 @@ use self::resources::Resources;
 use self::served::Tracker;
 use self::status::{Statuses, View};
 use self::writes::Writes;
-use crate::discovery::{Following, Options, Target};
 use crate::endpoints::Endpoints;
-use crate::model::spec::{Front, GatewayMode, GatewaySettings, IngressSettings, KubernetesSpec};
-use crate::model::{ResourceKey, State};
 use crate::server::{Change, Client, ObjectKind, Store};
 use crate::translation::{Admitted, Fault, Settings, Translation, digest};
 

@@ -8,15 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use itertools::Itertools as _;
+use raftgate_model::limits::{
+    MESSAGE_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+};
+use raftgate_model::managed::{ManagedBy, backend_policy};
+use raftgate_model::{
+    Kind, Operation, Precondition, Resource, ResourceKey, Revision, State, Transaction,
+};
 use tokio::time::{Instant, timeout};
 
 use super::loss::Loss;
 use crate::Leadership;
-use crate::model::limits::{MESSAGE_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::model::managed::{ManagedBy, backend_policy};
-use crate::model::{
-    Kind, Operation, Precondition, Resource, ResourceKey, Revision, State, Transaction,
-};
 use crate::server::{Id, ObjectKind};
 use crate::translation::{Ports, Translation};
 

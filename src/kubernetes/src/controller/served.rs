@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftgate_api::NodePorts;
+use raftgate_controllers::discovery::Options;
+use raftgate_model::{Kind, Name, NodeId, Revision};
+use raftgate_raft::MemberStatus;
+use raftgate_table::IssuerProblem;
+use raftgate_table::witness::Findings;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::blocks::{self, Block};
-use crate::api::NodePorts;
-use crate::discovery::Options;
-use crate::model::{Kind, Name, NodeId, Revision};
-use crate::raft::MemberStatus;
 use crate::server::ObjectKind;
-use crate::table::IssuerProblem;
-use crate::table::witness::Findings;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The silence after which a member outside Kubernetes no longer counts.
@@ -256,7 +256,7 @@ async fn ports_of(options: &Options, id: NodeId) -> Result<NodePorts, String> {
         let failures = own
             .failures
             .iter()
-            .map(|(name, it)| crate::api::PortFailure {
+            .map(|(name, it)| raftgate_api::PortFailure {
                 listener: name.to_string(),
                 state: it.state.clone(),
                 reason: it.reason.clone(),

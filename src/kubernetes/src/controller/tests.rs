@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_model::{Kind, Revision, State};
+use raftgate_table::{Live, NodeListeners, Snapshot};
 use raftgate_testing::wait::until;
 use serde_json::json;
 use tokio::task::LocalSet;
@@ -14,9 +16,7 @@ use super::events::Events;
 use super::infrastructure::{Infrastructure, dependents};
 use super::served::{Pods, Served, Tracker};
 use super::status::{Statuses, View, affects_ingresses};
-use crate::model::{Kind, Revision, State};
 use crate::server::{Call, Change, Id, ObjectKind, Store};
-use crate::table::{Live, NodeListeners, Snapshot};
 use crate::tests::node::Leader;
 use crate::translation::{Settings, Translation};
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use itertools::Itertools as _;
+use raftgate_model::spec::{Instance, InstanceStatus, KubernetesSpec, Via};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::model::spec::{Instance, InstanceStatus, KubernetesSpec, Via};
 use crate::server::{Id, Object, ObjectKind, Store};
 
 #[derive(Default, Deserialize)]

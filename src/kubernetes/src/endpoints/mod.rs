@@ -8,15 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_model::spec::{Instance, InstanceStatus, KubernetesSpec};
+use raftgate_model::{
+    EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
+};
+use raftgate_raft::RegistryStatus;
 use serde::Deserialize;
 use tokio::time::Instant;
 
 pub(crate) use self::instances::{Port, ServiceSpec, Slice, service_addresses};
-use crate::model::spec::{Instance, InstanceStatus, KubernetesSpec};
-use crate::model::{
-    EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
-};
-use crate::raft::RegistryStatus;
+
 use crate::server::{Change, DELETION_DELAY, ObjectKind, Store};
 
 /// The time after which written endpoints are compared again, because a write can fail.
@@ -185,7 +186,7 @@ impl Endpoints {
     /// Returns true if a name has endpoints, although its Service is not listed.
     fn is_lost(&self, name: &str, store: &Store, state: &State) -> bool {
         let is_listed = instances::parse_name(name).is_some_and(|(id, _)| store.get(&id).is_some());
-        !is_listed && crate::table::has_instances(&self.source(name), state)
+        !is_listed && raftgate_table::has_instances(&self.source(name), state)
     }
 
     /// Returns the end of the hold, which is later than `now` if the first list lacks most Services.
@@ -193,7 +194,7 @@ impl Endpoints {
         let names = self.wanted.keys();
         let served = names
             .clone()
-            .filter(|it| crate::table::has_instances(&self.source(it), state))
+            .filter(|it| raftgate_table::has_instances(&self.source(it), state))
             .count();
         let lost = names.filter(|it| self.is_lost(it, store, state)).count();
         if 2 * lost > served {

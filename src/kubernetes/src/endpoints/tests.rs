@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::spec::{KubernetesSpec, canonical, parse_kubernetes};
+use raftgate_model::{
+    Command, CommandBody, EndpointChange, EndpointChanges, Kind, Name, Operation, ResourceKey,
+    State, Timestamp, Transaction,
+};
+use raftgate_raft::RegistryStatus;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{CHECK_DELAY, Endpoints, instances};
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::spec::{KubernetesSpec, canonical, parse_kubernetes};
-use crate::model::{
-    Command, CommandBody, EndpointChange, EndpointChanges, Kind, Name, Operation, ResourceKey,
-    State, Timestamp, Transaction,
-};
-use crate::raft::RegistryStatus;
 use crate::server::{DELETION_DELAY, Event, Object, ObjectKind, SERVICE_LABEL, Scope, Store};
 
 fn slice(name: &str, family: &str, endpoints: &[(&str, &str, Value)]) -> Value {

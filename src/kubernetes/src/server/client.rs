@@ -14,16 +14,15 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use itertools::Itertools as _;
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use raftgate_base::config::{KubernetesConnection, LocalSettings};
+use raftgate_base::secrets::SecretLocation;
+use raftgate_controllers::discovery::Options;
+use raftgate_model::spec::{ApiAccess, Secret};
+use raftgate_model::{Kind, Resource};
+use raftgate_table::{Live, ServiceId};
+use raftgate_upstream::{Connector, ServerProtocol};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
-
-use crate::config::{KubernetesConnection, LocalSettings};
-use crate::discovery::Options;
-use crate::model::spec::{ApiAccess, Secret};
-use crate::model::{Kind, Resource};
-use crate::secrets::SecretLocation;
-use crate::table::{Live, ServiceId};
-use crate::upstream::{Connector, ServerProtocol};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_SECONDS_MAX: u64 = 300;

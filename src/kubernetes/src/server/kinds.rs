@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::model::Kind;
-use crate::model::managed::{OBJECT_GROUP, ObjectType};
+use raftgate_model::Kind;
+use raftgate_model::managed::{OBJECT_GROUP, ObjectType};
 
 /// The API group of Gateway API.
 pub(crate) const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";

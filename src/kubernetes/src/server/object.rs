@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use itertools::Itertools as _;
+use raftgate_model::spelling::distance;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::ObjectKind;
-use crate::model::spelling::distance;
 
 /// The label that names the Service of an EndpointSlice.
 pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";

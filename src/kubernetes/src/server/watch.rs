@@ -12,6 +12,8 @@ use std::time::Duration;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_base::backoff::jittered;
+use raftgate_model::managed::SECRET_LABEL;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -21,8 +23,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::client::BODY_BYTES_MAX;
 use super::object::Sent;
 use super::{ApiError, Call, Client, Id, Object, ObjectKind};
-use crate::backoff::jittered;
-use crate::model::managed::SECRET_LABEL;
 
 /// The duration of one watch. It is short, so that a dead connection is noticed.
 const WATCH_TIME: Duration = Duration::from_secs(20);

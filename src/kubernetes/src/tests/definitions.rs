@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 use std::{env, fs};
 
 use itertools::Itertools as _;
+use raftgate_model::Kind;
+use raftgate_model::managed::{OBJECT_GROUP, ObjectType, SECRET_LABEL};
+use raftgate_model::schema::{Field, Type};
 use serde_json::{Map, Value, json};
-
-use crate::model::Kind;
-use crate::model::managed::{OBJECT_GROUP, ObjectType, SECRET_LABEL};
-use crate::model::schema::{Field, Type};
 
 const PRESERVED: &str = "x-kubernetes-preserve-unknown-fields";
 

@@ -5,12 +5,12 @@ pub(crate) mod api_server;
 mod definitions;
 pub(crate) mod node;
 
+use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_testing::wait::until;
 use serde_json::json;
 
 use self::api_server::ApiServer;
 use self::node::Leader;
-use crate::model::{Kind, Name, ResourceKey};
 
 const ROUTE: &str =
     "spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}";

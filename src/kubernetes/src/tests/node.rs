@@ -3,7 +3,16 @@
 use std::sync::Arc;
 
 use raftgate_base::observe::{Metrics, SchedulingGap};
+use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_controllers::discovery::{Discovery, Options};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::spec::canonical;
+use raftgate_model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
 use raftgate_raft::store::{self, StoreOptions};
+use raftgate_raft::{Node, NodeOptions, RaftSettings, Transport};
+use raftgate_table::{ListenerFailure, Live, NodeListeners};
 use raftgate_testing::wait::{TIMEOUT, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -11,15 +20,6 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::api_server::{ApiServer, TOKEN};
-use crate::discovery::{Discovery, Options};
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::spec::canonical;
-use crate::model::{
-    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
-};
-use crate::raft::{Node, NodeOptions, RaftSettings, Transport};
-use crate::secrets::{Keyring, SecretLocation};
-use crate::table::{ListenerFailure, Live, NodeListeners};
 use crate::translation::validated;
 
 /// The name of the listener whose port the node fails to bind.

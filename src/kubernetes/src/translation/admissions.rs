@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftgate_admission::{self as admission, Sealer};
+use raftgate_base::secrets::SecretLocation;
+use raftgate_model::ResourceKey;
+use raftgate_model::limits::DOCUMENT_BYTES_MAX;
+use raftgate_model::schema::Protection;
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::spec::canonical;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::own_objects::is_guard;
 use super::reader::{Checked, Fault, Reader, digest};
-use crate::admission::{self, Sealer};
-use crate::model::ResourceKey;
-use crate::model::limits::DOCUMENT_BYTES_MAX;
-use crate::model::schema::Protection;
-use crate::model::secret_text::HIDDEN;
-use crate::model::spec::canonical;
-use crate::secrets::SecretLocation;
 use crate::server::{Id, Object};
 
 const WARNINGS_MAX: usize = 3;

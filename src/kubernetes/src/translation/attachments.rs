@@ -5,12 +5,12 @@
 //! which therefore keep them even while a deleted listener drains.
 
 use itertools::Itertools as _;
+use raftgate_model::managed::{ObjectType, is_offered};
+use raftgate_model::refusal::MARK;
+use raftgate_model::{Kind, Name};
 use serde_json::Value;
 
 use super::reader::{Checked, Fault, Reader};
-use crate::model::managed::{ObjectType, is_offered};
-use crate::model::refusal::MARK;
-use crate::model::{Kind, Name};
 use crate::server::{Id, Object, ObjectKind};
 
 /// The annotation that lists the policies of an object.

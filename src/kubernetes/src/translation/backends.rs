@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::{Kind, Name};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -11,7 +12,6 @@ use super::fields::Read;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader, digest, validated};
 use super::service_policies::{self, PortSettings};
-use crate::model::{Kind, Name};
 use crate::server::{Id, Object, ObjectKind};
 
 /// The facts for the status of a BackendTLSPolicy.

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
+use raftgate_model::managed::Budget;
 
 use super::Unit;
-use crate::model::managed::Budget;
 use crate::server::Id;
 
 /// A number of expressions for each object, by its creation time and identity.

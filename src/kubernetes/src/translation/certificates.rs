@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use raftgate_base::secrets::SecretLocation;
+use raftgate_model::managed::SECRET_LABEL;
+use raftgate_model::spec::{Chain, Secret, check_bundle};
+use raftgate_model::{Kind, Name, ResourceKey};
 use serde_json::{Value, json};
 
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader};
-use crate::model::managed::SECRET_LABEL;
-use crate::model::spec::{Chain, Secret, check_bundle};
-use crate::model::{Kind, Name, ResourceKey};
-use crate::secrets::SecretLocation;
 use crate::server::{Id, Object, ObjectKind};
 
 /// The result of reading a Secret. If it has become invalid, there is both the stored certificate and

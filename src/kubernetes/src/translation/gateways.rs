@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use raftgate_model::Name;
+use raftgate_model::spec::GatewayMode;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -15,8 +17,6 @@ use super::parameters;
 use super::ports::Ports;
 use super::reader::{Checked, Fault, Reader};
 use super::services::{self, Infrastructure};
-use crate::model::Name;
-use crate::model::spec::GatewayMode;
 use crate::server::{Id, Object, ObjectKind};
 
 /// The translation of everything that has listeners.

@@ -6,6 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use raftgate_ingress::{
+    self as ingress, Cluster, Context, Finding, Ingress, Known, Verdict, own_listeners, plan_host,
+};
+use raftgate_model::spec::IngressSettings;
+use raftgate_model::{Kind, Name, ResourceKey};
 use serde_json::{Map, Value, json};
 
 use super::attachments::{self, Attachments, Use};
@@ -14,11 +19,6 @@ use super::fields::Read;
 use super::reader::{Checked, Fault, Input, Reader};
 use super::{Effects, Translation, Unit, remove_from, service_policies};
 use crate::endpoints::Slice;
-use crate::ingress::{
-    self, Cluster, Context, Finding, Ingress, Known, Verdict, own_listeners, plan_host,
-};
-use crate::model::spec::IngressSettings;
-use crate::model::{Kind, Name, ResourceKey};
 use crate::server::{Id, ObjectKind};
 
 /// The translation of all Ingresses of our class.

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgate_model::spec::GatewayMode;
+use raftgate_model::{Kind, Name, ResourceKey, hostname};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -10,8 +12,6 @@ use super::certificates::{Sealed, authorities};
 use super::objects::{Allowed, Reference};
 use super::ports::Claims;
 use super::reader::{Checked, Fault, Reader};
-use crate::model::spec::GatewayMode;
-use crate::model::{Kind, Name, ResourceKey, hostname};
 use crate::server::{Id, Object, ObjectKind};
 
 /// The entry in `tls.options` that names an `ACMEIssuer`.

@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use raftgate_model::{ResourceKey, State};
 
 use self::admissions::Admissions;
 pub(crate) use self::admissions::{Admitted, Job};
@@ -48,8 +49,8 @@ pub(crate) use self::reader::{Checked, Fault, Settings, digest, validated};
 use self::reader::{Input, Reader, Resources};
 pub(crate) use self::routes::{DETACHED, RouteReport};
 pub(crate) use self::services::{CLUSTER_LABEL, service_id, slice_id};
+
 use self::unread::Unread;
-use crate::model::{ResourceKey, State};
 use crate::server::{Change, Defaults, Id, ObjectKind, Store};
 
 /// The part that is translated at a time. A unit depends only on those before it.

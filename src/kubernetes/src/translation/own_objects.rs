@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::managed::{ObjectType, Resolver, SECRET_LABEL, validated};
+use raftgate_model::spec::{check_bundle, may_be_guard};
+use raftgate_model::{Kind, Name};
+use raftgate_table::FALLBACK_CHAIN_MAX;
 use serde_json::Value;
 
 use super::admissions::Admissions;
@@ -9,11 +13,7 @@ use super::backends::Backends;
 use super::certificates::{entries, seal};
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader};
-use crate::model::managed::{ObjectType, Resolver, SECRET_LABEL, validated};
-use crate::model::spec::{check_bundle, may_be_guard};
-use crate::model::{Kind, Name};
 use crate::server::{Id, Object, ObjectKind};
-use crate::table::FALLBACK_CHAIN_MAX;
 
 const INVALID: &str = "Invalid";
 pub(super) const CYCLE: &str = "FallbackCycle";

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::spec::GatewayMode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader};
-use crate::model::spec::GatewayMode;
 use crate::server::{Id, ObjectKind, SERVICE_ENTRY};
 
 /// The fields of the Service's spec that a ConfigMap may set.

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
+use raftgate_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::model::Timestamp;
 use crate::server::Id;
 
 /// The seconds for which a port is not reused, because a load balancer may still send to it.

@@ -7,6 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use itertools::Itertools as _;
+use raftgate_admission::{self as admission, Sealer};
+use raftgate_base::secrets::Keyring;
+use raftgate_model::limits::DOCUMENT_BYTES_MAX;
+use raftgate_model::managed::{Grants, ManagedBy, Rights, is_offered, resource_name};
+use raftgate_model::spec::{GatewaySettings, IngressSettings, canonical};
+use raftgate_model::{Kind, Name, ResourceKey, State};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -14,13 +20,8 @@ use super::attachments::Use;
 use super::budget::Counts;
 use super::fields::{self, Read};
 use super::objects::{Grant, Reference};
-use crate::admission::{self, Sealer};
-use crate::model::limits::DOCUMENT_BYTES_MAX;
-use crate::model::managed::{Grants, ManagedBy, Rights, is_offered, resource_name};
-pub(crate) use crate::model::managed::{digest, validated};
-use crate::model::spec::{GatewaySettings, IngressSettings, canonical};
-use crate::model::{Kind, Name, ResourceKey, State};
-use crate::secrets::Keyring;
+pub(crate) use raftgate_model::managed::{digest, validated};
+
 use crate::server::{Defaults, Id, Object, ObjectKind, Store};
 
 /// The settings of a translation.

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgate_model::limits::PLACE_LEVEL;
+use raftgate_model::refusal::{Unserved, pattern_count, routes_of};
+use raftgate_model::{Kind, Name, hostname};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,9 +16,6 @@ use super::listeners::Listener;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Input, Reader, digest, validated};
 use super::rules::{self, Rules, Surroundings, Written};
-use crate::model::limits::PLACE_LEVEL;
-use crate::model::refusal::{Unserved, pattern_count, routes_of};
-use crate::model::{Kind, Name, hostname};
 use crate::server::{Id, Object, ObjectKind};
 
 #[derive(Default, Deserialize)]

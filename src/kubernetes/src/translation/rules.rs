@@ -1,6 +1,13 @@
 //! Translates the rules of a route. A rule that cannot be served as written becomes a
-//! [refusal](crate::model::refusal), so that its requests do not reach a less specific rule.
+//! [refusal](raftgate_model::refusal), so that its requests do not reach a less specific rule.
 
+use raftgate_model::access::change_past_guards;
+use raftgate_model::limits::{CLOUD_LEVEL, NAMESPACE_LEVEL};
+use raftgate_model::managed::{
+    Budget, FilterType, InvalidField, ManagedBy, OBJECT_GROUP, RuleConverter, invalid,
+};
+use raftgate_model::refusal::{Unserved, pattern_count};
+use raftgate_model::{Kind, Name};
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 
@@ -8,13 +15,6 @@ use super::attachments::{self, Attachments};
 use super::backends::Backends;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, digest, validated};
-use crate::model::access::change_past_guards;
-use crate::model::limits::{CLOUD_LEVEL, NAMESPACE_LEVEL};
-use crate::model::managed::{
-    Budget, FilterType, InvalidField, ManagedBy, OBJECT_GROUP, RuleConverter, invalid,
-};
-use crate::model::refusal::{Unserved, pattern_count};
-use crate::model::{Kind, Name};
 
 /// The translated rules.
 #[derive(PartialEq)]

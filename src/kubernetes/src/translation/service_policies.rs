@@ -1,14 +1,14 @@
 //! Finds the settings of a Service's port that come from policies, for all kinds of routes.
 
+use raftgate_model::hostname::without_dot;
+use raftgate_model::limits::FAILOVER_LEVEL;
+use raftgate_model::managed::ObjectType;
 use serde_json::{Map, Value, json};
 
 use super::attachments::{self, Attachments, Use, note_missing_section, selected_sections};
 use super::own_objects::{CYCLE, backend_fields};
 use super::reader::{Checked, Fault, Reader};
 use crate::endpoints::{Port, ServiceSpec};
-use crate::model::hostname::without_dot;
-use crate::model::limits::FAILOVER_LEVEL;
-use crate::model::managed::ObjectType;
 use crate::server::{Object, ObjectKind};
 
 /// The settings of one port.

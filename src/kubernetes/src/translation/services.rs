@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::spec::GatewayMode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::reader::{Reader, digest};
 use crate::endpoints::ServiceSpec;
-use crate::model::spec::GatewayMode;
 use crate::server::{GATEWAY_GROUP, Id, Object, ObjectKind, SERVICE_LABEL};
 
 /// The label of the objects that the controller writes. Its value identifies the installation.

@@ -5,12 +5,12 @@
 
 use std::rc::Rc;
 
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::{Kind, ResourceKey, State};
 use serde_json::{Value, json};
 
 use super::Translation;
 use super::reader::Reader;
-use crate::model::managed::ManagedBy;
-use crate::model::{Kind, ResourceKey, State};
 use crate::server::{Id, Object, ObjectKind};
 
 /// The guards that cannot be read.

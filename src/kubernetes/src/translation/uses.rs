@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use raftgate_model::ResourceKey;
+
 use super::{Effects, ObjectReport, Translation, Unit, Use, is_parent, remove_from};
-use crate::model::ResourceKey;
 use crate::server::{Id, ObjectKind};
 
 impl Translation {

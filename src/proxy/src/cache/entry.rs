@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version};
+use raftgate_base::observe::Counter;
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::spec::KeySettings;
+use raftgate_table::Snapshot;
 use smol_str::SmolStr;
 
 use super::rules::{Terms, elements};
 use super::store::Owner;
-use crate::model::Name;
-use crate::model::spec::KeySettings;
-use crate::observe::Counter;
-use crate::table::Snapshot;
-use crate::time;
 
 pub(crate) const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
 

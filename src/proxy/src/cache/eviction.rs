@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use raftgate_model::Name;
+
 use super::entry::Key;
-use crate::model::Name;
 
 /// The part of an owner's memory that its new entries keep.
 const PROBATION_SHARE: usize = 10;

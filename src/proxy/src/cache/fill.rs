@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, SizeHint};
+use raftgate_base::time;
+use raftgate_upstream::{ExchangeError, UpstreamBody};
 use tokio::sync::mpsc;
 
 use super::store::Reservation;
-use crate::time;
-use crate::upstream::{ExchangeError, UpstreamBody};
 
 /// The time after which a body counts as endless.
 const FILL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,11 +8,11 @@ use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftgate_base::time;
 use tokio::sync::watch;
 
 use super::entry::{Entry, Key};
 use super::store::Store;
-use crate::time;
 
 /// The age after which no request waits for a fetch.
 const WAIT_MAX: Duration = Duration::from_secs(5);

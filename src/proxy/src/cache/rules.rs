@@ -7,9 +7,8 @@ use http::header::{
     CONTENT_TYPE, DATE, ETAG, EXPIRES, LAST_MODIFIED, ORIGIN, SET_COOKIE, TRAILER, VARY,
 };
 use http::{HeaderMap, HeaderName, StatusCode};
-
-use crate::model::spec::{CacheSettings, NameFilter, is_never_cached};
-use crate::policy::Audience;
+use raftgate_model::spec::{CacheSettings, NameFilter, is_never_cached};
+use raftgate_table::policy::Audience;
 
 /// The value for a number of seconds that is too large (RFC 9111 §1.2.2).
 const SECONDS_MAX: u64 = 1 << 31;
@@ -416,7 +415,7 @@ mod tests {
                 &headers,
                 audience,
                 &settings,
-                crate::time::wall(),
+                raftgate_base::time::wall(),
             );
             let found = terms.map_or_else(str::to_owned, |it| {
                 format!("{:?} {:?}", it.sharing, it.lifetime)

@@ -3,8 +3,9 @@
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
+use raftgate_upstream::BodyState;
+
 use super::{ClientConnection, Phase, REST_AFTER};
-use crate::upstream::BodyState;
 
 /// The idle timeout while the listener is full and other clients may be waiting.
 const IDLE_WHILE_FULL: Duration = Duration::from_secs(60);

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     fn after(spent: u64) -> FloodLimit {
-        let mut limit = FloodLimit::new(crate::time::now());
+        let mut limit = FloodLimit::new(raftgate_base::time::now());
         (0..spent).for_each(|_| limit.spend());
         limit
     }

@@ -16,12 +16,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use http::Response;
+use raftgate_upstream::write_field;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::super::framing::{FramingChecker, FramingError, Refusal};
 use super::ClientConnection;
 use super::io::Watched;
-use crate::upstream::write_field;
 
 /// A socket wrapper that checks the framing of the requests read from it.
 #[derive(Debug)]

@@ -8,13 +8,13 @@ use std::task::Poll;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use raftgate_upstream::ClientBody;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::super::exchange;
 use super::framing_guard::FramingGuard;
 use super::io::Watched;
 use super::{ClientConnection, Protocol, lingering_close};
-use crate::upstream::ClientBody;
 
 /// The size that hyper's buffer may grow to, which is enough for a 64 KiB body and its headers.
 /// This limit is raised if the listener allows larger headers.

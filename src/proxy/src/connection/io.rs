@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
+use raftgate_upstream::wire::poll_write_gathered;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::http2::{FrameInspectors, reason_name};
 use super::{ClientConnection, Protocol};
-use crate::wire::poll_write_gathered;
 
 /// The HTTP/2 connection preface (RFC 9113 §3.4). Its first line is not a valid HTTP/1.1 request.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use http::header::{CONTENT_LENGTH, DATE};
 use http::{HeaderMap, HeaderValue, StatusCode};
+use raftgate_base::observe::AccessEntry;
+use raftgate_base::time;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -19,8 +21,6 @@ use super::{ClientConnection, Phase};
 use crate::exchange::exchange_record::counters::Labels;
 use crate::message::error::ProxyError;
 use crate::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
-use crate::observe::AccessEntry;
-use crate::time;
 
 /// The timeout for writing the last bytes, and for each read after that.
 const LINGER: Duration = Duration::from_secs(2);

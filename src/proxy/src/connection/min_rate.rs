@@ -123,7 +123,7 @@ mod tests {
     /// Returns the number of seconds until the client is considered too slow, or `None` if that
     /// does not happen within ten minutes. `step` returns the number of bytes sent in each second.
     fn seconds(step: impl Fn(u64, &MinRate) -> (u64, bool)) -> Option<u64> {
-        let start = crate::time::now();
+        let start = raftgate_base::time::now();
         let min_rate = MinRate::new(1000, Duration::from_secs(10), start);
         (1..=600).find(|second| {
             let (sent, is_clients_turn) = step(*second, &min_rate);
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn an_exempt_exchange_owes_nothing_and_the_next_does() {
-        let start = crate::time::now();
+        let start = raftgate_base::time::now();
         let min_rate = MinRate::new(1000, Duration::from_secs(1), start);
         min_rate.exempt();
         assert!(!min_rate.is_too_slow(0, true, start + Duration::from_secs(5)));

@@ -42,6 +42,8 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Response};
+use raftgate_table::policy::Grant;
+use raftgate_upstream::{BodyProgress, BodyState};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::io::Watched;
@@ -53,10 +55,9 @@ pub(super) use self::streams::STREAMS_MAX;
 use self::tunnel::Tunnel;
 use super::listener::Listener;
 pub(super) use super::message::protocol::Protocol;
+
 use super::tls::Secured;
 use super::worker::Worker;
-use crate::policy::Grant;
-use crate::upstream::{BodyProgress, BodyState};
 
 /// The idle time after which a connection frees its buffers. Over HTTP/1.1, they account for most
 /// of its memory use.
@@ -545,7 +546,7 @@ mod tests {
 
     use super::super::exchange;
     use super::*;
-    use crate::upstream::ClientBody;
+    use raftgate_upstream::ClientBody;
 
     /// Returns the size of a function's return type.
     fn size<A, B, C, D, E, R>(_function: impl FnOnce(A, B, C, D, E) -> R) -> usize {

@@ -3,10 +3,11 @@
 //! Once a second, the worker checks each exchange that has a credential, and moves a revoked one to its
 //! next [`Standing`].
 
+use raftgate_table::Snapshot;
+use raftgate_table::policy::Grant;
+
 use super::ClientConnection;
 use crate::listener::Listener;
-use crate::policy::Grant;
-use crate::table::Snapshot;
 
 /// The reason that a client gets.
 pub(crate) const REVOKED: &str = "the credential is no longer valid";

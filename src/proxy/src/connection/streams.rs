@@ -7,15 +7,15 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use http::header::{DATE, TE};
 use http::{HeaderMap, HeaderValue, Request, Response};
+use raftgate_base::time;
+use raftgate_upstream::wire::{RateThreshold, keep_out_of_tables, remove_of_connections};
+use raftgate_upstream::{ClientBody, Remainder};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::{ClientConnection, Peer, Phase, Registration};
 use crate::exchange;
 use crate::exchange::respond::body::ResponseBody;
-use crate::time;
-use crate::upstream::{ClientBody, Remainder};
-use crate::wire::{RateThreshold, keep_out_of_tables, remove_of_connections};
 use crate::worker::TICK;
 
 /// The maximum number of concurrent streams per connection.

@@ -1,10 +1,11 @@
 //! Connects a client and a backend after a protocol upgrade, until both have closed.
 
+use raftgate_upstream::Switched;
+
 use super::ClientConnection;
 use super::copy::End;
 use super::websocket::{Position, Revocable};
 use crate::exchange::exchange_record::ExchangeRecord;
-use crate::upstream::Switched;
 
 /// The backend side of a tunnel, and the record of the exchange that opened it.
 #[derive(Debug)]

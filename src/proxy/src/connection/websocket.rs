@@ -4,11 +4,11 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use raftgate_upstream::Switched;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::ClientConnection;
 use super::revocation::REVOKED;
-use crate::upstream::Switched;
 
 /// The start of a close frame with the code 1008, "policy violation" (RFC 6455 §7.4.1).
 const CLOSE: [u8; 4] = [0x88, 2 + REVOKED.len() as u8, 0x03, 0xf0];

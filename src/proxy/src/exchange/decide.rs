@@ -2,6 +2,11 @@
 
 use http::header::ALT_SVC;
 use http::{StatusCode, request};
+use raftgate_model::overrides::{overrides_path, remove_where};
+use raftgate_model::path::{PRESERVED_DOTS, SlashRefusal};
+use raftgate_model::redirect::ClientOrigin;
+use raftgate_model::spec::{Filter, RequestRedirect};
+use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
 
 use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
@@ -9,11 +14,6 @@ use super::respond::Reply;
 use super::{Early, Exchange, Routed};
 use crate::message::error::ProxyError;
 use crate::message::filter;
-use crate::model::overrides::{overrides_path, remove_where};
-use crate::model::path::{PRESERVED_DOTS, SlashRefusal};
-use crate::model::redirect::ClientOrigin;
-use crate::model::spec::{Filter, RequestRedirect};
-use crate::table::decision::{Decision, Ending, Facts, Obstacle};
 
 impl<'a> Routed<'a> {
     /// Returns the decision for the chosen `backend`, of whose services some may have passed the request on.

@@ -7,16 +7,15 @@ use std::sync::Arc;
 
 use http::header::{ACCEPT, CACHE_CONTROL, COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
+use raftgate_base::time;
+use raftgate_model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
+use raftgate_table::impact::Cohort;
+use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
 
 use super::exchange_record::ExchangeRecord;
+use super::policies::login::renewal::OF_CDNS;
 use super::prepare::session::Session;
 use crate::connection::ClientConnection;
-use crate::model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
-use crate::table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
-use crate::time;
-
-use super::policies::login::renewal::OF_CDNS;
-use crate::table::impact::Cohort;
 
 /// The rule of a request, or the table that has none for it.
 type Found = Result<Matched, Arc<Snapshot>>;

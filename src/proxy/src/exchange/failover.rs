@@ -8,6 +8,15 @@ use std::pin::Pin;
 use http::{HeaderName, request};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use raftgate_base::time;
+use raftgate_model::client_info::is_spelled_like;
+use raftgate_model::overrides::remove_where;
+use raftgate_model::spec::Filter;
+use raftgate_table::decision::Decision;
+use raftgate_table::policy::is_impersonal;
+use raftgate_table::{AttachedPolicy, Attachment, Snapshot};
+use raftgate_upstream::wire::Trailers;
+use raftgate_upstream::{ClientBody, Keep, RequestBody, StreamBody};
 
 use super::respond::Reply;
 use super::{Course, Early, Exchange, Incoming};
@@ -15,15 +24,6 @@ use crate::message::error::ProxyError;
 use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
-use crate::model::client_info::is_spelled_like;
-use crate::model::overrides::remove_where;
-use crate::model::spec::Filter;
-use crate::policy::is_impersonal;
-use crate::table::decision::Decision;
-use crate::table::{AttachedPolicy, Attachment, Snapshot};
-use crate::time;
-use crate::upstream::{ClientBody, Keep, RequestBody, StreamBody};
-use crate::wire::Trailers;
 
 /// A copy of the client's request. Its body fills while the first service reads the original.
 pub(super) struct Spare {

@@ -1,15 +1,15 @@
 //! The matching phase of an exchange, which finds the rule.
 
 use http::request;
+use raftgate_base::observe::KnownBug;
+use raftgate_table::decision::Facts;
+use raftgate_table::impact::{Cohort, Draw, Observation, Shape, Transport};
+use raftgate_table::{Matched, RequestView, Snapshot};
 
 use super::Exchange;
 use super::admit::Admitted;
 use super::draw::find_among_trials;
 use crate::message::error::ProxyError;
-use crate::observe::KnownBug;
-use crate::table::decision::Facts;
-use crate::table::impact::{Cohort, Draw, Observation, Shape, Transport};
-use crate::table::{Matched, RequestView, Snapshot};
 use crate::worker::sampler::PendingShape;
 
 impl Admitted<'_> {

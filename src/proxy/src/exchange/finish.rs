@@ -3,6 +3,8 @@
 use http::header::{ACCEPT, ALT_SVC, CONNECTION, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
+use raftgate_table::is_grpc;
+use raftgate_upstream::ClientBody;
 
 use super::Exchange;
 use super::grpc_web::Inflater;
@@ -15,8 +17,6 @@ use crate::listener::offer::alt_svc;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
-use crate::table::is_grpc;
-use crate::upstream::ClientBody;
 
 /// The properties of the request, as the client sent it, that decide the form of the response.
 pub(super) struct Asked {

@@ -18,13 +18,13 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Method};
 use http_body::{Body, Frame};
+use raftgate_model::web_call;
+use raftgate_table::decision::{Decision, Ending};
+use raftgate_table::{Matched, is_grpc};
+use raftgate_upstream::{ClientBody, StreamBody};
 
 use super::Incoming;
 use super::respond::body::Transform;
-use crate::model::web_call;
-use crate::table::decision::{Decision, Ending};
-use crate::table::{Matched, is_grpc};
-use crate::upstream::{ClientBody, StreamBody};
 
 const GRPC: &str = "application/grpc";
 /// The first byte of the message that has the trailers.

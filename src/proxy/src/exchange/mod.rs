@@ -3,7 +3,7 @@
 //! | phase | action | modules |
 //! |---|---|---|
 //! | admit | reject ambiguous requests, find the listener, normalise the path; respond to ACME challenges and logins, redirect to HTTPS | `admit` |
-//! | match | load the table once, for revision, trial and rule; choose the backend; get the [decision](crate::table::decision) that the other phases execute | `find_rule`, `draw`, `decide` |
+//! | match | load the table once, for revision, trial and rule; choose the backend; get the [decision](raftgate_table::decision) that the other phases execute | `find_rule`, `draw`, `decide` |
 //! | guard | authenticate and authorize the client; apply its quotas | `policies`, `bill` |
 //! | script | run the policies' scripts; again after the next phase | `scripts` |
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `prepare`; `serve_file`, `cached` or `forward`; `respond` |
@@ -41,6 +41,9 @@ use std::convert::Infallible;
 use std::rc::Rc;
 
 use http::{Request, Response, request};
+use raftgate_model::Name;
+use raftgate_table::Matched;
+use raftgate_upstream::ClientBody;
 
 use self::admit::{Admitted, before_routes};
 use self::cached::lookup::Lookup;
@@ -62,9 +65,6 @@ use super::listener::ListenerOptions;
 use super::message::error::ProxyError;
 use super::message::header_set::HeaderSet;
 use super::message::upgrade::Upgrade;
-use crate::model::Name;
-use crate::table::Matched;
-use crate::upstream::ClientBody;
 
 /// Handles one request. This never fails: an error becomes a response, or closes the connection
 /// through the body.

@@ -1,5 +1,7 @@
 //! The steps of [`Exchange::run`], which pass the exchange's state to the modules that do the work.
 
+use raftgate_table::decision::{Decision, Ending};
+
 use super::admit::{
     Admitted, admit, before_routes, remove_false_preflight, respond_as_last_hop, set_client_headers,
 };
@@ -17,7 +19,6 @@ use crate::connection::ClientConnection;
 use crate::message::error::ProxyError;
 use crate::message::headers;
 use crate::message::upgrade::Upgrade;
-use crate::table::decision::{Decision, Ending};
 
 impl Incoming {
     /// Sets the headers that describe the client, and removes those that it must not set.

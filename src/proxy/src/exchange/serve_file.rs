@@ -7,9 +7,13 @@ use http::header::{
     LAST_MODIFIED, RANGE, VARY,
 };
 use http::{HeaderValue, Method, Request, StatusCode, request};
+use raftgate_model::Name;
+use raftgate_model::path::has_dot_segment;
+use raftgate_model::spec::{Fallback, Files};
+use raftgate_table::CODINGS;
+use raftgate_table::decision::Decision;
 
 use super::Routed;
-
 use super::prepare::Prepared;
 use super::prepare::backend::Backend;
 use super::respond::{Content, Reply, edit_response};
@@ -20,11 +24,6 @@ use crate::files::tags;
 use crate::message::compression::accepted;
 use crate::message::error::ProxyError;
 use crate::message::filter;
-use crate::model::Name;
-use crate::model::path::has_dot_segment;
-use crate::model::spec::{Fallback, Files};
-use crate::table::CODINGS;
-use crate::table::decision::Decision;
 
 fn lookup(
     routed: Routed<'_>,

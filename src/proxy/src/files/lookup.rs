@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
+use raftgate_base::config::LocalConfig;
+use raftgate_base::descriptors;
+use raftgate_model::spec::{Fallback, Files};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, openat2};
 use rustix::io::Errno;
 
 use super::disk::{Disk, Handle, Root, blocking};
-use crate::config::LocalConfig;
-use crate::descriptors;
-use crate::model::spec::{Fallback, Files};
 
 /// The kernel gives up on a link with `..` if anything is renamed meanwhile.
 const RACES_MAX: usize = 8;
@@ -34,7 +34,7 @@ pub(crate) struct Lookup {
     is_directory: bool,
     /// Whether the client accepts HTML, so that it has not requested an asset.
     pub(crate) accepts_html: bool,
-    /// The entries of [`crate::table::CODINGS`] that the client accepts, best first.
+    /// The entries of [`raftgate_table::CODINGS`] that the client accepts, best first.
     pub(crate) codings: Vec<(&'static str, &'static str)>,
 }
 
@@ -394,7 +394,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::model::Name;
+    use raftgate_model::Name;
 
     #[tokio::test]
     async fn no_path_reads_outside_the_directory() {
@@ -468,7 +468,7 @@ mod tests {
             let chosen = (0..rng.usize(1..5)).map(|_| format!("/{}", rng.choice(parts).unwrap()));
             let path: String = chosen.collect();
             let mut lookup = Lookup::new(Arc::clone(&config), &files, "", &path).unwrap();
-            lookup.codings = crate::table::CODINGS.into();
+            lookup.codings = raftgate_table::CODINGS.into();
             if let Found::File(file) | Found::Directory(Some(file)) = lookup.run().await.unwrap() {
                 let mut content = [0; 6];
                 file.handle.read(&mut content, 0).unwrap();

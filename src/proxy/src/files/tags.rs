@@ -8,12 +8,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use raftgate_model::Timestamp;
 use rustix::fs::Stat;
 use sha2::{Digest as _, Sha256};
 
 use super::disk::{Handle, blocking};
 use super::lookup::Opened;
-use crate::model::Timestamp;
 
 const HASHED_BYTES_MAX: i64 = 16 * 1024 * 1024;
 /// The number of hashes that a worker keeps. Each takes about 60 bytes.

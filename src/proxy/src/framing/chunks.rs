@@ -1,7 +1,8 @@
 //! Checks a chunked body (RFC 9112 §7.1) up to its trailers.
 
+use raftgate_upstream::wire::{ChunkFlaw, ChunkFrame, Sizes};
+
 use crate::message::framing_error::{self, FramingError};
-use crate::wire::{ChunkFlaw, ChunkFrame, Sizes};
 
 /// The parser state of a chunked body.
 #[derive(Debug)]

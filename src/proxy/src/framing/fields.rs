@@ -2,11 +2,11 @@
 
 use http::header::{CONTENT_LENGTH, COOKIE};
 use http::request;
+use raftgate_upstream::wire::is_malformed;
 
 use super::values::Length;
 use super::{FIELDS_MAX, TARGET_BYTES_MAX};
 use crate::message::framing_error::{self, FramingError};
-use crate::wire::is_malformed;
 
 /// The per-header overhead in bytes that HTTP/2 adds to the length of the name and value (RFC 9113
 /// 6.5.2).

@@ -4,10 +4,11 @@
 //! Every byte is checked on arrival, so that hyper never gets input that it would reject with its
 //! own error response.
 
+use raftgate_model::path;
+
 use super::values::{Codings, Length};
 use super::{FIELDS_MAX, TARGET_BYTES_MAX, octets};
 use crate::message::framing_error::{self, FramingError};
-use crate::model::path;
 
 /// The length of the longest header name that matters here, `transfer-encoding`.
 const NAME_BYTES_MAX: usize = 17;

@@ -27,6 +27,8 @@ mod head;
 mod octets;
 mod values;
 
+use raftgate_model::path;
+
 pub use super::message::framing_error::FramingError;
 pub(super) use super::message::framing_error::{
     HEAD_LATE, HEAD_LONG, PSEUDO_FIELDS, TRAILERS_FIELDS, TRAILERS_LONG,
@@ -35,8 +37,6 @@ pub(super) use fields::check_head;
 
 use chunks::Chunks;
 use head::{Content, Head};
-
-use crate::model::path;
 
 /// The maximum number of headers in a request. The same limit applies separately to trailers.
 pub(super) const FIELDS_MAX: usize = 100;

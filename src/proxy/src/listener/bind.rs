@@ -8,6 +8,7 @@ use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 
+use raftgate_table::{Live, OpenListener};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use thiserror::Error;
 
@@ -15,7 +16,6 @@ use super::connection_count::ConnectionCounts;
 use super::offer::Offer;
 use super::per_address_limit::PerAddressLimit;
 use super::{Accepting, Listener, ListenerOptions};
-use crate::table::{Live, OpenListener};
 
 /// The maximum number of connections waiting to be accepted on each socket.
 const BACKLOG: i32 = 1024;

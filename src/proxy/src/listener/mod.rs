@@ -16,6 +16,11 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftgate_base::descriptors;
+use raftgate_base::time;
+use raftgate_model::hostname;
+use raftgate_model::spec::ListenerRole;
+use raftgate_table::{Live, OpenListener};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -24,16 +29,12 @@ pub use self::bind::{BindError, BoundListener, bind, bind_ipv6_only, inherit};
 use self::connection_count::{ConnectionCounts, CountedConnection};
 use self::offer::Offer;
 pub use self::options::ListenerOptions;
+
 use self::per_address_limit::{PerAddressLimit, Permit};
 use self::proxy_protocol::Ends;
 use self::slot::ListenerSlot;
 use super::worker::Worker;
 use super::{connection, stream, tls};
-use crate::descriptors;
-use crate::model::hostname;
-use crate::model::spec::ListenerRole;
-use crate::table::{Live, OpenListener};
-use crate::time;
 use crate::tls::Tls;
 
 /// The pause after a failed accept. Such a failure usually means that file descriptors have run

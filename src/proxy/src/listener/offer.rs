@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use http::header::HOST;
 use http::{HeaderValue, Request};
-
-use crate::time;
+use raftgate_base::time;
 
 /// The number of browsers' connections without a QUIC handshake from which UDP counts as blocked.
 const BROWSERS_MIN: u32 = 20;

@@ -4,10 +4,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::model::client_info::belongs_to;
-use crate::model::path::EscapedSlashes;
-use crate::model::redirect::HttpsRedirect;
-use crate::table::Live;
+use raftgate_model::client_info::belongs_to;
+use raftgate_model::path::EscapedSlashes;
+use raftgate_model::redirect::HttpsRedirect;
+use raftgate_table::Live;
+
 use crate::tls::Tls;
 
 /// The settings of one listener.

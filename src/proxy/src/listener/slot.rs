@@ -11,13 +11,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use raftgate_base::observe::Counter;
+use raftgate_table::OpenListener;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 
 use super::connection_count::CountedConnection;
 use super::{Accepting, Listener, ListenerOptions};
-use crate::observe::Counter;
-use crate::table::OpenListener;
 
 /// The state of one listening address in one worker.
 #[derive(Debug)]

@@ -2,11 +2,11 @@
 
 use http::header::HOST;
 use http::{HeaderValue, request};
+use raftgate_model::hostname::{host_of, without_dot};
 use smol_str::SmolStr;
 
 use super::error::ProxyError;
 use super::protocol::Protocol;
-use crate::model::hostname::{host_of, without_dot};
 
 /// A request's authority.
 #[derive(Debug, Clone, PartialEq, Eq)]

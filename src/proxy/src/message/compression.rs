@@ -7,9 +7,8 @@ use http::header::{
     ETAG, IF_MATCH, IF_NONE_MATCH, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version, request};
-
-use crate::model::accept::weighted;
-use crate::model::spec::{Compression, ContentCoding};
+use raftgate_model::accept::weighted;
+use raftgate_model::spec::{Compression, ContentCoding};
 
 /// The headers that carry digests of the uncompressed body. Compression invalidates these digests.
 pub(crate) const DIGESTS: [HeaderName; 3] = [

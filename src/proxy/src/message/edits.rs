@@ -2,8 +2,7 @@
 
 use http::header::{LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
-
-use crate::model::spec::{CookieEdit, HeaderEdits};
+use raftgate_model::spec::{CookieEdit, HeaderEdits};
 
 pub(crate) fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
     if edits.cookies.is_none() && edits.location.is_empty() {

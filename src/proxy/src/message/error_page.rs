@@ -9,9 +9,8 @@ use http::header::{
     ETAG, LAST_MODIFIED, LINK, TRAILER, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
-
-use crate::model::accept::{prefers_html, weight, weighted};
-use crate::model::spec::ErrorPage;
+use raftgate_model::accept::{prefers_html, weight, weighted};
+use raftgate_model::spec::ErrorPage;
 
 const HTML: &str = "text/html";
 

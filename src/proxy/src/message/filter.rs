@@ -2,11 +2,10 @@
 
 use http::header::{CONTENT_LENGTH, HOST, InvalidHeaderValue, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue};
-
-use crate::model::client_info::{is_spelled_like, is_told_of_senders};
-use crate::model::overrides::remove_where;
-use crate::model::spec::{Cors, Filter, HeaderModifier, UrlRewrite};
-pub(crate) use crate::table::rewrite::url_rewrite;
+use raftgate_model::client_info::{is_spelled_like, is_told_of_senders};
+use raftgate_model::overrides::remove_where;
+use raftgate_model::spec::{Cors, Filter, HeaderModifier, UrlRewrite};
+pub(crate) use raftgate_table::rewrite::url_rewrite;
 
 /// Applies every `RequestHeaderModifier`, and the hostname of a `URLRewrite`, in list order. Fails
 /// if that hostname is not a valid header value.
@@ -100,7 +99,7 @@ mod tests {
     use http::header::ACCEPT;
 
     use super::*;
-    use crate::model::spec::HeaderValue as Field;
+    use raftgate_model::spec::HeaderValue as Field;
 
     #[test]
     fn sets_adds_and_removes() {

@@ -124,8 +124,8 @@ fn code_of(status: StatusCode) -> Code {
 mod tests {
     use super::*;
     use crate::framing;
-    use crate::model::Name;
-    use crate::upstream::NoEndpoint;
+    use raftgate_model::Name;
+    use raftgate_upstream::NoEndpoint;
 
     #[test]
     fn errors_map_to_grpc_codes() {

@@ -6,8 +6,7 @@ use http::header::{
     TE, TRAILER, TRANSFER_ENCODING, UPGRADE, VIA,
 };
 use http::{HeaderMap, HeaderName};
-
-use crate::model::client_info::{is_claim, is_consumer_claim};
+use raftgate_model::client_info::{is_claim, is_consumer_claim};
 
 /// The headers that were present when a message was read. Later changes are not reflected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

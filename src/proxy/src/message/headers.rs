@@ -4,14 +4,14 @@ use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, MAX_FORWARDS, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, request};
+use raftgate_model::client_info;
+use raftgate_model::overrides::remove_listed;
+use raftgate_model::spec::Filter;
 
 use super::error::ProxyError;
 use super::filter;
 use super::header_set::HeaderSet;
 use crate::message::protocol::Protocol;
-use crate::model::client_info;
-use crate::model::overrides::remove_listed;
-use crate::model::spec::Filter;
 
 /// The header that identifies a request across services.
 pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");

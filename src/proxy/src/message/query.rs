@@ -4,8 +4,7 @@ use std::borrow::Cow;
 
 use itertools::Itertools as _;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
-
-use crate::model::spec::{Parameter, QueryModifier};
+use raftgate_model::spec::{Parameter, QueryModifier};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')

@@ -4,8 +4,7 @@ use http::header::{
     REFERRER_POLICY, STRICT_TRANSPORT_SECURITY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue};
-
-use crate::model::spec::SecurityHeaders;
+use raftgate_model::spec::SecurityHeaders;
 
 /// The security headers for one response.
 #[derive(Debug)]

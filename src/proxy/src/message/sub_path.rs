@@ -3,13 +3,12 @@
 use http::header::{CONTENT_LOCATION, HOST, LINK, LOCATION, REFRESH, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use itertools::Itertools as _;
+use raftgate_model::client_info::X_FORWARDED_HOST;
+use raftgate_model::path::{EscapedSlashes, has_dot_segment, normalize};
+use raftgate_model::spec::{Filter, PathModifier, UrlRewrite};
+use raftgate_table::{Matched, Service};
 
 use super::error::ProxyError;
-
-use crate::model::client_info::X_FORWARDED_HOST;
-use crate::model::path::{EscapedSlashes, has_dot_segment, normalize};
-use crate::model::spec::{Filter, PathModifier, UrlRewrite};
-use crate::table::{Matched, Service};
 
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
 const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");

@@ -22,13 +22,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use raftgate_base::observe::{KnownBug, Metrics, crash_point};
+use raftgate_base::time;
+use raftgate_model::{Endpoints, ResourceKey, State};
+use raftgate_table::{Live, Snapshot};
 use tokio::sync::{oneshot, watch};
 
 use self::trials::TrialTables;
-use crate::model::{Endpoints, ResourceKey, State};
-use crate::observe::{KnownBug, Metrics, crash_point};
-use crate::table::{Live, Snapshot};
-use crate::time;
 
 /// The minimum interval between tables during a burst of changes. When changes are batched into one
 /// table, the table's nodes are copied only once.

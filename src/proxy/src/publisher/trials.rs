@@ -7,13 +7,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::time;
+use raftgate_model::trial::{Running, TRIALS_MAX};
+use raftgate_model::{State, Stored as _};
+use raftgate_table::trial::{Trial, TrialCompiler, TrialTable};
+use raftgate_table::{Live, Snapshot};
 use tokio::sync::{mpsc, watch};
-
-use crate::model::trial::{Running, TRIALS_MAX};
-use crate::model::{State, Stored as _};
-use crate::table::trial::{Trial, TrialCompiler, TrialTable};
-use crate::table::{Live, Snapshot};
-use crate::time;
 
 /// The interval at which trials that the leader no longer requests are freed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);

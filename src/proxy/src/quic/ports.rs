@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{io, iter};
 
+use raftgate_table::{OpenListener, UdpProblem, UdpState};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::mpsc;
 
@@ -16,7 +17,6 @@ use super::keys::ResetKey;
 use super::socket::Passed;
 use crate::listener::BoundListener;
 use crate::listener::offer::Offer;
-use crate::table::{OpenListener, UdpProblem, UdpState};
 
 /// The size of each socket's buffers. With less, the kernel drops the bursts of fast transfers.
 const BUFFER_BYTES: usize = 2 * 1024 * 1024;

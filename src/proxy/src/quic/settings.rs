@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{EndpointConfig, ServerConfig, TransportConfig};
+use raftgate_model::hostname;
 use rustls::SupportedCipherSuite;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -15,7 +16,6 @@ use super::ports::Part;
 use super::socket::WorkerIds;
 use crate::connection::STREAMS_MAX;
 use crate::listener::{Listener, ListenerOptions};
-use crate::model::hostname;
 
 const ALPN_HTTP3: &[u8] = b"h3";
 /// The maximum number of a client's unidirectional streams, of which HTTP/3 needs three.

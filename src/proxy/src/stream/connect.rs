@@ -3,18 +3,19 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use raftgate_model::Name;
+use raftgate_model::spec::{StreamMode, Variable};
+use raftgate_table::policy;
+use raftgate_table::{Matched, Service, Snapshot};
+use raftgate_upstream::balance::{choose, stable_hash};
+use raftgate_upstream::{
+    Admission, InFlight, NoEndpoint, SendFailure, Switched, Upstreams, proxy_header,
+};
+
 use super::Client;
 use super::record::{Ending, StreamRecord};
 use crate::exchange::forward::overload::{admit, note_outcome};
 use crate::exchange::prepare::first_report::await_first_report;
-use crate::model::Name;
-use crate::model::spec::{StreamMode, Variable};
-use crate::policy;
-use crate::table::{Matched, Service, Snapshot};
-use crate::upstream::balance::{choose, stable_hash};
-use crate::upstream::{
-    Admission, InFlight, NoEndpoint, SendFailure, Switched, Upstreams, proxy_header,
-};
 use crate::worker::Worker;
 
 /// The maximum number of endpoints that are tried for one connection.

@@ -17,6 +17,9 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use raftgate_model::Name;
+use raftgate_model::spec::StreamMode;
+use raftgate_table::OpenListener;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -26,9 +29,6 @@ use crate::connection::Arrival;
 use crate::connection::copy::End;
 use crate::listener::Listener;
 use crate::listener::proxy_protocol::Ends;
-use crate::model::Name;
-use crate::model::spec::StreamMode;
-use crate::table::OpenListener;
 use crate::worker::Worker;
 
 /// Probes keep NAT devices from dropping an idle connection, and detect a peer that is gone.

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{Method, StatusCode};
+use raftgate_base::observe::{AccessEntry, Completed, Counter, Pair};
+use raftgate_base::time;
+use raftgate_model::spec::StreamMode;
+use raftgate_model::trial::{Response, Sender};
+use raftgate_model::{Kind, Name, Revision};
+use raftgate_table::impact::{Cohort, Observation, Shape};
+use raftgate_table::policy::{Closed, Section};
+use raftgate_table::{CompiledRule, Matched};
 
 use super::Client;
-use crate::model::spec::StreamMode;
-use crate::model::trial::{Response, Sender};
-use crate::model::{Kind, Name, Revision};
-use crate::observe::{AccessEntry, Completed, Counter, Pair};
-use crate::policy::{Closed, Section};
-use crate::table::impact::{Cohort, Observation, Shape};
-use crate::table::{CompiledRule, Matched};
-use crate::time;
 use crate::worker::Worker;
 use crate::worker::sampler::PendingShape;
 

@@ -1,11 +1,11 @@
 //! Tests the entries of the access log.
 
+use raftgate_base::observe::{AccessLog, Metrics};
+use raftgate_model::Kind::{Route, Service};
 use serde_json::json;
 
 use super::gateway::{Backend, Gateway, OK, block_until, field, service};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
-use crate::observe::{AccessLog, Metrics};
 
 #[test]
 fn the_access_log_describes_a_whole_request() {

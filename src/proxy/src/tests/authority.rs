@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_model::{Kind, Name};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType,
@@ -10,9 +12,6 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 use x509_parser::time::ASN1Time;
-
-use crate::model::{Kind, Name};
-use crate::secrets::{Keyring, SecretLocation};
 
 /// A certificate and its key.
 pub(super) struct Issued {

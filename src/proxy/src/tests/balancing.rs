@@ -4,12 +4,12 @@ use std::io::Write as _;
 use std::net::SocketAddr;
 
 use itertools::Itertools as _;
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 
 use super::clock::{pass_until, passing};
 use super::gateway::{Backend, Gateway, OK, field, refusing, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 /// Starts backends that respond with their number in the header `x-backend`.
 pub(super) fn numbered(count: usize) -> Vec<SocketAddr> {

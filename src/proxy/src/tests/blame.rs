@@ -4,6 +4,7 @@
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 
 use super::clock::{pass, passing, run_clock};
@@ -12,7 +13,6 @@ use super::gateway::{Backend, Gateway, OK, block_until, field, read_until, servi
 use super::http2::h2c;
 use super::http2_backends::{backend, trailers};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const STALLED: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nx";

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use raftgate_model::Kind::Route;
 use serde_json::json;
 use socket2::SockRef;
 
@@ -14,7 +15,6 @@ use super::frames::{Wire, get as get_head};
 use super::gateway::{Backend, Gateway, OK, block_until, field, read_until, status};
 use super::http2::next_head;
 use crate::ListenerOptions;
-use crate::model::Kind::Route;
 
 const CHUNKED: &str = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
 

@@ -2,12 +2,12 @@
 
 use std::io::Write as _;
 
+use raftgate_model::Kind::{Consumer, Policy, Route, Service};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::gateway::{Backend, Gateway, OK, service};
 use crate::ListenerOptions;
-use crate::model::Kind::{Consumer, Policy, Route, Service};
 
 /// Starts a backend whose responses have `headers`, and are numbered from 1.
 fn counting(headers: &str) -> Backend {

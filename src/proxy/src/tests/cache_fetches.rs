@@ -4,13 +4,13 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::sync::mpsc::{Receiver, channel};
 
+use raftgate_model::Kind::{Policy, Route, Service};
+use raftgate_model::purge::Selector;
 use raftgate_testing::wait::TIMEOUT;
 
 use super::gateway::{Backend, Client, Gateway, block_until, read_until, service};
 use super::notation::{Parts, body, check};
 use crate::ListenerOptions;
-use crate::model::Kind::{Policy, Route, Service};
-use crate::model::purge::Selector;
 
 const FRESH: &str = "200 | Cache-Control: max-age=600";
 

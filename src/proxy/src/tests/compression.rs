@@ -3,11 +3,11 @@
 use std::io::{Read as _, Write as _};
 use std::sync::mpsc::channel;
 
+use raftgate_model::Kind::{Policy, Route, Service};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, field, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Policy, Route, Service};
 
 fn gateway(backend: &Backend, settings: Value) -> Gateway {
     let documents = [

@@ -1,11 +1,11 @@
 //! Tests error pages, and errors without internal names.
 
+use raftgate_model::Kind::{Policy, Route, Service};
 use serde_json::json;
 
 use super::gateway::{Backend, Gateway, OK, field, refusing, route_to, service, status};
 use super::policies::gateway;
 use crate::ListenerOptions;
-use crate::model::Kind::{Policy, Route, Service};
 
 const BROWSER: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
 

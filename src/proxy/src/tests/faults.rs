@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::json;
 
 use super::clock::{pass, passing};
@@ -12,7 +13,6 @@ use super::gateway::{
 };
 use crate::ListenerOptions;
 use crate::exchange::admit::min_revision::PARKED_MAX;
-use crate::model::Kind::{Route, Service};
 
 #[test]
 pub(super) fn every_error_response_names_its_cause() {

@@ -9,22 +9,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::config::LocalSettings;
+use raftgate_base::membership::MembershipLease;
+use raftgate_base::observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_base::testing::TestClock;
+use raftgate_model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
+use raftgate_table::Live;
+use raftgate_table::policy::{IssuerKeys, LogoutQueue, QueuedLogout};
 pub(super) use raftgate_testing::wait::block_until;
+use raftgate_upstream::EndpointRegistry;
 use serde_json::{Value, json};
 
 use super::clock::pass;
 use super::secure::{self, Relay};
 use super::{authority, http3, tls_front};
-use crate::config::LocalSettings;
-use crate::membership::MembershipLease;
-use crate::model::{
-    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
-};
-use crate::observe::{AccessLog, Metrics, RequestSinks};
-use crate::policy::{IssuerKeys, LogoutQueue, QueuedLogout};
-use crate::table::Live;
-use crate::upstream::EndpointRegistry;
 use crate::{BoundListener, ListenerOptions, Proxy, ProxyHandle, ProxyOptions, bind};
 
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,13 +1,13 @@
 //! Tests the errors that gRPC clients receive.
 
+use raftgate_base::observe::{AccessLog, Metrics};
+use raftgate_model::Kind::{GrpcRoute, Route, Service};
 use serde_json::{Value, json};
 
 use super::gateway::{
     Backend, Gateway, OK, block_until, field, refusing, route_to, service, status,
 };
 use crate::ListenerOptions;
-use crate::model::Kind::{GrpcRoute, Route, Service};
-use crate::observe::{AccessLog, Metrics};
 
 fn call(gateway: &Gateway, host: &str, path: &str, content_type: &str) -> String {
     let fields = format!("Host: {host}\r\nContent-Type: {content_type}\r\nContent-Length: 0\r\n");

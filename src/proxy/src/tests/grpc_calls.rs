@@ -12,6 +12,7 @@ use http::uri::PathAndQuery;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raftgate_model::Kind::{GrpcRoute, Service};
 use raftgate_testing::wait::until;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -25,7 +26,6 @@ use tonic_prost::ProstCodec;
 use super::clock::{pass, run_clock};
 use super::gateway::{Gateway, refusing};
 use crate::ListenerOptions;
-use crate::model::Kind::{GrpcRoute, Service};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const LARGE: usize = 4 << 20;
@@ -538,7 +538,7 @@ fn calls_in_grpc_web_are_translated() {
         ],
     );
     gateway.put_yaml(
-        crate::model::Kind::Policy,
+        raftgate_model::Kind::Policy,
         "p",
         "{listeners: ['*'], cors: {allowOrigins: ['*']}, rateLimit: {requests: 4, per: 1h}}",
     );

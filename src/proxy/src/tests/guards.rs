@@ -1,12 +1,12 @@
 //! Tests preflights, and requests crafted so that a guard and the backend would interpret them
 //! differently.
 
+use raftgate_model::Kind::{Policy, Route, Service};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, OK, field, service, status};
 use super::policies::asking;
 use crate::ListenerOptions;
-use crate::model::Kind::{Policy, Route, Service};
 
 fn rule(path: &str, filters: Value) -> Value {
     json!({"matches": [{"path": {"value": path}}], "filters": filters, "backendRefs": [{"name": "s"}]})
@@ -254,7 +254,7 @@ pub(super) fn a_listener_with_named_routes_sees_no_other_route() {
 #[test]
 pub(super) fn merged_slashes_are_matched_and_forwarded_alike() {
     let backend = Backend::responding(OK);
-    let mut gateway = Gateway::with_role(crate::model::spec::ListenerRole {
+    let mut gateway = Gateway::with_role(raftgate_model::spec::ListenerRole {
         merges_slashes: true,
         ..Default::default()
     });

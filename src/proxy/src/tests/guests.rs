@@ -2,14 +2,14 @@
 
 use std::io::Write as _;
 
+use raftgate_model::Kind::{Route, Service};
+use raftgate_model::access::{AccessChange, Token};
+use raftgate_model::{Command, CommandBody, Digest, Name, Timestamp};
 use serde_json::{Value, json};
 
 use super::clock::{pass, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
-use crate::model::access::{AccessChange, Token};
-use crate::model::{Command, CommandBody, Digest, Name, Timestamp};
 
 /// Starts a backend that fails requests for `/*/fail`, and never responds to `/*/slow`.
 fn backend() -> Backend {

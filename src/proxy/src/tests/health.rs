@@ -4,13 +4,13 @@ use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 use tonic_health::ServingStatus;
 
 use super::clock::pass_until;
 use super::gateway::{Backend, Gateway, OK, Seen, route_to, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx";
 

@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raftgate_model::Kind::{Route, Service};
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
@@ -24,7 +25,6 @@ use super::gateway::{
 };
 use super::tls_front;
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 pub(super) type Sent = BoxBody<Bytes, Infallible>;
 

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use raftgate_base::time;
+
 use super::clock::{pass, pass_until};
 use super::frames::{
     ACK, CONTINUATION, DATA, END, END_HEADERS, GOAWAY, HEADERS, Outcome, PING, PREFACE, PRIORITY,
@@ -12,7 +14,6 @@ use super::gateway::{Backend, Gateway, OK, block_until, status};
 use super::http2::h2c;
 use super::http2_backends::{backend, gateway_to};
 use crate::ListenerOptions;
-use crate::time;
 
 const POST: [(&str, &str); 4] = [
     (":method", "POST"),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use raftgate_model::Kind::{Route, Service};
 use raftgate_testing::wait::block_until;
 use raftgate_testing::wait::until;
 use serde_json::json;
@@ -16,7 +17,6 @@ use super::frames::{
 use super::gateway::{Backend, Gateway, OK, route_to, service, status};
 use super::http2::{block_on, connect, get, h2c, next_head};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 #[test]
 pub(super) fn a_stream_that_is_reset_resets_the_request_to_the_backend() {

@@ -1,11 +1,11 @@
 //! Tests that a client cannot forge the headers that filters set, and cannot read those that policies
 //! set.
 
+use raftgate_model::Kind::{Policy, Route, Service};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, OK, block_until, field, service};
 use crate::ListenerOptions;
-use crate::model::Kind::{Policy, Route, Service};
 
 fn rule(path: &str, service: &str, filters: &[Value]) -> Value {
     json!({"matches": [{"path": {"value": path}}], "filters": filters, "backendRefs": [{"name": service}]})

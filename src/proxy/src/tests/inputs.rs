@@ -3,11 +3,11 @@
 
 use std::io::Write;
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, OK, block_until, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 #[test]
 fn bad_requests_never_reach_a_backend() {
@@ -138,7 +138,7 @@ fn unregistered_methods_are_forwarded_and_never_retried() {
 #[test]
 fn a_kept_escaped_slash_is_one_element() {
     let backend = Backend::responding(OK);
-    let escaped_slashes = crate::model::path::EscapedSlashes::Keep;
+    let escaped_slashes = raftgate_model::path::EscapedSlashes::Keep;
     let gateway = Gateway::with(
         ListenerOptions {
             escaped_slashes,

@@ -2,16 +2,16 @@
 
 use std::io::Write as _;
 
+use raftgate_base::observe::kept::KeptQuery;
+use raftgate_base::observe::{RequesterFilter, RouteFilter, TailFilter};
+use raftgate_model::Kind::{Route, Service};
+use raftgate_model::Timestamp;
 use serde_json::{Value, json};
 
 use super::gateway::{
     Backend, Gateway, OK, block_until, read_message, refusing, route_to, service,
 };
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
-use crate::model::Timestamp;
-use crate::observe::kept::KeptQuery;
-use crate::observe::{RequesterFilter, RouteFilter, TailFilter};
 
 fn keeping(gateway: Gateway) -> Gateway {
     gateway.metrics.kept().set_budget(1 << 20, Timestamp(0));

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 
 use super::clock::{pass, pass_until, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, route_to, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 

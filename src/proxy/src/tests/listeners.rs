@@ -6,13 +6,13 @@ use std::net::TcpStream;
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
 
+use raftgate_base::observe::RequestSinks;
+use raftgate_model::Kind::{Route, Service};
 use raftgate_testing::ports::reserve_port;
 
 use super::clock::pass;
 use super::frames::{GOAWAY, Outcome, Wire, get};
 use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
-use crate::model::Kind::{Route, Service};
-use crate::observe::RequestSinks;
 use crate::{ListenerOptions, bind};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";

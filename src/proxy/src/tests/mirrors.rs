@@ -3,13 +3,13 @@
 use std::io::{Read, Write};
 use std::time::Duration;
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 
 use super::clock::{pass, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, field, service, status};
 use crate::ListenerOptions;
 use crate::exchange::prepare::mirror::MIRRORS_OF_SERVICE_MAX;
-use crate::model::Kind::{Route, Service};
 
 const POST: &str = "POST /a/x HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";
 

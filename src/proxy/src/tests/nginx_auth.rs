@@ -1,10 +1,10 @@
 //! Tests the requests to an authorization service that is written for nginx.
 
+use raftgate_model::Kind::{Policy, Route, Service};
 use serde_json::json;
 
 use super::gateway::{Backend, Gateway, field, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Policy, Route, Service};
 
 #[test]
 fn the_service_gets_verified_values_and_a_rule_without_a_backend_is_guarded() {

@@ -5,23 +5,23 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::config::{ListenerTlsConfig, LocalConfig};
+use raftgate_base::observe::RequestSinks;
+use raftgate_base::secrets::SecretLocation;
+use raftgate_base::time;
+use raftgate_model::Stored as _;
+use raftgate_model::access::{AccessChange, Token};
+use raftgate_model::login::{KEY_ID, LoginKey, Logout};
+use raftgate_model::purge::{Purge, Selector};
+use raftgate_model::spec::{ListenerRole, StreamMode};
+use raftgate_model::{Command, CommandBody, Digest, Kind, Name, StatusChanges, Timestamp};
+use raftgate_table::OpenListener;
+use raftgate_table::acme::secret_location;
 use serde_json::{Value, json};
 
 use super::authority;
 use super::gateway::Gateway;
-use crate::config::{ListenerTlsConfig, LocalConfig};
-use crate::model::Stored as _;
-use crate::model::access::{AccessChange, Token};
-use crate::model::login::{KEY_ID, LoginKey, Logout};
-use crate::model::purge::{Purge, Selector};
-use crate::model::spec::{ListenerRole, StreamMode};
-use crate::model::{Command, CommandBody, Digest, Kind, Name, StatusChanges, Timestamp};
-use crate::observe::RequestSinks;
-use crate::secrets::SecretLocation;
-use crate::table::OpenListener;
-use crate::table::acme::secret_location;
 use crate::tests::clock::pass;
-use crate::time;
 use crate::{ListenerOptions, Tls, bind};
 
 /// Parses a document in YAML.

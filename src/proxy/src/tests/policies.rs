@@ -1,11 +1,11 @@
 //! Tests the effects of policies that backends and clients can observe.
 
+use raftgate_model::Kind::{Consumer, Policy, Route, Service};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::gateway::{Backend, Gateway, OK, field, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Consumer, Policy, Route, Service};
 
 pub(super) const KEY: &str = "8SxLpGq4kWn0ZbHyEvUc";
 

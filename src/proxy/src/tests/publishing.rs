@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use raftgate_base::observe::Metrics;
+use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_model::Kind::{Certificate, Route, Service};
+use raftgate_model::{Name, Revision, State};
+use raftgate_table::{Live, Snapshot};
 use serde_json::json;
 use tokio::sync::{oneshot, watch};
 
 use super::gateway::{Backend, Gateway, block_until, field, put, route_to, service, status};
-use crate::model::Kind::{Certificate, Route, Service};
-use crate::model::{Name, Revision, State};
-use crate::observe::Metrics;
-use crate::secrets::{Keyring, SecretLocation};
-use crate::table::{Live, Snapshot};
 use crate::{ListenerOptions, Publisher};
 
 #[test]

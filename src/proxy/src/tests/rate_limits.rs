@@ -4,12 +4,12 @@
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use raftgate_model::Kind::{Policy, Route};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, OK, field, status};
 use super::policies::{KEY, gateway};
 use crate::ListenerOptions;
-use crate::model::Kind::{Policy, Route};
 
 fn limit(requests: u32, by: &[&str]) -> Value {
     json!({"rateLimit": {"requests": requests, "per": "24h", "by": by}})

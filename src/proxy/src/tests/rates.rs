@@ -5,6 +5,8 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use raftgate_base::time;
+
 use super::clock::{pass, pass_until, passing};
 use super::frames::{
     DATA, END_HEADERS, HEADERS, Outcome, PREFACE, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get,
@@ -12,7 +14,6 @@ use super::frames::{
 use super::gateway::{Backend, Gateway, OK, block_until, field, status};
 use super::http2::next_head;
 use crate::ListenerOptions;
-use crate::time;
 
 /// Returns options that require 100 KiB/s and allow a client to fall 300 ms behind.
 fn rate_options() -> ListenerOptions {

@@ -1,12 +1,12 @@
 //! Tests that redirects behind a load balancer point to the URL that the client used, not the one
 //! that the gateway sees.
 
+use raftgate_model::Kind::Route;
 use serde_json::{Value, json};
 
 use super::gateway::{Gateway, field, status};
 use super::http2;
 use crate::ListenerOptions;
-use crate::model::Kind::Route;
 
 fn gateway(is_trusted: bool, redirect: &Value) -> Gateway {
     let trusted_proxies = if is_trusted {

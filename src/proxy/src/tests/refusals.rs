@@ -6,6 +6,8 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use raftgate_base::observe::{AccessLog, Metrics};
+use raftgate_model::Kind::{Route, Service};
 use serde_json::json;
 
 use super::clock::pass_until;
@@ -13,8 +15,6 @@ use super::gateway::{
     Backend, Gateway, OK, block_until, field, read_until, route_to, service, status,
 };
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
-use crate::observe::{AccessLog, Metrics};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const BAD: &str = "GET / HTTP/1.1\r\nHost: a\r\nX : y\r\n\r\n";

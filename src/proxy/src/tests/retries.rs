@@ -5,6 +5,9 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use raftgate_base::observe::{AccessLog, Metrics};
+use raftgate_base::time;
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 
 use super::clock::{pass, passing, run_clock};
@@ -12,9 +15,6 @@ use super::gateway::{
     Backend, Gateway, OK, Seen, block_until, read_until, refusing, service, status,
 };
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
-use crate::observe::{AccessLog, Metrics};
-use crate::time;
 
 pub(super) const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const BUSY: &str = "HTTP/1.1 503 Busy\r\nContent-Length: 4\r\n\r\nbusy";

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Empty, StreamBody};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raftgate_base::time;
+use raftgate_model::Kind::{Consumer, Policy, Service};
+use raftgate_model::{CommandBody, Digest, Name, Operation, ResourceKey, Transaction};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -12,9 +15,6 @@ use super::clock::{pass, passing};
 use super::gateway::{Backend, Client, Gateway, block_until, service};
 use super::notation::check;
 use super::tunnels::{ACCEPT, HANDSHAKE, block_on};
-use crate::model::Kind::{Consumer, Policy, Service};
-use crate::model::{CommandBody, Digest, Name, Operation, ResourceKey, Transaction};
-use crate::time;
 
 const CLOSE: &[u8] = b"\x88\x23\x03\xf0the credential is no longer valid";
 /// A binary frame.

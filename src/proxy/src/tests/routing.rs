@@ -2,12 +2,12 @@
 
 use std::io::Write as _;
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::json;
 
 use super::frames::{self, Outcome, Wire};
 use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 #[test]
 fn the_backend_gets_exactly_these_bytes() {

@@ -21,12 +21,12 @@
 
 use std::fmt::Write as _;
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, block_until, service, status};
 use super::http3::is_relayed;
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 /// The backend's response, with headers that the gateway never sets to these values.
 const RESPONSE: &str = "HTTP/1.1 200 OK\r\nX-Powered-By: backend\r\nX-Twice: 1\r\nX-Twice: 2\r\nAccess-Control-Allow-Origin: https://backend.example\r\n\

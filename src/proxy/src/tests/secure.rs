@@ -6,6 +6,7 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, LazyLock};
 
+use raftgate_base::config::ListenerTlsConfig;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
@@ -22,7 +23,6 @@ use tokio_rustls::TlsConnector;
 
 use super::authority::{Authority, Issued};
 use super::gateway::read_message;
-use crate::config::ListenerTlsConfig;
 use crate::{BoundListener, ListenerOptions, Tls};
 
 /// The ALPN IDs of HTTP/2 and HTTP/1.1.

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use itertools::Itertools as _;
+use raftgate_model::Kind::{Route, Service};
+use raftgate_model::spec::SESSION_KEY;
+use raftgate_model::{Command, CommandBody, StatusChanges, Timestamp};
 use serde_json::{Value, json};
 
 use super::balancing::numbered;
 use super::gateway::{Gateway, field, refusing, service};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
-use crate::model::spec::SESSION_KEY;
-use crate::model::{Command, CommandBody, StatusChanges, Timestamp};
 
 pub(super) fn enable_sessions(gateway: &mut Gateway, level: u32) {
     let documents = vec![(SESSION_KEY.to_owned(), Some(Bytes::from_static(&[7; 16])))];
@@ -249,7 +249,7 @@ pub(super) fn a_hit_of_the_cache_starts_a_session_whose_cookie_is_ignored() {
     let mut gateway = gateway(ListenerOptions::default(), &addresses[..1], &rules);
     gateway.put(&[(Service, "canary", service(&addresses[1..]))]);
     let policy = "{listeners: ['*'], cache: {defaultTtl: 1h, cookies: {ignore: [a]}}}";
-    gateway.put_yaml(crate::model::Kind::Policy, "cached", policy);
+    gateway.put_yaml(raftgate_model::Kind::Policy, "cached", policy);
     for _ in 0..30 {
         let (version, cookie) = begin(&gateway, "/");
         for _ in 0..5 {

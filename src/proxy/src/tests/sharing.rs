@@ -1,10 +1,10 @@
 //! Tests CORS preflights and the headers on cross-origin responses.
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, OK, field, service, status};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 /// Starts a gateway with this CORS filter on two rules: `/`, and `/missing`, whose service does not
 /// exist.

@@ -2,11 +2,11 @@
 
 use std::io::Write as _;
 
+use raftgate_model::Kind::{Route, Service};
 use serde_json::json;
 
 use super::gateway::{Backend, Gateway, field, service};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 #[test]
 pub(super) fn locations_and_cookie_paths_get_the_prefix_back() {

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, mpsc};
 
+use raftgate_model::Kind::{Certificate, Route, Service};
 use rustls::version::{TLS12, TLS13};
 use serde_json::{Value, json};
 
@@ -11,7 +12,6 @@ use super::echo::Echo;
 use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::tls_front::{Front, NAME, Terms};
 use crate::ListenerOptions;
-use crate::model::Kind::{Certificate, Route, Service};
 
 const HTTP1: &[&str] = &["http/1.1"];
 

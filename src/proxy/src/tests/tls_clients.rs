@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use raftgate_base::config::{ClientAuth, ListenerTlsConfig};
+use raftgate_model::Kind::{Certificate, Route, Service};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
@@ -10,8 +12,6 @@ use super::authority::{Authority, Issued, document};
 use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::secure::{self, Client, HTTP1, client_with, issue};
 use crate::ListenerOptions;
-use crate::config::{ClientAuth, ListenerTlsConfig};
-use crate::model::Kind::{Certificate, Route, Service};
 
 const DAY: i64 = 86_400;
 

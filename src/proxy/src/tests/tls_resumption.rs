@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use raftgate_base::config::{ClientAuth, ListenerTlsConfig};
+use raftgate_model::Kind::{Certificate, Route, Service};
 use rustls::client::{
     ClientSessionMemoryCache, ClientSessionStore, Resumption, Tls12ClientSessionValue,
     Tls13ClientSessionValue,
@@ -17,8 +19,6 @@ use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service
 use super::secure::{self, Client, HTTP1, client_with, issue};
 use super::tls_clients::{asking, gateway};
 use crate::ListenerOptions;
-use crate::config::{ClientAuth, ListenerTlsConfig};
-use crate::model::Kind::{Certificate, Route, Service};
 
 /// Returns the kind of handshake and the response to one request. The response is empty if the
 /// server refused the client.

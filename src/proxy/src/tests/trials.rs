@@ -4,22 +4,22 @@ use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::time;
+use raftgate_model::Kind::{Policy, Route, Service};
+use raftgate_model::access::Credential;
+use raftgate_model::purge::Selector;
+use raftgate_model::spec::SESSION_KEY;
+use raftgate_model::trial::{Counts, Record, Response, Running, Settings, TrialId};
+use raftgate_model::{
+    Chunk, Command, CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges,
+    Stored as _, Timestamp,
+};
+use raftgate_table::trial::Trial;
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
 use super::clock::pass_until;
 use super::gateway::{Backend, Gateway, block_until, field, route_to, service, status};
-use crate::model::Kind::{Policy, Route, Service};
-use crate::model::access::Credential;
-use crate::model::purge::Selector;
-use crate::model::spec::SESSION_KEY;
-use crate::model::trial::{Counts, Record, Response, Running, Settings, TrialId};
-use crate::model::{
-    Chunk, Command, CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges,
-    Stored as _, Timestamp,
-};
-use crate::table::trial::Trial;
-use crate::time;
 use crate::{ListenerOptions, Publisher};
 
 const ID: TrialId = TrialId(7);
@@ -259,7 +259,9 @@ pub(super) fn the_groups_have_separate_cached_responses_and_a_purge_reaches_both
     assert_eq!(old.seen().len(), 2);
     tried.change(|state| {
         let documents =
-            crate::model::purge::Purge::changes(state.status(), "r", vec![Selector::All], |_| true);
+            raftgate_model::purge::Purge::changes(state.status(), "r", vec![Selector::All], |_| {
+                true
+            });
         apply(
             state,
             CommandBody::ChangeStatus(StatusChanges {

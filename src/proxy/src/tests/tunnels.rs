@@ -8,6 +8,7 @@ use futures_util::{SinkExt, StreamExt};
 use http::{Request, Version};
 use http_body_util::Empty;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raftgate_model::Kind::{Route, Service};
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -21,7 +22,6 @@ use super::gateway::{
     Backend, Client, Gateway, OK, block_until, field, read_until, route_to, service, status,
 };
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const HANDSHAKE: &str = "GET /chat HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";

@@ -3,14 +3,14 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use raftgate_base::observe::{AccessLog, Metrics, RequestSinks};
+use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
 use super::clock::{pass_until, passing};
 use super::gateway::{Backend, Gateway, OK, block_until, refusing, route_to, service, status};
 use super::retries::{GET, body_of};
-use crate::model::Kind::{Route, Service};
-use crate::observe::{AccessLog, Metrics, RequestSinks};
 use crate::{ListenerOptions, bind};
 
 #[test]

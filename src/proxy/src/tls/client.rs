@@ -8,14 +8,13 @@
 use std::fmt::Write as _;
 
 use http::HeaderValue;
+use raftgate_table::policy::ClientCertificate;
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
-
-use crate::policy::ClientCertificate;
 
 /// The maximum size of an element. A longer element is reduced to just the hash.
 const ELEMENT_BYTES_MAX: usize = 4096;

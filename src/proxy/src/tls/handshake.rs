@@ -10,7 +10,11 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use http::StatusCode;
+use raftgate_base::observe::LogThrottle;
+use raftgate_base::time;
 use raftgate_base::tls::acme::{ALPN_ACME, challenge_config};
+use raftgate_model::spec::StreamMode;
+use raftgate_table::Snapshot;
 use rustls::HandshakeKind;
 use rustls::server::ServerConnection;
 use thiserror::Error;
@@ -25,11 +29,7 @@ use super::super::worker::Worker;
 use super::settings::ALPN_HTTP2;
 use super::{Secured, SecuredClient, hello};
 use crate::listener::proxy_protocol::Ends;
-use crate::model::spec::StreamMode;
-use crate::observe::LogThrottle;
 use crate::stream::{self, Client, ClientEnd};
-use crate::table::Snapshot;
-use crate::time;
 use crate::worker::failures::Handshake;
 
 /// The server names for which a handshake has failed because there is no certificate.

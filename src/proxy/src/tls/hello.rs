@@ -6,12 +6,11 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use raftgate_model::hostname::{host_of, without_dot};
 use rustls::server::{Accepted, Acceptor};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
-
-use crate::model::hostname::{host_of, without_dot};
 
 /// The maximum size of a ClientHello that is kept, with the headers of its records.
 const KEPT_BYTES_MAX: usize = 16 * 1024;

@@ -27,10 +27,10 @@ mod hello;
 mod settings;
 
 use http::HeaderValue;
+use raftgate_table::policy::ClientCertificate;
 use rustls::pki_types::CertificateDer;
 
 use super::connection::Protocol;
-use crate::policy::ClientCertificate;
 
 pub(super) use handshake::serve;
 pub use settings::{Tls, TlsError};

@@ -5,6 +5,12 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 use std::{fmt, fs, io};
 
+use raftgate_base::config::{ClientAuth, ListenerTlsConfig, TlsVersion};
+use raftgate_base::time;
+use raftgate_base::tls::acme::placeholder;
+use raftgate_model::pem::{self, PemError};
+use raftgate_model::spec::ListenerRole;
+use raftgate_table::Live;
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -18,12 +24,6 @@ use rustls::{RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtoco
 use thiserror::Error;
 
 use super::fallback::AnyChain;
-use crate::config::{ClientAuth, ListenerTlsConfig, TlsVersion};
-use crate::model::pem::{self, PemError};
-use crate::model::spec::ListenerRole;
-use crate::table::Live;
-use crate::time;
-use raftgate_base::tls::acme::placeholder;
 
 /// The ALPN identifier (RFC 7301) of HTTP/2.
 pub(super) const ALPN_HTTP2: &[u8] = b"h2";
@@ -395,6 +395,6 @@ mod tests {
     fn the_kind_lists_all_cipher_suites() {
         let provider = crypto::aws_lc_rs::default_provider();
         let names: Vec<String> = provider.cipher_suites.iter().map(iana_name).collect();
-        assert_eq!(names, crate::model::spec::CIPHER_SUITES);
+        assert_eq!(names, raftgate_model::spec::CIPHER_SUITES);
     }
 }

@@ -3,12 +3,13 @@
 use std::fmt::Display;
 use std::net::IpAddr;
 
+use raftgate_base::observe::AccessEntry;
+use raftgate_base::observe::kept::{Fault, KeptRequest};
+use raftgate_base::time;
+use raftgate_model::Timestamp;
+
 use super::Worker;
 use crate::listener::Listener;
-use crate::model::Timestamp;
-use crate::observe::AccessEntry;
-use crate::observe::kept::{Fault, KeptRequest};
-use crate::time;
 
 /// A handshake in progress.
 #[derive(Clone, Copy)]

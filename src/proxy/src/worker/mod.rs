@@ -21,6 +21,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use raftgate_base::config::LocalSettings;
+use raftgate_base::membership::MembershipLease;
+use raftgate_base::observe::{AccessLog, Metrics, RequestSinks, Traces};
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_script::{Runner, STACK_BYTES};
+use raftgate_table::policy::{Checks, LogoutQueue};
+use raftgate_table::{Live, OpenListener};
+use raftgate_table::{Service, Snapshot};
+use raftgate_upstream::balance::Points;
+use raftgate_upstream::{EndpointRegistry, TlsClients, Upstreams};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -32,18 +43,7 @@ use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
 use super::listener::{Accepting, HandedOver, ListenerOptions, accept_all, take_over};
 use crate::cache::store::{SharedStore, Store};
-use crate::config::LocalSettings;
-use crate::membership::MembershipLease;
-use crate::model::Name;
-use crate::observe::{AccessLog, Metrics, RequestSinks, Traces};
-use crate::policy::{Checks, LogoutQueue};
 use crate::quic::{self, ports::Part};
-use crate::script::{Runner, STACK_BYTES};
-use crate::table::{Live, OpenListener};
-use crate::table::{Service, Snapshot};
-use crate::time;
-use crate::upstream::balance::Points;
-use crate::upstream::{EndpointRegistry, TlsClients, Upstreams};
 
 /// The interval at which a worker updates its clock and checks deadlines.
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -79,7 +79,7 @@ pub(super) struct Setup {
     pub(super) renewals: Arc<Renewals>,
     pub(super) logouts: LogoutQueue,
     pub(super) cache: Arc<SharedStore>,
-    pub(super) shapes: Arc<crate::table::impact::Shapes>,
+    pub(super) shapes: Arc<raftgate_table::impact::Shapes>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
     /// The command channels of all workers.
@@ -170,7 +170,7 @@ pub(super) struct Worker {
     cache: RefCell<Option<Arc<Store>>>,
     /// The size of the bodies in memory for the scripts of each team or policy.
     script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
-    pub(super) consumer_uses: RefCell<crate::observe::PendingUses>,
+    pub(super) consumer_uses: RefCell<raftgate_base::observe::PendingUses>,
     points: RefCell<Points>,
     random: RefCell<fastrand::Rng>,
     now: Cell<Instant>,
@@ -436,7 +436,7 @@ async fn run_worker(setup: Setup) {
             worker.sweep_middleware();
             worker.check_grants();
             worker.sampler.begin_second();
-            let now = crate::model::Timestamp::of(time::wall());
+            let now = raftgate_model::Timestamp::of(time::wall());
             worker
                 .consumer_uses
                 .borrow_mut()

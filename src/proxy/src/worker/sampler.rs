@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use http::Method;
+use raftgate_base::time;
+use raftgate_model::trial::{Response, Sender};
+use raftgate_model::{Name, Timestamp};
+use raftgate_table::impact::{Cohort, Draw, Observation, Shape, Shapes, Source};
+use raftgate_table::{CompiledRule, Live, Matched, RequestView};
 
 use super::Worker;
 use super::trials::Participant;
 use super::watched::Watched;
 use crate::listener::Listener;
-use crate::model::trial::{Response, Sender};
-use crate::model::{Name, Timestamp};
-use crate::table::impact::{Cohort, Draw, Observation, Shape, Shapes, Source};
-use crate::table::{CompiledRule, Live, Matched, RequestView};
-use crate::time;
 
 /// The number of requests per second that the sample aims at.
 const SAMPLE_RATE: u32 = 20;

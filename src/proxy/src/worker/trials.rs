@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
-
-use crate::model::trial::{Outcome, Seat, Tally, TrialId};
-use crate::table::Snapshot;
-use crate::table::trial::Trial;
+use raftgate_model::trial::{Outcome, Seat, Tally, TrialId};
+use raftgate_table::Snapshot;
+use raftgate_table::trial::Trial;
 
 /// The trials that a worker knows.
 #[derive(Debug, Default)]

@@ -10,13 +10,13 @@ use http::header::{
     ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE, COOKIE, HOST, ORIGIN, SEC_WEBSOCKET_VERSION,
 };
 use http::{HeaderMap, HeaderName, Response as Head};
+use raftgate_base::time;
+use raftgate_model::trial::{Media, Outcome, Response, Sender};
+use raftgate_table::impact::{Observation, Shapes};
+use raftgate_table::{RequestView, Service};
 
 use super::trials::Participant;
 use crate::message::grpc;
-use crate::model::trial::{Media, Outcome, Response, Sender};
-use crate::table::impact::{Observation, Shapes};
-use crate::table::{RequestView, Service};
-use crate::time;
 
 /// The time after which a request without response headers is counted, unless a trial has its own.
 const MISSING_AFTER: Duration = Duration::from_secs(1);

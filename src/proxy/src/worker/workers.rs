@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::config::LocalSettings;
+use raftgate_base::limits::Limits;
+use raftgate_base::membership::MembershipLease;
+use raftgate_base::observe::{AccessLog, Metrics, RequestSinks};
+use raftgate_table::impact::Shapes;
+use raftgate_table::policy::{Checks, IssuerKeys, LogoutQueue};
+use raftgate_table::{Live, OpenListener, UdpProblem};
+use raftgate_upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::succession::Succession;
 use super::{Command, DRAIN_GRACE, Setup, TICK, start_worker};
-use crate::config::LocalSettings;
 use crate::exchange::policies::login::{members::Members, renewals::Renewals};
-use crate::limits::Limits;
 use crate::listener::{BindError, BoundListener, ListenerOptions};
-use crate::membership::MembershipLease;
-use crate::observe::{AccessLog, Metrics, RequestSinks};
-use crate::policy::{Checks, IssuerKeys, LogoutQueue};
 use crate::quic::ports::UdpPorts;
-use crate::table::impact::Shapes;
-use crate::table::{Live, OpenListener, UdpProblem};
-use crate::upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
 
 /// The options for starting a proxy.
 #[derive(Debug)]

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_model::access::Credential;
+use raftgate_model::{
+    Attributed, Command, CommandBody, EndpointChange, EndpointChanges, State, StatusChanges,
+    Transaction,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ProposalFailure, Replica};
-use crate::model::access::Credential;
-use crate::model::{
-    Attributed, Command, CommandBody, EndpointChange, EndpointChanges, State, StatusChanges,
-    Transaction,
-};
 
 /// The actor that is recorded for the writes of controllers.
 const ACTOR: &str = "raftgate";
@@ -144,7 +144,7 @@ impl Leadership {
             return Err(WriteError::TermEnded(self.term));
         }
         let command = Command {
-            proposed_at: crate::clock::now(),
+            proposed_at: raftgate_base::clock::now(),
             actor,
             body,
         };

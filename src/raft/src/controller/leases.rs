@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use raftgate_model::spec::parse_registration;
+use raftgate_model::{
+    EndpointChange, EndpointKey, EndpointSource, Endpoints, Kind, ResourceKey, State,
+};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{Controller, Leadership};
-use crate::model::spec::parse_registration;
-use crate::model::{
-    EndpointChange, EndpointKey, EndpointSource, Endpoints, Kind, ResourceKey, State,
-};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -208,11 +208,11 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::model::limits::FEATURE_LEVEL_MAX;
-    use crate::model::{
+    use crate::tests::{Cluster, SOON, until};
+    use raftgate_model::limits::FEATURE_LEVEL_MAX;
+    use raftgate_model::{
         Command, CommandBody, EndpointChanges, Name, Operation, Revision, Timestamp, Transaction,
     };
-    use crate::tests::{Cluster, SOON, until};
 
     fn command(body: CommandBody) -> Command {
         Command {

@@ -27,10 +27,9 @@ mod tests;
 use std::error::Error;
 
 use futures_util::future::BoxFuture;
+use raftgate_model::{Command, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use crate::model::{Command, State};
 
 pub use leadership::{Leadership, WriteError};
 pub use reports::Reports;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::secrets::random_bytes;
+use raftgate_model::State;
+use raftgate_model::limits::EDGE_LEVEL;
+use raftgate_model::spec::SESSION_KEY;
 
 use super::{Controller, Leadership};
-use crate::model::State;
-use crate::model::limits::EDGE_LEVEL;
-use crate::model::spec::SESSION_KEY;
-use crate::secrets::random_bytes;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

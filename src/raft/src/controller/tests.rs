@@ -5,13 +5,13 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::{EndpointChange, EndpointSource, Name, NodeId, Revision};
 use tokio::task::JoinSet;
 
 use super::leadership::WriteError;
 use super::*;
 use crate::Node;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{EndpointChange, EndpointSource, Name, NodeId, Revision};
 use crate::tests::{Cluster, SOON, until};
 
 /// The method of a [`Probe`] that is running.

@@ -19,12 +19,13 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::errors::RaftError;
 use openraft::raft::{VoteRequest, VoteResponse};
+use raftgate_model::NodeId;
 use tokio::time::{Instant, sleep_until};
 
 pub(super) use self::timer::ElectionTimer;
+
 use super::peers::{call, wire};
 use super::shared::{Raft, Shared};
-use crate::model::NodeId;
 use crate::store::{TypeConfig, Vote};
 
 /// The longest sleep of the timer, whose lateness measures the scheduler.

@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::type_config::alias::InstantOf;
+use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::time::Instant;
 
-use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::options::RaftSettings;
 use crate::store::delay::{DELAY_MAX, Delay, Peak, ROUND_TRIP_MAX};
 use crate::store::{DiskWatch, TypeConfig};

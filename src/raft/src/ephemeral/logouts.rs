@@ -3,11 +3,11 @@
 //! The node only describes the logout. The leader builds the write, which can end sessions but not revive any.
 
 use bytes::Bytes;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::login::ProviderLogout;
+use raftgate_model::usage::Entry;
+use raftgate_model::{Command, CommandBody, State, StatusChanges};
 
-use crate::model::login::ProviderLogout;
-use crate::model::usage::Entry;
-use crate::model::{Command, CommandBody, State, StatusChanges};
-use crate::pb::peer as pb;
 use crate::store::{decode_command, encode_command};
 
 /// The size above which a command is no such request.
@@ -22,13 +22,13 @@ pub(crate) fn requested(proposals: &[pb::Proposal], state: &State) -> Option<Pro
     ProviderLogout::requested(
         &decode_command(bytes).ok()?.body,
         state,
-        crate::clock::now(),
+        raftgate_base::clock::now(),
     )
 }
 
 /// Returns the command that writes a logout, or bytes that are refused as no command.
 pub(crate) fn command(logout: &ProviderLogout, state: &State) -> Bytes {
-    let now = crate::clock::now();
+    let now = raftgate_base::clock::now();
     let changes = StatusChanges {
         term: None,
         documents: logout.changes(state.status(), now),

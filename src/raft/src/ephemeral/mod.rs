@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::State;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -24,8 +26,6 @@ use super::peers::transport::Transport;
 use super::peers::{CallError, call};
 use super::shared::Shared;
 use super::start::{Kind, start};
-use crate::model::State;
-use crate::pb::peer as pb;
 use crate::store::{AppliedState, ClusterId, LogId, Opened};
 
 /// The maximum time that a stopping node tries to leave. After that, its silence removes it.

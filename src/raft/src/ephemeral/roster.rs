@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, Instant as _};
+use raftgate_model::limits::{EPHEMERAL_NODES_MAX, EPHEMERAL_TIMEOUT};
+use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::error::{MemberError, NotAppliedKind};
 use crate::membership::Proposed;
-use crate::model::limits::{EPHEMERAL_NODES_MAX, EPHEMERAL_TIMEOUT};
-use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::shared::Shared;
 use crate::store::Member;
 

@@ -1,16 +1,16 @@
-//! Compares the members' wall clocks, and advances the state's clock ([`crate::model::clock`]).
+//! Compares the members' wall clocks, and advances the state's clock ([`raftgate_model::clock`]).
 
 use std::sync::Arc;
 #[cfg(test)]
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use raftgate_base::clock;
+use raftgate_model::clock::{SKEW_MAX, Stopwatch, agreed_time};
+use raftgate_model::{Command, CommandBody, NodeId, Timestamp};
 use tokio::time::Instant;
 
 use super::troubles::{Trouble, TroubleKind};
-use crate::clock;
-use crate::model::clock::{SKEW_MAX, Stopwatch, agreed_time};
-use crate::model::{Command, CommandBody, NodeId, Timestamp};
 use crate::shared::Shared;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

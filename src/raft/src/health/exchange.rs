@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::pb::peer as pb;
+use raftgate_model::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::report::{ago, millis_since};
-use crate::model::NodeId;
-use crate::pb::peer as pb;
 use crate::peers::transport::FIRST_CALL_TIMEOUT;
 use crate::peers::{CallError, call};
 use crate::shared::{Raft, Shared};

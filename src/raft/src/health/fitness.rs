@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_model::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
 use crate::membership::leader_transfer::HAND_OVER_TIMEOUT;
-use crate::model::NodeId;
 use crate::shared::Shared;
 
 /// The time without progress after which a disk hangs.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use raftgate_model::NodeId;
 use tokio::time::Instant;
 
 use super::troubles::{Trouble, TroubleKind};
-use crate::model::NodeId;
 use crate::node::Node;
 use crate::shared::Shared;
 

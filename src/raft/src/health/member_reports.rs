@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use raftgate_base::pb::peer as pb;
+use raftgate_model::{EPHEMERAL_IDS, NodeId, Revision};
 use tokio::time::Instant;
 
 use super::report::Report;
-use crate::model::{EPHEMERAL_IDS, NodeId, Revision};
-use crate::pb::peer as pb;
 use crate::peers::wire::WireError;
 use crate::shared::Shared;
 

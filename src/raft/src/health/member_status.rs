@@ -10,17 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use raftgate_base::clock;
+use raftgate_base::observe::LogThrottle;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::exchange::Uplink;
 use super::report::Report;
 use super::troubles::Trouble;
-use crate::clock;
 use crate::controller::Role;
-use crate::model::NodeId;
-use crate::observe::LogThrottle;
-use crate::pb::peer as pb;
 use crate::peers::{CallError, call};
 use crate::shared::{Raft, Shared};
 use crate::store::delay::ROUND_TRIP_MAX;

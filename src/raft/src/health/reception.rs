@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use raftgate_model::NodeId;
 use tokio::time::Instant;
 
 use super::troubles::{Trouble, TroubleKind};
-use crate::model::NodeId;
 use crate::shared::Shared;
 
 /// The time without an append after which a leader does not reach this node. Learners get a heartbeat

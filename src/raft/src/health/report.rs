@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::{Digest, NodeId, Revision, Timestamp};
 use tokio::time::Instant;
 
 use crate::membership::cluster_keys::{KeyReport, KeySharing};
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{Digest, NodeId, Revision, Timestamp};
-use crate::pb::peer as pb;
 use crate::peers::wire::{self, WireError};
 use crate::reports::{self, RegistryStatus};
 use crate::server::VERSION;

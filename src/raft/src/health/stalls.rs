@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use openraft::async_runtime::WatchReceiver;
+use raftgate_base::pb::peer::HelloRequest;
+use raftgate_model::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
 use crate::membership::MEMBER_POLL_TIMEOUT;
-use crate::model::NodeId;
-use crate::pb::peer::HelloRequest;
 use crate::peers::CallError;
 use crate::peers::large::SMALL_BYTES_MAX;
 use crate::peers::progress::Blockage;

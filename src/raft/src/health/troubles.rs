@@ -5,8 +5,9 @@
 
 use std::collections::HashMap;
 
-use crate::model::NodeId;
-use crate::observe::KnownBug;
+use raftgate_base::observe::KnownBug;
+use raftgate_model::NodeId;
+
 use crate::shared::Shared;
 
 /// A kind of problem.

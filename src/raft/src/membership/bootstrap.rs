@@ -22,14 +22,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftgate_base::observe::KnownBug;
+use raftgate_base::pb::peer as pb;
+use raftgate_base::pb::peer::peer_client::PeerClient;
+use raftgate_model::NodeId;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use crate::model::NodeId;
-use crate::observe::KnownBug;
-use crate::pb::peer as pb;
-use crate::pb::peer::peer_client::PeerClient;
 use crate::peers::identity::PROTOCOL;
 use crate::peers::transport::{FIRST_CALL_TIMEOUT, RESOLVE_TIMEOUT};
 use crate::peers::{CallError, Peer, call, wire};
@@ -203,7 +203,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
         let lowest = shared.lowest().ok_or("cluster.initial_members is empty")?;
         match next_step(shared.node_id(), lowest, &shared.members_hash, &hellos) {
             Step::Stop(reason) => return Err(reason),
-            Step::Found => break ClusterId::after(&crate::model::State::default()),
+            Step::Found => break ClusterId::after(&raftgate_model::State::default()),
             Step::Adopt(id) => break id,
             Step::Wait(reason) => log_waiting(&mut polls, &reason),
         }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use openraft::async_runtime::WatchReceiver;
+use raftgate_base::pb::peer::StatusRequest;
+use raftgate_model::NodeId;
 use tokio::time::Instant;
 
 use super::{MEMBER_POLL_TIMEOUT, no_member};
 use crate::error::{MemberError, NotAppliedKind};
-use crate::model::NodeId;
-use crate::pb::peer::StatusRequest;
 use crate::peers::call;
 use crate::shared::{Raft, Shared};
 

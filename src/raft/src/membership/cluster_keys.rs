@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::pb::peer as pb;
+use raftgate_base::secrets::ClusterKeys;
+use raftgate_model::NodeId;
 
 use crate::health::report::Report;
-use crate::model::NodeId;
-use crate::pb::peer as pb;
 use crate::peers::{CallError, call};
-use crate::secrets::ClusterKeys;
 use crate::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use raftgate_model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
+use raftgate_model::{Command, CommandBody, EPHEMERAL_IDS, NodeId, Timestamp};
 use tokio::time::Instant;
 
 use super::MEMBER_POLL_TIMEOUT;
 use crate::error::MemberError;
 use crate::health::report::Report;
-use crate::model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
-use crate::model::{Command, CommandBody, EPHEMERAL_IDS, NodeId, Timestamp};
 use crate::shared::Shared;
 
 impl Shared {

@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::ChangeMembers;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::limits::{CLOCK_LEVEL, SCALE_LEVEL};
+use raftgate_model::upkeep::Enrolment;
+use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::time::Instant;
 
 use super::{Proposed, describe};
 use crate::ephemeral::roster::Change;
 use crate::error::{MemberError, NotAppliedKind};
-use crate::model::limits::{CLOCK_LEVEL, SCALE_LEVEL};
-use crate::model::upkeep::Enrolment;
-use crate::model::{EPHEMERAL_IDS, NodeId};
-use crate::pb::peer as pb;
 use crate::peers::identity::PROTOCOL;
 use crate::peers::{CallError, Peer, call, wire};
 use crate::shared::Shared;

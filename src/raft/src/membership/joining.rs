@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::NodeId;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use tokio::time::Instant;
 
 use super::join::{Invitation, read_response, send_join};
 use crate::NOT_A_PEER_ADDRESS;
 use crate::error::MemberError;
 use crate::health::troubles::{Trouble, TroubleKind};
-use crate::model::NodeId;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::pb::peer as pb;
 use crate::peers::CallError;
 use crate::peers::identity::PROTOCOL;
 use crate::shared::Shared;

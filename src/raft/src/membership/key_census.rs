@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_base::pb::peer::KeyUse;
+use raftgate_model::NodeId;
+
 use crate::Node;
-use crate::model::NodeId;
-use crate::pb::peer::KeyUse;
 use crate::shared::Shared;
 
 /// The keys that the members have last reported.

@@ -9,11 +9,11 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
+use raftgate_model::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::MEMBER_POLL_TIMEOUT;
-use crate::model::NodeId;
 use crate::shared::{Raft, Shared};
 
 /// How long a leader searches for a successor. Other nodes wait just as long to see the new leader.

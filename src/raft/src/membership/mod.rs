@@ -32,13 +32,13 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
+use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use super::error::{MemberError, NotAppliedKind};
 use super::peers::CallError;
 use super::shared::{Raft, Shared};
-use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::store::{LogId, Member, StoredMembership, TypeConfig};
 
 /// The timeout for a status request that a membership change depends on.

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use openraft::ChangeMembers;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::NodeId;
 use tokio::time::Instant;
 
 use super::{MEMBER_POLL_TIMEOUT, MemberChange, Proposed, no_member};
 use crate::error::MemberError;
 use crate::health::troubles::TroubleKind;
-use crate::model::NodeId;
-use crate::pb::peer as pb;
 use crate::peers::call;
 use crate::peers::exclusions::Standing;
 use crate::shared::Shared;

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::pb::peer as pb;
+
 use crate::health::troubles::{Trouble, TroubleKind};
-use crate::pb::peer as pb;
 use crate::peers::wire;
 use crate::shared::Shared;
 use crate::store::ClusterId;

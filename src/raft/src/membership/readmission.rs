@@ -7,17 +7,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::clock;
+use raftgate_model::NodeId;
+use raftgate_model::Stored as _;
+use raftgate_model::limits::ACME_LEVEL;
+use raftgate_model::upkeep::Demoted;
 use tokio::time::Instant;
 
 use super::MemberChange;
-use crate::clock;
 use crate::controller::{Leadership, WriteError};
 use crate::error::MemberError;
 use crate::health::troubles::{Trouble, TroubleKind};
-use crate::model::NodeId;
-use crate::model::Stored as _;
-use crate::model::limits::ACME_LEVEL;
-use crate::model::upkeep::Demoted;
 use crate::peers::exclusions::{Excluded, Reversion, Standing};
 use crate::shared::Shared;
 

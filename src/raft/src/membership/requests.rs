@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
+use raftgate_base::pb::peer::ChangeMemberRequest;
+use raftgate_base::pb::peer::change_member_request::Change;
+use raftgate_model::NodeId;
 use tokio::time::Instant;
 
 use super::leader_transfer::HAND_OVER_TIMEOUT;
 use super::{MEMBER_POLL_TIMEOUT, MemberChange};
 use crate::error::{MemberError, NotAppliedKind};
-use crate::model::NodeId;
-use crate::pb::peer::ChangeMemberRequest;
-use crate::pb::peer::change_member_request::Change;
 use crate::peers::{CallError, call, wire_outcome};
 use crate::shared::Shared;
 

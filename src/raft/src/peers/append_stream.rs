@@ -6,14 +6,14 @@
 
 use std::sync::{Arc, Weak};
 
+use raftgate_base::pb::peer::peer_client::PeerClient;
+use raftgate_base::pb::peer::{AppendRequest, AppendResponse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use super::Peer;
-use crate::pb::peer::peer_client::PeerClient;
-use crate::pb::peer::{AppendRequest, AppendResponse};
 
 /// The stream on one of a peer's two connections.
 #[derive(Debug, Default)]

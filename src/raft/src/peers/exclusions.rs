@@ -14,12 +14,12 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::Stored;
+use raftgate_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::election::Candidacy;
-use crate::model::Stored;
-use crate::model::{NodeId, Timestamp};
 use crate::store::LogCloser;
 use crate::tiers::Tiers;
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use raftgate_base::observe::Metrics;
+use raftgate_base::tls::PeerTls;
 
 use super::rejected_peers::RejectedPeers;
 use super::tcp;
 use super::transport::{CONNECT_TIMEOUT, Connection, Dialer, RESOLVE_TIMEOUT};
-use crate::observe::Metrics;
 use crate::store::delay::ROUND_TRIP_MAX;
-use crate::tls::PeerTls;
 
 /// The handshake timeout for both incoming and outgoing peer connections. The client waits for a
 /// second round trip, to learn whether its certificate was accepted.

@@ -17,17 +17,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
+use raftgate_base::observe::{KnownBug, LogThrottle, Metrics};
+use raftgate_base::pb::peer::{Header, VoteState};
+use raftgate_base::tls::ANY_EPHEMERAL;
+use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use super::transport::Proved;
 use super::wire;
-use crate::model::{EPHEMERAL_IDS, NodeId};
-use crate::observe::{KnownBug, LogThrottle, Metrics};
-use crate::pb::peer::{Header, VoteState};
 use crate::store::{AppliedState, ClusterId, Incarnation};
-use crate::tls::ANY_EPHEMERAL;
 
 /// The version of the messages in `proto/peer.proto`. A node refuses all other versions.
 pub(crate) const PROTOCOL: u32 = 1;

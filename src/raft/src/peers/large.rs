@@ -8,14 +8,14 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use raftgate_base::pb::peer::HelloRequest;
+use raftgate_base::pb::peer::peer_client::PeerClient;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::transport::FIRST_CALL_TIMEOUT;
 use super::{CallError, PING_INTERVAL, PING_TIMEOUT, Peer, call, client, endpoint, slowdown};
-use crate::pb::peer::HelloRequest;
-use crate::pb::peer::peer_client::PeerClient;
 
 /// The size of the largest message that shares a connection with others.
 pub(crate) const SMALL_BYTES_MAX: usize = 16 * 1024;

@@ -32,6 +32,8 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use raftgate_base::pb::peer::peer_client::PeerClient;
+use raftgate_model::NodeId;
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
@@ -41,8 +43,6 @@ use self::identity::says_removed;
 use self::transport::{Dialer, LiveConnections};
 use self::watchdog::{PING_TIMEOUT_MAX, Watchdog};
 use crate::election::timing::Timing;
-use crate::model::NodeId;
-use crate::pb::peer::peer_client::PeerClient;
 use crate::store::delay::ROUND_TRIP_MAX;
 
 /// The maximum size of a decoded peer message.
@@ -292,10 +292,10 @@ mod tests {
 
     use super::plaintext;
     use super::*;
-    use crate::observe::Metrics;
     use crate::options::RaftSettings;
-    use crate::pb::peer::HelloRequest;
     use crate::store::DiskWatch;
+    use raftgate_base::observe::Metrics;
+    use raftgate_base::pb::peer::HelloRequest;
 
     fn peers() -> Peers {
         let timing = Timing::new(RaftSettings::default(), DiskWatch::default());

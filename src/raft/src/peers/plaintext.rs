@@ -9,12 +9,12 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use raftgate_base::observe::Metrics;
 use tokio::net::TcpStream;
 
 use super::rejected_peers::RejectedPeers;
 use super::tcp;
 use super::transport::{CONNECT_TIMEOUT, Connection, Dialer, RESOLVE_TIMEOUT};
-use crate::observe::Metrics;
 
 /// The possible first bytes of a TLS record (RFC 8446 §5.1).
 const TLS_RECORDS: std::ops::RangeInclusive<u8> = 20..=23;

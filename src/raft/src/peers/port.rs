@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use raftgate_base::descriptors;
+use raftgate_base::observe::{Counter, Metrics};
+use raftgate_base::tls::Accepted;
+use raftgate_base::tls::{HandshakeError, HandshakeLimit, PeerTls};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{JoinSet, yield_now};
@@ -19,10 +23,6 @@ use super::handshakes::HANDSHAKE_TIMEOUT;
 use super::plaintext;
 use super::rejected_peers::RejectedPeers;
 use super::transport::Connection;
-use crate::descriptors;
-use crate::observe::{Counter, Metrics};
-use crate::tls::Accepted;
-use crate::tls::{HandshakeError, HandshakeLimit, PeerTls};
 
 /// The maximum number of established connections that can be queued for the server.
 const QUEUE_MAX: usize = 16;

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use raftgate_model::NodeId;
 use tokio::time::Instant;
-
-use crate::model::NodeId;
 
 /// The age at which a transfer must be flowing, because the receiver would have closed it otherwise.
 const PROVEN_AFTER: Duration = Duration::from_secs(15);

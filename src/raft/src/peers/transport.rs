@@ -15,6 +15,9 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use raftgate_base::observe::Metrics;
+use raftgate_base::tls::PeerTls;
+use raftgate_model::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::sync::OwnedSemaphorePermit;
@@ -25,10 +28,7 @@ use super::port::Applicants;
 use super::read_ahead::ReadAhead;
 use super::watchdog::Watchdog;
 use super::{handshakes, plaintext, port};
-use crate::model::NodeId;
-use crate::observe::Metrics;
 use crate::store::delay::ROUND_TRIP_MAX;
-use crate::tls::PeerTls;
 
 /// The timeout for establishing a connection, excluding name resolution and the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = ROUND_TRIP_MAX;

@@ -11,10 +11,10 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{EntryPayload, entry::RaftEntry};
+use raftgate_base::pb::peer as pb;
+use raftgate_model::{Digest, NodeId, Revision};
 use thiserror::Error;
 
-use crate::model::{Digest, NodeId, Revision};
-use crate::pb::peer as pb;
 use crate::store::{
     ClusterId, Entry, Incarnation, LeaderId, LogId, Member, Membership, Proposal, Sample,
     SnapshotMeta, StoredMembership, TypeConfig, Vote,

@@ -1,11 +1,12 @@
 //! Encodes and decodes the outcomes and errors that the leader returns for forwarded commands.
 
+use raftgate_base::pb::peer as pb;
+use raftgate_base::pb::peer::refused::{self, Refusal as Message};
+use raftgate_model::access::AccessRefusal;
+use raftgate_model::{Kind, Name, Outcome, Refusal, ResourceKey, ResultItem, Revision};
+
 use super::wire::WireError;
 use crate::error::{MemberError, NotAppliedKind, ProposeError, not_applied, unknown};
-use crate::model::access::AccessRefusal;
-use crate::model::{Kind, Name, Outcome, Refusal, ResourceKey, ResultItem, Revision};
-use crate::pb::peer as pb;
-use crate::pb::peer::refused::{self, Refusal as Message};
 
 fn key(key: ResourceKey) -> Option<pb::ResourceKey> {
     Some(pb::ResourceKey {

@@ -21,15 +21,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use raftgate_base::observe::crash_point;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::{NodeId, Outcome};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::{Admitted, COMMAND_BYTES_MAX};
 use crate::error::{NotAppliedKind, ProposeError, not_applied, unknown};
 use crate::membership::bootstrap::HELLO_TIMEOUT;
-use crate::model::{NodeId, Outcome};
-use crate::observe::crash_point;
-use crate::pb::peer as pb;
 use crate::peers::large::SMALL_BYTES_MAX;
 use crate::peers::wire_outcome::read_propose_result;
 use crate::peers::{CallError, Peer, call};

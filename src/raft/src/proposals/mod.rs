@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::ClientWriteError;
+use raftgate_base::observe::KnownBug;
+use raftgate_model::limits::TRANSACTION_BYTES_MAX;
+use raftgate_model::{Command, CommandBody, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
 
 use super::error::{NotAppliedKind, ProposeError, not_applied, unknown};
 use super::shared::{Raft, Shared};
-use crate::model::limits::TRANSACTION_BYTES_MAX;
-use crate::model::{Command, CommandBody, Outcome};
-use crate::observe::KnownBug;
 use crate::store::{Proposal, decode_command, encode_command};
 
 /// The maximum size of an encoded command: a maximum-size transaction plus its encoding overhead. A

@@ -7,10 +7,10 @@
 
 use std::future::Future;
 
+use raftgate_model::State;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::model::State;
 use crate::store::{AppliedState, LogId};
 
 /// The maximum number of readers that may wait for the next round.

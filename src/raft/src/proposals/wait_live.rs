@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::pb::peer as pb;
+use raftgate_model::{NodeId, Published, Revision};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::model::{NodeId, Published, Revision};
-use crate::pb::peer as pb;
 use crate::peers::call;
 use crate::shared::Shared;
 use crate::status::SILENT;

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use raftgate_base::limits::{Limits, Taken};
+use raftgate_base::observe::KnownBug;
+
 use super::KEYS_MAX;
-use crate::limits::{Limits, Taken};
-use crate::observe::KnownBug;
 
 /// The delay before an unresponsive member is probed again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -19,6 +19,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftgate_base::limits::{Limits, Taken};
+use raftgate_base::observe::KnownBug;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::NodeId;
+use raftgate_model::limits::RATE_LIMIT_LEVEL;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
@@ -26,11 +31,6 @@ use tokio::time::{sleep, sleep_until};
 use self::link::{Link, Relation, Update};
 use super::peers::call;
 use super::shared::Shared;
-use crate::limits::{Limits, Taken};
-use crate::model::NodeId;
-use crate::model::limits::RATE_LIMIT_LEVEL;
-use crate::observe::KnownBug;
-use crate::pb::peer as pb;
 
 /// The interval at which member reachability is checked.
 const TICK: Duration = Duration::from_millis(100);

@@ -1,7 +1,8 @@
 //! Passes counts between nodes by hand, so that messages can be delayed.
 
+use raftgate_base::limits::Rate;
+
 use super::*;
-use crate::limits::Rate;
 
 const KEY: u64 = 7;
 const BURST: u64 = 1000;

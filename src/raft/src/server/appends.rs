@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use openraft::raft::AppendError;
+use raftgate_base::pb::peer as pb;
 use tonic::{Status, Streaming};
 
 use super::{FURTHER_WRITES, PeerService, Proved, core_failed, disk_failed, malformed, refused};
-use crate::pb::peer as pb;
 use crate::peers::wire;
 use crate::shared::Raft;
 use crate::store::LogId;

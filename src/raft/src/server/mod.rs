@@ -11,6 +11,10 @@ use bytes::Bytes;
 use futures_util::Stream;
 use openraft::raft::VoteRequest;
 use prost::Message as _;
+use raftgate_base::pb::peer as pb;
+use raftgate_base::pb::peer::peer_server::{Peer, PeerServer};
+use raftgate_base::pb::peer::snapshot_request::Part;
+use raftgate_model::{NodeId, Revision};
 use tokio::time::Instant;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
@@ -29,10 +33,6 @@ use super::proposals::wait_live::Awaited;
 use super::rate_limits::KEYS_MAX;
 use super::renewals::{RENEWALS_MAX, read_renewal};
 use super::shared::{Raft, Shared};
-use crate::model::{NodeId, Revision};
-use crate::pb::peer as pb;
-use crate::pb::peer::peer_server::{Peer, PeerServer};
-use crate::pb::peer::snapshot_request::Part;
 use crate::store::{Snapshot, TypeConfig};
 use crate::upkeep::enrolment;
 
@@ -302,7 +302,7 @@ impl Peer for PeerService {
         let state = self.shared.applied.borrow().state.clone();
         // Only an ephemeral node needs this exception, so other writes are not decoded twice.
         let is_usage = header
-            .is_some_and(|header| crate::model::EPHEMERAL_IDS.contains(&header.sender))
+            .is_some_and(|header| raftgate_model::EPHEMERAL_IDS.contains(&header.sender))
             && !request.proposals.is_empty()
             && request.proposals.iter().all(logouts::is_usage_report);
         match (

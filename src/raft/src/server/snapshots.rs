@@ -1,11 +1,11 @@
 //! Receives and installs a snapshot from the leader.
 
 use openraft::raft::{AppendEntriesRequest, AppendError};
+use raftgate_base::pb::peer as pb;
+use raftgate_base::pb::peer::snapshot_request::Part;
 use tonic::{Status, Streaming};
 
 use super::{PeerService, core_failed, disk_failed};
-use crate::pb::peer as pb;
-use crate::pb::peer::snapshot_request::Part;
 use crate::peers::network::snapshots::SNAPSHOT_CHUNK_TIMEOUT;
 use crate::shared::Raft;
 use crate::store::{Snapshot, SnapshotFile, Vote};

@@ -8,6 +8,9 @@ use std::fs;
 use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};
 
+use raftgate_model::access::{AccessChange, Token};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::{Command, CommandBody, Name, NodeId, State};
 use thiserror::Error;
 
 use super::new_cluster::create_cluster;
@@ -15,9 +18,6 @@ use super::path_error::PathError;
 use super::sidecar::{DirectoryLock, Identity};
 use super::snapshot::{MAGIC, SnapshotFile, write_to};
 use super::types::{ClusterId, Incarnation, LeaderId, LogId, Member, SnapshotMeta};
-use crate::model::access::{AccessChange, Token};
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{Command, CommandBody, Name, NodeId, State};
 
 /// An error from restoring a backup.
 #[derive(Debug, Error)]

@@ -10,11 +10,10 @@
 
 use bincode::config::{Configuration, standard};
 use bytes::Bytes;
+use raftgate_model::Command;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
-
-use crate::model::Command;
 
 /// The version of the [`Command`] encoding that this node writes. No other version is accepted.
 const COMMAND_VERSION: u8 = 1;
@@ -166,7 +165,7 @@ fn checksum(version: u8, context: &[u8], body: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{
+    use raftgate_model::{
         CommandBody, Kind, Name, Operation, ResourceKey, Revision, Timestamp, Transaction,
     };
 

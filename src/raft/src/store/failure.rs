@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use raftgate_base::observe::Metrics;
 use tokio::sync::watch;
-
-use crate::observe::Metrics;
 
 /// A shared handle that publishes the first fatal storage error.
 #[derive(Debug, Clone)]

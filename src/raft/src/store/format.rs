@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use openraft::EntryPayload;
+use raftgate_model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::codec::CodecError;
 use super::types::{
     Entry, Incarnation, LeaderId, LogId, Member, Membership, Proposal, StoredMembership, Vote,
 };
-use crate::model::NodeId;
 
 /// The disk format of a log ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use raftgate_model::State;
+
 use super::format::{DiskMark, DiskVote};
 use super::sidecar::{Identity, IdentityFile, Slots, sync_directory};
 use super::snapshot::SnapshotDirectory;
 use super::state_machine::AppliedState;
 use super::types::{LogId, Member, Membership, StoredMembership, Vote};
-use crate::model::State;
 
 /// Initialises the empty directory `dir` for a cluster that consists only of `member`, with `state`
 /// at `log_id`. Blocks until everything is synced.

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
+use raftgate_base::observe::Metrics;
+use raftgate_model::{NodeId, State};
 use tokio::sync::watch;
 use tracing::info;
 
@@ -26,8 +28,6 @@ use super::snapshot::{AllDamaged, Loaded, SnapshotDirectory};
 use super::snapshot_trigger::{LOG_BYTES_MIN, SnapshotTrigger};
 use super::state_machine::{AppliedState, Snapshots, StateMachine};
 use super::types::{LogId, Vote};
-use crate::model::{NodeId, State};
-use crate::observe::Metrics;
 
 /// Options for opening a store.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub struct StoreOptions {
     /// The configured name of the cluster.
     pub cluster_name: String,
     /// The highest feature level that this version supports
-    /// ([`FEATURE_LEVEL_MAX`](crate::model::limits::FEATURE_LEVEL_MAX)).
+    /// ([`FEATURE_LEVEL_MAX`](raftgate_model::limits::FEATURE_LEVEL_MAX)).
     pub feature_level_max: u32,
     /// The metrics that the store updates.
     pub metrics: Metrics,
@@ -539,7 +539,7 @@ fn assemble(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::limits::FEATURE_LEVEL_MAX;
+    use raftgate_model::limits::FEATURE_LEVEL_MAX;
 
     #[test]
     fn a_full_disk_advises_freeing_space_instead_of_replacing_the_node() {

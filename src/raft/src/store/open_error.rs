@@ -4,9 +4,8 @@ use std::io;
 use std::path::PathBuf;
 
 use raftgate_base::sandbox::write_advice;
+use raftgate_model::NodeId;
 use thiserror::Error;
-
-use crate::model::NodeId;
 
 /// An error from opening a data directory.
 #[derive(Debug, Error)]

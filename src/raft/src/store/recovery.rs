@@ -28,6 +28,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use raftgate_base::observe::Metrics;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::upkeep::Invitation;
+use raftgate_model::{Command, CommandBody, NodeId, Revision, State, StatusChanges, Stored as _};
 use thiserror::Error;
 
 use super::new_cluster::create_cluster;
@@ -38,10 +42,6 @@ use super::replacement::{self, Step, parent, rename, sibling};
 use super::sidecar::{DirectoryLock, Identity, IdentityFile};
 use super::state_machine::AppliedState;
 use super::types::{ClusterId, Incarnation, LeaderId, LogId, Member, Vote};
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::upkeep::Invitation;
-use crate::model::{Command, CommandBody, NodeId, Revision, State, StatusChanges, Stored as _};
-use crate::observe::Metrics;
 
 /// The suffix of the directory that earlier versions created next to the data directory.
 const NEW_SUFFIX: &str = "recovering";
@@ -315,7 +315,7 @@ impl Survivor {
         let documents = Vec::from_iter(invitations.map(|(id, _)| Invitation::remove(id)));
         if !documents.is_empty() {
             state.apply(&Command {
-                proposed_at: crate::clock::now(),
+                proposed_at: raftgate_base::clock::now(),
                 actor: "recover".to_owned(),
                 body: CommandBody::ChangeStatus(StatusChanges {
                     term: None,

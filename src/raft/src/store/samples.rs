@@ -9,9 +9,10 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use raftgate_model::{Digest, Revision};
+
 use super::state_machine::AppliedState;
 use super::types::LogId;
-use crate::model::{Digest, Revision};
 
 /// The intervals between the log indexes that all nodes sample.
 const STEPS: [u64; 3] = [16, 256, 4096];

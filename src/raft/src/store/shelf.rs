@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use raftgate_base::config::BackupConfig;
+use raftgate_base::secrets::rotation::unreadable;
 use raftgate_base::{durable, sandbox};
+use raftgate_model::{NodeId, State};
 
 use super::{Backup, write_backup};
-use crate::model::{NodeId, State};
-use crate::secrets::rotation::unreadable;
 
 /// The space that a backup leaves free on the log's disk, plus its own size for a snapshot.
 const RESERVED_BYTES: u64 = 256 << 20;
@@ -186,8 +186,8 @@ impl Write for Limited<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::login::{KEY_ID, LoginKey};
-    use crate::model::{Command, CommandBody, StatusChanges, Stored as _, Timestamp};
+    use raftgate_model::login::{KEY_ID, LoginKey};
+    use raftgate_model::{Command, CommandBody, StatusChanges, Stored as _, Timestamp};
 
     fn shelf(dir: &Path) -> BackupShelf {
         BackupShelf {
@@ -275,7 +275,7 @@ mod tests {
             state.apply(&Command {
                 proposed_at: Timestamp(1),
                 actor: String::new(),
-                body: CommandBody::RaiseFeatureLevel(crate::model::limits::SCALE_LEVEL),
+                body: CommandBody::RaiseFeatureLevel(raftgate_model::limits::SCALE_LEVEL),
             });
             crate::store::ClusterId::after(&state.succeeding(origin)).to_string()
         };
@@ -305,11 +305,11 @@ mod tests {
         let state = &mut State::default();
         update(&shelf, state, "a", 1);
         let file = dir.path().join("key");
-        let id = crate::secrets::create_key_file(&file).unwrap();
-        let keyring = crate::secrets::Keyring::load(Some(&file), &[]).unwrap();
-        let location = crate::secrets::SecretLocation {
-            kind: crate::model::Kind::Policy,
-            name: &crate::model::Name::new("a").unwrap(),
+        let id = raftgate_base::secrets::create_key_file(&file).unwrap();
+        let keyring = raftgate_base::secrets::Keyring::load(Some(&file), &[]).unwrap();
+        let location = raftgate_base::secrets::SecretLocation {
+            kind: raftgate_model::Kind::Policy,
+            name: &raftgate_model::Name::new("a").unwrap(),
             field: "",
         };
         let (_, document) = LoginKey {

@@ -7,11 +7,11 @@
 
 use std::sync::Arc;
 
+use raftgate_base::observe::Metrics;
 use tokio::sync::watch;
 
 use super::snapshot::SnapshotDirectory;
 use super::types::LogId;
-use crate::observe::Metrics;
 
 /// The minimum log growth before a snapshot is taken, except in simulations.
 pub(super) const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
@@ -130,8 +130,8 @@ impl SnapshotTrigger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::State;
     use crate::store::types::{LeaderId, SnapshotMeta};
+    use raftgate_model::State;
 
     fn meta(index: u64) -> SnapshotMeta {
         let log_id = LogId::new(

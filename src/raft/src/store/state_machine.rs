@@ -14,6 +14,8 @@ use std::time::Instant;
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use raftgate_base::observe::{KnownBug, Metrics, crash_point};
+use raftgate_model::{Command, CommandBody, State};
 use tokio::sync::watch;
 use tracing::info;
 
@@ -26,8 +28,6 @@ use super::snapshot_trigger::SnapshotTrigger;
 use super::types::{
     Answer, Entry, LogId, Membership, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
-use crate::model::{Command, CommandBody, State};
-use crate::observe::{KnownBug, Metrics, crash_point};
 
 /// The state at an applied log ID.
 #[derive(Debug, Clone, Default)]

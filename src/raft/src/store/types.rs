@@ -4,11 +4,11 @@ use std::fmt;
 
 use bytes::Bytes;
 use openraft::type_config::alias;
+use raftgate_model::{NodeId, Outcome};
 use serde::{Deserialize, Serialize};
 
 use super::runtime::Runtime;
 use super::snapshot::SnapshotFile;
-use crate::model::{NodeId, Outcome};
 
 openraft::declare_raft_types!(
     /// openraft's type configuration.
@@ -110,9 +110,9 @@ impl ClusterId {
     ///
     /// It has 16 ones, which put it after the random IDs of earlier versions, then the time in
     /// milliseconds, and 64 random bits. If a clock was wrong, it still follows the origins of `state`.
-    pub(crate) fn after(state: &crate::model::State) -> ClusterId {
+    pub(crate) fn after(state: &raftgate_model::State) -> ClusterId {
         let origins = state.origins().flat_map(uuid::Uuid::parse_str);
-        let time = 0xffff << 48 | crate::clock::now().0;
+        let time = 0xffff << 48 | raftgate_base::clock::now().0;
         let order = origins.fold(time, |order, origin| {
             order.max(origin.as_u64_pair().0.saturating_add(1))
         });

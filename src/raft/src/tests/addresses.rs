@@ -206,7 +206,7 @@ async fn a_member_that_knows_no_current_leader_still_forwards_renewals() {
     cluster.stop_node(moved).await;
     put_once_at(&cluster.node(moved % 3 + 1), "orders", "new").await;
     cluster.start_elsewhere(moved, moved).await;
-    let source = crate::model::EndpointSource::Registration {
+    let source = raftgate_model::EndpointSource::Registration {
         service: key("orders").name,
         created_revision: Revision(1),
     };

@@ -1,7 +1,8 @@
 //! Tests with wrong wall clocks.
 
+use raftgate_model::limits::CLOCK_LEVEL;
+
 use super::*;
-use crate::model::limits::CLOCK_LEVEL;
 
 const DAY: i64 = 86_400_000;
 

@@ -1,8 +1,9 @@
 //! Tests of learners that talk to one voter, and of slow ones.
 
+use raftgate_model::limits::SCALE_LEVEL;
+
 use super::network::{Link, set_link};
 use super::*;
-use crate::model::limits::SCALE_LEVEL;
 
 impl Cluster {
     /// Starts a node that joins through any voter, and returns its ID once it knows the leader.

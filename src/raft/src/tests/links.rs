@@ -28,7 +28,7 @@ async fn a_command_waits_for_the_first_level_of_a_distant_cluster() {
     let command = Command {
         proposed_at: Timestamp::default(),
         actor: "test".to_owned(),
-        body: CommandBody::Discard(crate::model::UploadId([7; 16])),
+        body: CommandBody::Discard(raftgate_model::UploadId([7; 16])),
     };
     let outcome = cluster
         .node(1)

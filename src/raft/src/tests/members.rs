@@ -455,7 +455,7 @@ async fn a_new_cluster_accepts_a_command_that_needs_its_first_level() {
         let command = Command {
             proposed_at: Timestamp::default(),
             actor: "test".to_owned(),
-            body: CommandBody::Discard(crate::model::UploadId([7; 16])),
+            body: CommandBody::Discard(raftgate_model::UploadId([7; 16])),
         };
         let node = node.clone();
         tokio::spawn(async move { node.propose(command, deadline).await })

@@ -31,6 +31,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_base::observe::{Metrics, SchedulingGap};
+use raftgate_base::pb::peer as pb;
+use raftgate_base::pb::peer::peer_client::PeerClient;
+use raftgate_base::tls::PeerTls;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::{
+    Command, CommandBody, IdempotencyKey, Kind, Name, NodeId, Operation, Outcome, Published,
+    ResourceKey, Revision, State, Timestamp, Transaction,
+};
 use raftgate_testing::ports::reserve_port;
 use raftgate_testing::wait::eventually;
 pub(crate) use raftgate_testing::wait::until;
@@ -43,16 +52,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{
-    Command, CommandBody, IdempotencyKey, Kind, Name, NodeId, Operation, Outcome, Published,
-    ResourceKey, Revision, State, Timestamp, Transaction,
-};
-use crate::observe::{Metrics, SchedulingGap};
-use crate::pb::peer as pb;
-use crate::pb::peer::peer_client::PeerClient;
 use crate::store::{self, StoreOptions};
-use crate::tls::PeerTls;
 
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 const CALM: RaftSettings = RaftSettings {
@@ -435,6 +435,6 @@ async fn put_once_at(node: &Node, name: &str, text: &str) {
     .unwrap();
 }
 
-fn text_of(state: &crate::model::State, name: &str) -> Option<Bytes> {
+fn text_of(state: &raftgate_model::State, name: &str) -> Option<Bytes> {
     state.get(&key(name)).map(|resource| resource.spec.clone())
 }

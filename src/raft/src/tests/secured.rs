@@ -1,12 +1,12 @@
 //! Tests of peer connections over TLS.
 
+use raftgate_base::tls::PeerTls;
+use raftgate_base::tls::pki::Pki;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::*;
 use crate::peers::transport::Transport;
-use crate::tls::PeerTls;
-use crate::tls::pki::Pki;
 
 fn identity(pki: &Pki, id: NodeId) -> Arc<PeerTls> {
     Arc::new(pki.peer(id))

@@ -2,12 +2,12 @@
 
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
+use raftgate_base::pb::peer::snapshot_request::Part;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use super::*;
-use crate::pb::peer::snapshot_request::Part;
 use crate::peers::wire;
 
 /// A receiving node, and another node's snapshot with the header that a peer would send.

@@ -1,9 +1,10 @@
 //! Tests the controller that keeps the number of voters.
 
+use raftgate_model::Stored as _;
+use raftgate_model::upkeep::VoterGoal;
+
 use super::network::{Link, set_link};
 use super::*;
-use crate::model::Stored as _;
-use crate::model::upkeep::VoterGoal;
 
 const WAIT: Duration = Duration::from_secs(20);
 

@@ -9,22 +9,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftgate_base::pb::peer as pb;
+use raftgate_base::tls::{FileError, Signer, SigningKey};
+use raftgate_model::upkeep::{NewAuthority, Rotation, SoleAuthority};
+use raftgate_model::{NodeId, Stored as _};
 
 use crate::health::troubles::{Trouble, TroubleKind};
-use crate::model::upkeep::{NewAuthority, Rotation, SoleAuthority};
-use crate::model::{NodeId, Stored as _};
 use crate::node::Node;
-use crate::pb::peer as pb;
 use crate::peers::{CallError, call};
 use crate::shared::Shared;
-use crate::tls::{FileError, Signer, SigningKey};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(shared: Arc<Shared>) {
     let work = async {
-        let throttle = crate::observe::LogThrottle::default();
+        let throttle = raftgate_base::observe::LogThrottle::default();
         loop {
             if let Err(error) = shared.follow_rotation().await
                 && throttle.note((), std::time::Instant::now()).is_some()

@@ -1,4 +1,4 @@
-//! Serves the machines that redeem an invitation ([`crate::tls::enrolment`]).
+//! Serves the machines that redeem an invitation ([`raftgate_base::tls::enrolment`]).
 //!
 //! Any member with the CA's key checks the secret. The leader calls the machine back, and commits the
 //! use with a new ID. Only then does the member sign a short-lived certificate, with which the node
@@ -8,6 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use raftgate_base::clock;
+use raftgate_base::observe::LogThrottle;
+use raftgate_base::pb::peer::ChangeMemberRequest;
+use raftgate_base::pb::peer::change_member_request::Change;
+use raftgate_base::tls::enrolment::{self, Admission, Application, Decision};
+use raftgate_base::tls::{
+    Accepted, HandshakeError, HandshakeLimit, HandshakePermit, Subject, Ticket,
+};
+use raftgate_model::upkeep::{Enrolment, Invitation, Rotation};
+use raftgate_model::{Digest, NodeId, State, Stored as _};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -15,21 +25,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Event;
-use crate::clock;
 use crate::error::{MemberError, NotAppliedKind};
 use crate::membership::MemberChange;
-use crate::model::upkeep::{Enrolment, Invitation, Rotation};
-use crate::model::{Digest, NodeId, State, Stored as _};
-use crate::observe::LogThrottle;
-use crate::pb::peer::ChangeMemberRequest;
-use crate::pb::peer::change_member_request::Change;
 use crate::peers::port::Applicants;
 use crate::peers::wire;
 use crate::proposals::reads;
 use crate::shared::Shared;
 use crate::store::delay::ROUND_TRIP_MAX;
-use crate::tls::enrolment::{self, Admission, Application, Decision};
-use crate::tls::{Accepted, HandshakeError, HandshakeLimit, HandshakePermit, Subject, Ticket};
 
 /// The limit on connections that have shown no valid secret. A new one evicts the oldest.
 const STRANGERS_MAX: usize = 16;

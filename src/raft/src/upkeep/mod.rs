@@ -1,7 +1,7 @@
 //! The work that spares an operator's: [`enrolment`] admits invited machines, [`voters`] keeps the
 //! number of voters, [`authority`] spreads the CA's key, and [`rotation`] replaces it.
 //!
-//! Their shared state is in [`crate::model::upkeep`]. None of it contains a secret.
+//! Their shared state is in [`raftgate_model::upkeep`]. None of it contains a secret.
 
 pub(crate) mod authority;
 pub(crate) mod enrolment;
@@ -13,12 +13,13 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftgate_model::{Command, CommandBody, NodeId, State, StatusChanges};
 use tokio::time::Instant;
 
 pub use self::rotation::{RotationProgress, RotationStep};
+
 use crate::error::MemberError;
 use crate::health::troubles::TroubleKind;
-use crate::model::{Command, CommandBody, NodeId, State, StatusChanges};
 use crate::node::Node;
 use crate::shared::Shared;
 
@@ -94,7 +95,7 @@ impl Shared {
         deadline: Instant,
     ) -> Result<(), MemberError> {
         let command = Command {
-            proposed_at: crate::clock::now(),
+            proposed_at: raftgate_base::clock::now(),
             actor: "raftgate".to_owned(),
             body: CommandBody::ChangeStatus(StatusChanges { term, documents }),
         };

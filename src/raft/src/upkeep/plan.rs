@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::model::NodeId;
-use crate::model::upkeep::VoterGoal;
+use raftgate_model::NodeId;
+use raftgate_model::upkeep::VoterGoal;
 
 /// The time for which a learner must work before it may vote.
 const PROBATION: Duration = Duration::from_secs(10);

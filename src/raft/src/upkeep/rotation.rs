@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftgate_base::pb::peer as pb;
+use raftgate_base::secrets::random_bytes;
+use raftgate_base::secrets::rotation::{Holder, still_sealed_with};
+use raftgate_base::tls::Authority;
+use raftgate_model::login::{KEY_ID, LoginKey};
+use raftgate_model::spec::SESSION_KEY;
+use raftgate_model::upkeep::{ExposedKeys, NewAuthority, Rotation, SoleAuthority};
+use raftgate_model::{Digest, NodeId, State, Stored as _};
 
 use crate::controller::{self, Controller, Leadership};
 use crate::health::troubles::{Trouble, TroubleKind};
-use crate::model::login::{KEY_ID, LoginKey};
-use crate::model::spec::SESSION_KEY;
-use crate::model::upkeep::{ExposedKeys, NewAuthority, Rotation, SoleAuthority};
-use crate::model::{Digest, NodeId, State, Stored as _};
 use crate::node::Node;
-use crate::pb::peer as pb;
-use crate::secrets::random_bytes;
-use crate::secrets::rotation::{Holder, still_sealed_with};
 use crate::shared::Shared;
-use crate::tls::Authority;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);

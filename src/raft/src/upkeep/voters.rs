@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use raftgate_model::limits::UPKEEP_LEVEL;
+use raftgate_model::upkeep::{Demoted, Enrolment, VoterGoal};
+use raftgate_model::{NodeId, Stored as _};
 use tokio::time::{Instant, timeout};
 
 use super::plan::{self, Seen, Step};
@@ -13,9 +16,6 @@ use crate::error::MemberError;
 use crate::health::troubles::{Trouble, TroubleKind};
 use crate::membership::readmission::Readmission;
 use crate::membership::{MemberChange, Proposed, describe};
-use crate::model::limits::UPKEEP_LEVEL;
-use crate::model::upkeep::{Demoted, Enrolment, VoterGoal};
-use crate::model::{NodeId, Stored as _};
 use crate::node::Node;
 use crate::shared::Shared;
 use crate::store::StoredMembership;

@@ -5,9 +5,8 @@ use std::fmt;
 use std::io::Write as _;
 
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
+use raftgate_model::spec::SCRIPT_BODY_BYTES_MAX;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
-
-use crate::model::spec::SCRIPT_BODY_BYTES_MAX;
 
 const DEPTH_MAX: usize = 128;
 /// The largest integer below which a Luau number has no gaps.

@@ -19,12 +19,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, FromLuaMulti, IntoLuaMulti, Lua, LuaString, Result, Table, Value};
+use raftgate_model::Timestamp;
+use raftgate_model::spec::{SCRIPT_BODY_BYTES_MAX, Script, Secret};
 
 use crate::engine::CPU_TIME_MAX;
 use crate::job::{Job, Step, printable};
 use crate::message::Start;
-use crate::model::Timestamp;
-use crate::model::spec::{SCRIPT_BODY_BYTES_MAX, Script, Secret};
 
 /// The number of bytes that a script can add to the headers and metadata of one exchange.
 const ADDED_BYTES_MAX: usize = 64 * 1024;

@@ -1,10 +1,10 @@
 //! Tests the warnings about a script's names.
 
+use raftgate_model::Name;
+use raftgate_model::spec::parse_policy_settings;
 use serde_json::json;
 
 use crate::api::METHODS;
-use crate::model::Name;
-use crate::model::spec::parse_policy_settings;
 
 fn warnings(source: &str) -> String {
     let policy = json!({"script": {"source": source}});

@@ -4,10 +4,9 @@ mod interface;
 mod lint;
 mod steps;
 
+use raftgate_model::Name;
+use raftgate_model::spec::parse_policy_settings;
 use serde_json::{Value, json};
-
-use crate::model::Name;
-use crate::model::spec::parse_policy_settings;
 
 /// Returns the failure of the script with one example, or an empty string.
 fn run(source: &str, example: &str) -> String {

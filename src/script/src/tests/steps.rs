@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
+use raftgate_model::Name;
+use raftgate_model::spec::parse_policy_settings;
 use serde_json::{Value, json};
 
 use crate::engines::Engines;
-use crate::model::Name;
-use crate::model::spec::parse_policy_settings;
 use crate::{Facts, Job, Runner, Step, explain, rehearsed_request};
 
 const CALL: &str = "h:httpCall('tenants', {[':method'] = 'GET', [':path'] = '/a'}";

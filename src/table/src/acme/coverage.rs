@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use raftgate_model::Stored as _;
+use raftgate_model::Timestamp;
+use raftgate_model::acme::{Schedule, certificate_id};
+use raftgate_model::hostname::wildcard_of;
+
 use super::Issuer;
-use crate::model::Stored as _;
-use crate::model::Timestamp;
-use crate::model::acme::{Schedule, certificate_id};
-use crate::model::hostname::wildcard_of;
 use crate::{Certificate, Snapshot};
 
 /// The longest time before its expiry at which a certificate stops covering other hosts.

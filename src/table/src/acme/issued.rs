@@ -4,15 +4,15 @@ use std::cmp::Reverse;
 use std::sync::{Arc, LazyLock};
 
 use imbl::OrdMap;
+use raftgate_base::secrets::{Keyring, OpenError, SecretLocation};
+use raftgate_model::Stored as _;
+use raftgate_model::acme::{Challenge, Issued, Order, SealedCopies};
+use raftgate_model::spec::Chain;
+use raftgate_model::{Kind, Name, Revision, Status, Timestamp};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
 use crate::Certificate;
-use crate::model::Stored as _;
-use crate::model::acme::{Challenge, Issued, Order, SealedCopies};
-use crate::model::spec::Chain;
-use crate::model::{Kind, Name, Revision, Status, Timestamp};
-use crate::secrets::{Keyring, OpenError, SecretLocation};
 
 #[derive(Debug)]
 struct Entry {

@@ -1,8 +1,8 @@
 //! A compiled `ACMEIssuer`.
 
-use crate::model::acme::{DnsSettings, IssuerSettings, KeyType, Pause, unissuable};
-use crate::model::spec::AcmeIssuerSpec;
-use crate::model::{Digest, Name, Revision};
+use raftgate_model::acme::{DnsSettings, IssuerSettings, KeyType, Pause, unissuable};
+use raftgate_model::spec::AcmeIssuerSpec;
+use raftgate_model::{Digest, Name, Revision};
 
 /// An `ACMEIssuer`, as of one revision.
 #[derive(Debug, PartialEq, Eq)]

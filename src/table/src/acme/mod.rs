@@ -12,17 +12,18 @@ mod wanted;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use raftgate_base::secrets::Keyring;
+use raftgate_model::acme::{CHALLENGE_PATH, Challenge, is_of_acme, ordered_hosts};
+use raftgate_model::hostname::specificity;
+use raftgate_model::spec::{AcmeRequest, ChallengeKind};
+use raftgate_model::{Name, Revision, Status};
 
 use self::issued::{Candidate, IssuedCertificates};
 pub use self::issued::{CopiesError, open_copies, secret_location};
 pub use self::issuer::Issuer;
 pub use self::wanted::{Source, Wanted};
+
 use super::snapshot::Snapshot;
-use crate::model::acme::{CHALLENGE_PATH, Challenge, is_of_acme, ordered_hosts};
-use crate::model::hostname::specificity;
-use crate::model::spec::{AcmeRequest, ChallengeKind};
-use crate::model::{Name, Revision, Status};
-use crate::secrets::Keyring;
 
 /// A `Certificate` with `acme`.
 #[derive(Debug, PartialEq, Eq)]

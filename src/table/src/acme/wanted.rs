@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use raftgate_model::Stored as _;
+use raftgate_model::acme::{Issued, certificate_id, unissuable};
+use raftgate_model::{Name, Revision, Timestamp};
+
 use super::coverage::Coverage;
 use super::{Issuer, Request};
 use crate::certificates::best_at;
-use crate::model::Stored as _;
-use crate::model::acme::{Issued, certificate_id, unissuable};
-use crate::model::{Name, Revision, Timestamp};
 use crate::{Certificate, Snapshot};
 
 /// An issuer, and the ID of the status documents about the certificate that it orders.

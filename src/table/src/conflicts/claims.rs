@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use equivalent::{Comparable, Equivalent};
 use imbl::OrdSet;
+use raftgate_model::{Kind, Name, Revision};
 use smol_str::SmolStr;
 
 use crate::index::key::{ANY_HOST, HostPattern, suffixes};
 use crate::index::rule::{CompiledRoute, CompiledRule};
-use crate::model::{Kind, Name, Revision};
 
 /// A placeholder that means all listeners. No real listener has an empty name.
 pub(super) const EVERY_LISTENER: &str = "";

@@ -36,12 +36,12 @@ use std::sync::Arc;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use itertools::Itertools as _;
+use raftgate_model::ResourceKey;
 use smol_str::SmolStr;
 
 use self::claims::{Age, Ages, Attachment, Claim, EVERY_LISTENER, overlapping};
 use super::index::key::HostPattern;
 use super::index::rule::{CompiledRoute, CompiledRule};
-use crate::model::ResourceKey;
 
 /// The reason why a route is inactive.
 #[derive(Debug, Default)]

@@ -8,9 +8,9 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use http::{Method, StatusCode};
 use itertools::iproduct;
+use raftgate_model::Name;
+use raftgate_model::spec::{AccessRule, ClaimRule, Guard, JwtMethod, Login, Networks, Sections};
 
-use crate::model::Name;
-use crate::model::spec::{AccessRule, ClaimRule, Guard, JwtMethod, Login, Networks, Sections};
 use crate::policy::STRANGER;
 use crate::{AttachedPolicy, Snapshot};
 

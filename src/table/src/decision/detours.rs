@@ -11,6 +11,8 @@ use std::sync::Arc;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method};
 use imbl::OrdMap;
+use raftgate_model::ResourceKey;
+use raftgate_model::folding::{lower_case, readings, toggle_last_slash};
 
 use super::{Decision, Facts, Obstacle};
 use crate::bypass::{compare_paths, host_specificity};
@@ -19,9 +21,6 @@ use crate::index::Index;
 use crate::index::accepts;
 use crate::index::conditions::first_failure;
 use crate::index::rule::{Candidate, CompiledRoute};
-use crate::model::ResourceKey;
-use crate::model::folding::{lower_case, readings, toggle_last_slash};
-
 use crate::{Matched, RequestView};
 
 /// The `Content-Type` of a gRPC call.

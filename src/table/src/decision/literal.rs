@@ -1,8 +1,9 @@
 //! Checks the paths that a rule with `literalPath` passes on, with their dot segments and backslashes.
 
+use raftgate_model::folding::readings;
+use raftgate_model::path::{has_dot_segment, literal};
+
 use super::{Decision, Facts, Target};
-use crate::model::folding::readings;
-use crate::model::path::{has_dot_segment, literal};
 use crate::{AttachedPolicy, Matched, RequestView};
 
 /// Returns true if the dot segments of a path lead above the root.

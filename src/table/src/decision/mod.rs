@@ -30,16 +30,17 @@ use std::sync::Arc;
 use http::Method;
 use http::header::{ACCEPT, CONTENT_LENGTH};
 use itertools::Itertools as _;
+use raftgate_model::Name;
+use raftgate_model::accept::prefers_html;
+use raftgate_model::path::{check_slashes, has_dot_segment};
+use raftgate_model::spec::{
+    BackendRef, Failover, Files, Filter, PathModifier, RequestRedirect, ServiceOptions,
+};
 
 pub(crate) use self::callers::Gate;
 pub(crate) use self::detours::{CALL_TYPE, Detached, spellings};
 pub use self::obstacle::Obstacle;
-use crate::model::Name;
-use crate::model::accept::prefers_html;
-use crate::model::path::{check_slashes, has_dot_segment};
-use crate::model::spec::{
-    BackendRef, Failover, Files, Filter, PathModifier, RequestRedirect, ServiceOptions,
-};
+
 use crate::preflight::is_preflight;
 use crate::rewrite::url_rewrite;
 use crate::{

@@ -1,9 +1,9 @@
 //! The reasons for which the gateway refuses a matched request, for any client.
 
 use http::StatusCode;
+use raftgate_model::Name;
+use raftgate_model::path::{PRESERVED_DOTS, SlashRefusal};
 
-use crate::model::Name;
-use crate::model::path::{PRESERVED_DOTS, SlashRefusal};
 use crate::{Bypass, CompiledRule, FALLBACK_CHAIN_MAX};
 
 /// The reason for a refusal. Its text is for operators, and may name other routes.

@@ -6,11 +6,11 @@
 use std::borrow::Cow;
 
 use http::header::HOST;
+use raftgate_model::hostname::{host_of, without_dot};
+use raftgate_model::path::{EscapedSlashes, normalize};
+use raftgate_model::spec::{Filter, Place};
 
 use super::{Facts, Target};
-use crate::model::hostname::{host_of, without_dot};
-use crate::model::path::{EscapedSlashes, normalize};
-use crate::model::spec::{Filter, Place};
 use crate::policies::OUTSIDE_PLACE;
 use crate::{AttachedPolicy, Matched, RequestView, Service, aliases};
 

@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 
+use raftgate_model::Name;
+use raftgate_model::spec::Guard;
+
 use super::{Decision, Facts, Target};
-use crate::model::Name;
-use crate::model::spec::Guard;
 use crate::policies::references;
 use crate::{AttachedPolicy, Matched, RequestView, Service, Snapshot};
 

@@ -8,13 +8,13 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use itertools::Itertools as _;
+use raftgate_model::spelling::suggestion;
 
 use super::{CLOSEST_MAX, failure_text, path_text};
 use crate::AcceptedRoutes;
 use crate::index::conditions::{Condition, Failure, RequestView};
 use crate::index::key::HostPattern;
 use crate::index::rule::Candidate;
-use crate::model::spelling::suggestion;
 use crate::snapshot::Snapshot;
 
 /// The maximum number of routes to scan for candidates with a different path.

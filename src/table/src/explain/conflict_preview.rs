@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftgate_model::spec::{RouteSpec, Rule};
+use raftgate_model::{Resource, ResourceKey, Timestamp};
 
 use crate::compile::compile_route;
 use crate::conflicts::{Conflict, RouteConflicts};
 use crate::index::rule::CompiledRoute;
-use crate::model::spec::{RouteSpec, Rule};
-use crate::model::{Resource, ResourceKey, Timestamp};
 use crate::snapshot::Snapshot;
 
 /// The parts of an HTTP or gRPC route that determine its conflicts.

@@ -8,6 +8,7 @@ mod shadowed;
 use std::ops::ControlFlow;
 
 use http::Method;
+use raftgate_model::Revision;
 use serde::Serialize;
 
 use super::index::conditions::{Condition, Failure, RequestView};
@@ -15,7 +16,6 @@ use super::index::key::{ANY_HOST, HostPattern};
 use super::index::rule::Candidate;
 use super::snapshot::Snapshot;
 use crate::listeners::AcceptedRoutes;
-use crate::model::Revision;
 
 /// The result of [`Snapshot::explain`](super::Snapshot::explain). It is serialised in camelCase for
 /// `POST /v1/explain`.

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use memchr::memmem::Finder;
+use raftgate_model::schema::walk::references;
+use raftgate_model::{Kind, Resource, ResourceKey};
 
-use crate::model::schema::walk::references;
-use crate::model::{Kind, Resource, ResourceKey};
 use crate::snapshot::Snapshot;
 
 /// The maximum number of referring resources that are listed by name.

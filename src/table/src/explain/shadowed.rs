@@ -5,12 +5,13 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use raftgate_model::ResourceKey;
+use raftgate_model::spec::{PathMatch, PathMatchType, RouteSpec};
+
 use super::conflict_preview::Others;
 use crate::index::Index;
 use crate::index::rule::{Candidate, CompiledRoute};
 use crate::index::shard::fits;
-use crate::model::ResourceKey;
-use crate::model::spec::{PathMatch, PathMatchType, RouteSpec};
 use crate::snapshot::Snapshot;
 
 /// The maximum number of candidates with the same host and path that each match is compared with.

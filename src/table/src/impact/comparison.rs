@@ -5,15 +5,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use itertools::Itertools as _;
+use raftgate_model::hostname::intersect;
+use raftgate_model::spec::{AddressRules, PathMatch, Place, PolicySpec};
+use raftgate_model::{Kind, Name, ResourceKey};
 
 use super::effect::Effect;
+use super::forecast::{Branch, Forecaster, id, is_revoked};
 use super::lookup::{Found, depends_on_hidden, find, is_identifier, tests_identifiers};
 use super::shape::{RouteId, Shape, Source, Transport};
-use crate::model::hostname::intersect;
-use crate::model::spec::{AddressRules, PathMatch, Place, PolicySpec};
-use crate::model::{Kind, Name, ResourceKey};
-
-use super::forecast::{Branch, Forecaster, id, is_revoked};
 use crate::decision::Gate;
 use crate::{AttachedPolicy, CompiledRule, Snapshot};
 

@@ -1,7 +1,8 @@
 //! The ways in which a change can alter the handling of a request.
 
+use raftgate_model::Kind;
+
 use super::shape::RouteId;
-use crate::model::Kind;
 
 /// One difference between two tables.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

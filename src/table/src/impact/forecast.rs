@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderValue, Method};
+use raftgate_model::redirect::ClientOrigin;
+use raftgate_model::spec::{AccessRule, Authentication, Guard, PolicySpec, RequestRedirect};
+use raftgate_model::{Kind, Name};
 
 use super::effect::Effect;
 use super::lookup::Known;
 use super::shape::{RouteId, Shape, Transport};
 use crate::decision::{Choice, Decision, Ending, Facts, Obstacle};
-use crate::model::redirect::ClientOrigin;
-use crate::model::spec::{AccessRule, Authentication, Guard, PolicySpec, RequestRedirect};
-use crate::model::{Kind, Name};
 use crate::policy::section_for_requests;
 use crate::{AttachedPolicy, CompiledRule, Matched, Snapshot};
 

@@ -5,6 +5,11 @@ use std::sync::Arc;
 
 use http::header::{ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
+use raftgate_model::Name;
+use raftgate_model::hostname::intersect;
+use raftgate_model::spec::{
+    ListenerRole, PathMatch, PathMatchType, RouteMatch, StreamMode, ValueMatch,
+};
 
 use super::shape::{Met, Shape, conditions, masked};
 use crate::decision::{CALL_TYPE, spellings};
@@ -12,11 +17,6 @@ use crate::index::accepts;
 use crate::index::conditions::Failure;
 use crate::index::key::ANY_HOST;
 use crate::index::rule::Candidate;
-use crate::model::Name;
-use crate::model::hostname::intersect;
-use crate::model::spec::{
-    ListenerRole, PathMatch, PathMatchType, RouteMatch, StreamMode, ValueMatch,
-};
 use crate::{AcceptedRoutes, CompiledRule, Matched, OpenListener, RequestView, Snapshot};
 
 /// The rule that a shape finds, if it matches none of the doubtful candidates before it.
@@ -94,7 +94,7 @@ pub(super) fn find<'t>(table: &'t Arc<Snapshot>, shape: &Shape) -> Found<'t> {
     let is_named = resource.map_or(shape.is_named, |resource| resource.spec.role.is_named);
     let mut found = Found::default();
     if let Some(kind) = shape.transport.stream_kind() {
-        let is_tcp = kind == crate::model::Kind::TCP_ROUTE;
+        let is_tcp = kind == raftgate_model::Kind::TCP_ROUTE;
         let stream = Some(if is_tcp {
             StreamMode::Tcp
         } else {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use itertools::Itertools as _;
+use raftgate_model::trial::Outcome;
+use raftgate_model::{Kind, Name, ResourceKey, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::lookup::find;
 use super::shape::{Shape, cut, masked};
-use crate::model::trial::Outcome;
-use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::policies::references;
 use crate::{CompiledRule, Service, Snapshot};
 

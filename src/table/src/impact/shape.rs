@@ -6,12 +6,12 @@ use http::Method;
 use http::header::ACCESS_CONTROL_REQUEST_METHOD;
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
+use raftgate_model::path::has_dot_segment;
+use raftgate_model::spec::{RouteMatch, StreamMode, ValueMatch};
+use raftgate_model::{Kind, Revision, web_call};
 use serde::{Deserialize, Serialize};
 
 use crate::decision::{Facts, declared_length};
-use crate::model::path::has_dot_segment;
-use crate::model::spec::{RouteMatch, StreamMode, ValueMatch};
-use crate::model::{Kind, Revision, web_call};
 use crate::{AcceptedRoutes, Matched, OpenListener, RequestView, Snapshot};
 
 /// The longest path segment or name that is kept.

@@ -12,11 +12,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
+use raftgate_model::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::observation::Observation;
 use super::shape::Shape;
-use crate::model::{Name, Revision};
 
 const SAMPLE_BYTES_MAX: usize = 3 * 1024 * 1024;
 const RARE_BYTES_MAX: usize = 2 * 1024 * 1024;

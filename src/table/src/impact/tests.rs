@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::Method;
+use raftgate_model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
 use raftgate_testing::headers;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::model::{
-    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
-};
 use crate::{AcceptedRoutes, RequestView, Snapshot};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -576,7 +576,7 @@ fn a_scanner_displaces_neither_a_rare_request_nor_the_shares() {
 #[test]
 fn a_route_behind_a_wide_expression_is_shadowed() {
     use crate::Others;
-    use crate::model::spec::read_route;
+    use raftgate_model::spec::read_route;
 
     let shadowed = |state: &State, spec: Value| {
         let written = (

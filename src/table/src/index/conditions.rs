@@ -4,11 +4,11 @@ use std::borrow::Cow;
 
 use http::{HeaderMap, Method};
 use percent_encoding::percent_decode_str;
+use raftgate_model::spec::{HeaderMatch, QueryMatch, RouteMatch, ValueMatch};
 use serde::Serialize;
 
 use super::rule::{Candidate, CompiledRule};
-pub use crate::model::is_grpc;
-use crate::model::spec::{HeaderMatch, QueryMatch, RouteMatch, ValueMatch};
+pub use raftgate_model::is_grpc;
 
 /// The parts of a request that rules can match on.
 #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,6 @@
 //! Tracks which path and host depths are in use, so that lookups probe only those.
 
-use crate::model::spec::PathMatchType;
+use raftgate_model::spec::PathMatchType;
 
 /// The number of patterns at each depth. The depth is the number of path elements or host labels.
 pub(crate) type DepthCounts = Counts<u16>;

@@ -13,6 +13,8 @@ pub(super) mod walk;
 
 use std::ops::ControlFlow;
 
+use raftgate_model::spec::{PathMatch, PathMatchType, Pattern, is_below};
+
 use self::bucket::{Bucket, Placed};
 use self::depths::{DepthCounts, narrow};
 use self::hosts::{HostId, Hosts};
@@ -20,7 +22,6 @@ use self::key::{HostPattern, depth, key, prefix_hash, text_hash};
 use self::rule::Candidate;
 use self::shard::{Shard, fits, literal_prefix, template_tail};
 use self::trie::{Counted, HashTrie};
-use crate::model::spec::{PathMatch, PathMatchType, Pattern, is_below};
 
 /// The position of a candidate in the index.
 pub(super) struct IndexPosition<'c> {

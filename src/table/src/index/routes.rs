@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use raftgate_model::ResourceKey;
+
 use super::key::text_hash;
 use super::rule::CompiledRoute;
 use super::trie::HashTrie;
-use crate::model::ResourceKey;
 
 /// Routes by their unique key. Cloning takes O(1) time, and a change takes O(log n).
 #[derive(Debug, Clone, Default)]

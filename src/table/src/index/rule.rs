@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use itertools::Itertools as _;
+use raftgate_base::observe::RequestMetrics;
+use raftgate_model::refusal::precedes_all;
+use raftgate_model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, RuleOptions, ServiceSpec};
+use raftgate_model::{Kind, Name, ResourceKey, Revision};
 use smol_str::SmolStr;
 
 use super::key::ANY_HOST;
-use crate::model::refusal::precedes_all;
-use crate::model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, RuleOptions, ServiceSpec};
-use crate::model::{Kind, Name, ResourceKey, Revision};
-use crate::observe::RequestMetrics;
 
 /// One compiled rule of a route.
 ///

@@ -3,13 +3,13 @@
 use std::ops::ControlFlow;
 
 use itertools::Itertools as _;
+use raftgate_model::spec::PathMatchType;
 
 use super::Index;
 use super::bucket::{Bucket, Placed};
 use super::hosts::Level;
 use super::key::{Prefixes, key, text_hash};
 use super::rule::Candidate;
-use crate::model::spec::PathMatchType;
 
 impl Level<'_, '_> {
     fn contains(&self, placed: &Placed) -> bool {

@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use http::HeaderName;
 use imbl::{OrdMap, OrdSet};
+use raftgate_model::spec::{
+    Filter, KeySource, Place, PolicyOptions, PolicyRef, PolicySpec, QuotaSettings, Script, Sections,
+};
+use raftgate_model::{Name, Revision};
 
 use super::identity_templates::identity_headers;
 use super::index::rule::{CompiledRule, Service};
 use super::namespaces::Namespaces;
 use super::request::Matched;
 use super::snapshot::Snapshot;
-use crate::model::spec::{
-    Filter, KeySource, Place, PolicyOptions, PolicyRef, PolicySpec, QuotaSettings, Script, Sections,
-};
-use crate::model::{Name, Revision};
 
 /// A policy, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,8 +1,8 @@
+use raftgate_model::{Kind, State};
 use serde_json::json;
 
 use super::*;
 use crate::RequestView;
-use crate::model::{Kind, State};
 use crate::tests::documents::{apply, put};
 
 #[test]

@@ -8,6 +8,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use http::header::AUTHORIZATION;
 use http::{HeaderName, HeaderValue};
+use raftgate_model::spec::is_claimed_group;
+use raftgate_model::spec::{
+    AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
+    JwtMethod, TokenSubject,
+};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
@@ -18,11 +23,6 @@ use super::tokens::{Claims, Purpose, TOKEN_BYTES_MAX, TokenError, claimed_issuer
 use super::{
     Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Sessions, Verdict,
     replace_headers,
-};
-use crate::model::spec::is_claimed_group;
-use crate::model::spec::{
-    AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
-    JwtMethod, TokenSubject,
 };
 use crate::{Consumer, Consumers, Credential};
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use http::HeaderName;
 use http::header::COOKIE;
+use raftgate_model::spec::{CacheSettings, Filter, KeySettings, NameFilter, Script};
 
-use crate::model::spec::{CacheSettings, Filter, KeySettings, NameFilter, Script};
 use crate::{AttachedPolicy, Matched};
 
 /// The place of a credential in a request.

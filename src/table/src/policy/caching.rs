@@ -2,10 +2,10 @@
 
 use http::header::{AUTHORIZATION, COOKIE, IF_MATCH, IF_UNMODIFIED_SINCE, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use raftgate_model::spec::{Filter, KeySettings, NameFilter};
+use raftgate_model::trial::COOKIE_PREFIX;
 
 use crate::AttachedPolicy;
-use crate::model::spec::{Filter, KeySettings, NameFilter};
-use crate::model::trial::COOKIE_PREFIX;
 
 /// The parts of header names that suggest a credential, which the backend may check itself.
 const CREDENTIAL_WORDS: [&str; 17] = [

@@ -3,8 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use http::HeaderMap;
-
-use crate::model::client_info::{X_FORWARDED_FOR, belongs_to};
+use raftgate_model::client_info::{X_FORWARDED_FOR, belongs_to};
 
 /// The contents of a client certificate that was verified in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -7,9 +7,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use raftgate_model::Name;
+
 use super::Caller;
 use crate::Matched;
-use crate::model::Name;
 
 /// The confined callers of a request: their indexes, and the prefixes of their namespaces.
 #[derive(Debug, Clone, Default)]

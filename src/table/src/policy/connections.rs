@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use http::{HeaderMap, Method};
+use raftgate_model::Name;
+use raftgate_model::spec::PolicySpec;
 
 use super::{Checks, NoAuthService, Question, Section, Step, decide, explain_with};
-use crate::model::Name;
-use crate::model::spec::PolicySpec;
 use crate::{AttachedPolicy, Matched};
 
 /// The reason why a section that needs a request closes a connection.

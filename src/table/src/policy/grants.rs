@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use raftgate_model::login::Logout;
+use raftgate_model::{Digest, Name};
+
 use super::authentication::names_of;
 use super::{Caller, ClientCertificate, Session, Sessions};
-use crate::model::login::Logout;
-use crate::model::{Digest, Name};
 use crate::{Consumer, Snapshot};
 
 /// A credential that a policy has accepted.

@@ -9,9 +9,8 @@ use std::hash::BuildHasher as _;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use raftgate_model::spec::client_network;
 use tokio::sync::watch;
-
-use crate::model::spec::client_network;
 
 /// The number of wrong passwords that an address may try for one user within [`WINDOW`].
 pub(super) const USER_FAILURES_MAX: usize = 10;

@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use jsonwebtoken::{Algorithm, DecodingKey};
+use raftgate_base::time;
+use raftgate_model::Digest;
+use raftgate_model::spec::{Jwk, KeyMaterial, KeySource};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
 use super::tokens::library_algorithm;
-use crate::model::Digest;
-use crate::model::spec::{Jwk, KeyMaterial, KeySource};
-use crate::time;
 
 /// The maximum number of keys kept per issuer.
 const KEYS_MAX: usize = 100;

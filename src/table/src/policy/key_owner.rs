@@ -2,10 +2,10 @@
 
 use http::{HeaderMap, HeaderName};
 use itertools::Itertools as _;
+use raftgate_model::Name;
 
 use super::authentication::key_credential;
 use super::credentials::{in_header, in_query};
-use crate::model::Name;
 use crate::{AttachedPolicy, Snapshot};
 
 /// Returns the consumer whose API key a refused request has, even if the key was not checked or has expired.

@@ -1,8 +1,7 @@
 //! The queue between the proxy, which verifies providers' logouts, and the task that writes them.
 
+use raftgate_model::login::ProviderLogout;
 use tokio::sync::{mpsc, oneshot};
-
-use crate::model::login::ProviderLogout;
 
 /// The maximum number of logouts that wait on one node.
 const QUEUE_MAX: usize = 1024;

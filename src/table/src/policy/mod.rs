@@ -57,6 +57,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
+use raftgate_base::limits::Limits;
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::spec::{
+    AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse,
+};
 
 pub use self::authentication::NO_CREDENTIAL;
 use self::authentication::{authenticate, query_credentials};
@@ -93,12 +99,8 @@ pub use self::tokens::Claims;
 use self::tokens::Tokens;
 pub use self::tokens::{Purpose, TokenError, UNKNOWN_KEY, denies_email, unverified_claims};
 pub use self::withheld::{IdentityHeaders, hide};
-use crate::limits::Limits;
-use crate::model::Name;
-use crate::model::spec::{
-    AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse,
-};
-use crate::{AttachedPolicy, Consumer, Consumers, Matched, Policy, time};
+
+use crate::{AttachedPolicy, Consumer, Consumers, Matched, Policy};
 
 /// The request to evaluate.
 #[derive(Debug)]

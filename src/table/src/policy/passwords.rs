@@ -11,13 +11,13 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftgate_base::time;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use super::guesses::{Admission, Digest, Guess, Guesses, Outcome, Source};
 use super::hashes::{DUMMY_HASH, verify};
-use crate::time;
 
 const THREADS: usize = 2;
 /// The maximum number of passwords that can be queued for hashing.

@@ -5,10 +5,10 @@ use http::header::{
     TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderName, Method};
+use raftgate_model::client_info::is_spelled_like;
+use raftgate_model::spec::Authentication;
 
 use super::Question;
-use crate::model::client_info::is_spelled_like;
-use crate::model::spec::Authentication;
 
 /// Headers that make some frameworks handle a request as if it had another method.
 static METHOD_OVERRIDES: [HeaderName; 3] = [

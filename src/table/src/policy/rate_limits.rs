@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use http::HeaderName;
 use percent_encoding::percent_decode_str;
+use raftgate_base::limits::{KeyHasher, Limits, Rate, Verdict};
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::spec::{LimitKey, Quota, RateLimit};
 use serde_json::Value;
 
 use super::{Caller, Question};
-use crate::limits::{KeyHasher, Limits, Rate, Verdict};
-use crate::model::Name;
-use crate::model::spec::{LimitKey, Quota, RateLimit};
-use crate::time;
 use crate::{Policy, Snapshot};
 
 /// The state of a rate limit after a request.

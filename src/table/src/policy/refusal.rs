@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderValue, Response};
+use raftgate_model::Name;
+use raftgate_model::spec::FixedResponse;
 
 use super::{Caller, LimitState, Section};
-use crate::model::Name;
-use crate::model::spec::FixedResponse;
 
 /// A policy's rejection of a request.
 #[derive(Debug)]

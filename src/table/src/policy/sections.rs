@@ -1,7 +1,8 @@
 //! The sections of a policy that can reject a request, and their order.
 
+use raftgate_model::spec::PolicySpec;
+
 use crate::AttachedPolicy;
-use crate::model::spec::PolicySpec;
 
 /// A policy section that can reject a request. The variants are in evaluation order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

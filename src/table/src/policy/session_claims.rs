@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_model::Digest;
+use raftgate_model::login::SUBJECT_CLAIMS;
+use raftgate_model::spec::{AccessRule, ClaimPath, PolicySpec};
 use serde_json::{Map, Value};
 
 use super::{Session, SessionError, Sessions, denies_email};
-use crate::model::Digest;
-use crate::model::login::SUBJECT_CLAIMS;
-use crate::model::spec::{AccessRule, ClaimPath, PolicySpec};
 
 /// The claims that describe a token rather than its user.
 const OF_TOKEN: [&str; 16] = [

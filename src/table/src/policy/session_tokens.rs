@@ -14,12 +14,12 @@ use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use http::HeaderMap;
 use raftgate_base::clock;
+use raftgate_model::limits::EXPIRY_LEVEL;
+use raftgate_model::{Digest, Timestamp};
 use regex::bytes::{Captures, Regex};
 use serde::{Deserialize, Serialize};
 
 use super::{Session, SessionError, Sessions, cookie_values};
-use crate::model::limits::EXPIRY_LEVEL;
-use crate::model::{Digest, Timestamp};
 
 /// The size of the value of each cookie, and the maximum number of these.
 const PART_BYTES: usize = 4000;

@@ -9,6 +9,10 @@ use std::time::Duration;
 use http::header::{COOKIE, ORIGIN, SEC_WEBSOCKET_VERSION};
 use http::{HeaderMap, HeaderValue};
 use raftgate_base::clock;
+use raftgate_model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS, WITHOUT_SID};
+use raftgate_model::redirect::ClientOrigin;
+use raftgate_model::spec::{Login, Renewal};
+use raftgate_model::{Digest, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
@@ -17,10 +21,6 @@ use super::session_claims::Namers;
 use super::session_tokens::PARTS_MAX;
 use super::{Claims, Question, SessionTokens, User, cookie_values};
 use crate::Snapshot;
-use crate::model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS, WITHOUT_SID};
-use crate::model::redirect::ClientOrigin;
-use crate::model::spec::{Login, Renewal};
-use crate::model::{Digest, Name, Timestamp};
 
 /// The start of the names of all login cookies. Backends never get them.
 pub const LOGIN_COOKIE_PREFIX: &str = "__Host-raftgate-login-";

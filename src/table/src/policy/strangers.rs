@@ -2,8 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use raftgate_model::spec::{AccessRule, PolicySpec};
+
 use super::Section;
-use crate::model::spec::{AccessRule, PolicySpec};
 
 /// An address that only a list for the whole internet contains.
 pub(crate) const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 88, 99, 1));

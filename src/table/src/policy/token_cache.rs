@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use raftgate_base::memory;
+use raftgate_model::Digest;
+use raftgate_model::spec::JwtMethod;
 use serde_json::Value;
 
 use super::tokens::Claims;
-use crate::model::Digest;
-use crate::model::spec::JwtMethod;
 
 /// The divisor of the memory limit that gives the size of the cache.
 const MEMORY_DIVISOR: u64 = 8;
@@ -96,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::spec::parse_policy;
+    use raftgate_model::spec::parse_policy;
 
     /// Lets `count` callers take three turns, and returns the share of misses in the last one.
     fn misses(cache: &mut TokenCache, count: usize, now: u64) -> f64 {

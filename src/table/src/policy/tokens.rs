@@ -16,13 +16,13 @@ use jsonwebtoken::signature::{self, Verifier};
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind, Header, Validation, decode, decode_header,
 };
+use raftgate_base::time;
+use raftgate_model::spec::{AccessRule, ClaimRule, JwtMethod, SharedSecret, SignatureAlgorithm};
 use serde_json::{Map, Value};
 
 use super::Checks;
 use super::issuer_keys::{FETCH_TIMEOUT, IssuerKeys, KeySet, LOGIN_FETCH_TIMEOUT, Provider};
 use super::token_cache::{TokenCache, Verified};
-use crate::model::spec::{AccessRule, ClaimRule, JwtMethod, SharedSecret, SignatureAlgorithm};
-use crate::time;
 
 /// The maximum token size. Longer tokens are rejected without being parsed.
 pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;

@@ -4,10 +4,10 @@
 use http::header::{AUTHORIZATION, COOKIE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use raftgate_model::client_info::{is_consumer_claim, is_spelled_like};
+use raftgate_model::overrides::remove_where;
 
 use super::{Hidden, cookie_value, parameter_value};
-use crate::model::client_info::{is_consumer_claim, is_spelled_like};
-use crate::model::overrides::remove_where;
 use crate::{AttachedPolicy, Service, Snapshot};
 
 /// The headers of one request that tell a backend who the caller is.

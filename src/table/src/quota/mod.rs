@@ -1,6 +1,6 @@
 //! Enforces quotas on one node. No request waits for the cluster.
 //!
-//! A caller has used its [logged total](crate::model::usage), plus what this node has counted since. An amount is
+//! A caller has used its [logged total](raftgate_model::usage), plus what this node has counted since. An amount is
 //! open, then part of a report, and is forgotten when a table includes that report.
 
 mod reports;
@@ -14,14 +14,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use imbl::OrdMap;
+use raftgate_model::limits::MODELS_LEVEL;
+use raftgate_model::spec::{Cost, Quota, QuotaSettings};
+use raftgate_model::usage::{Amount, Callers, Period, ReportId, Totals, counts_for, split_label};
+use raftgate_model::{Digest, Name, Status, Stored as _, Timestamp};
 use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::Snapshot;
-use crate::model::limits::MODELS_LEVEL;
-use crate::model::spec::{Cost, Quota, QuotaSettings};
-use crate::model::usage::{Amount, Callers, Period, ReportId, Totals, counts_for, split_label};
-use crate::model::{Digest, Name, Status, Stored as _, Timestamp};
 use crate::policy::{Caller, LimitState};
 
 /// The number of accounts in the cluster.

@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 
+use raftgate_model::usage::{ENTRY_ACCOUNTS_MAX, Report, ReportId, Totals};
+use raftgate_model::{Status, Stored as _};
+
 use super::{Meters, Part, SharedAccount, lock};
-use crate::model::usage::{ENTRY_ACCOUNTS_MAX, Report, ReportId, Totals};
-use crate::model::{Status, Stored as _};
 
 /// Returns the open amounts in reports that follow `last`. With `closes`, they are no longer open.
 fn reports_of(mut accounts: Vec<SharedAccount>, mut last: ReportId, closes: bool) -> Vec<Report> {

@@ -1,11 +1,11 @@
 //! Simulates nodes that share a quota.
 
+use raftgate_model::spec::parse_policy_settings;
+use raftgate_model::usage::Entry;
+use raftgate_model::{Command, CommandBody, State, StatusChanges};
 use serde_json::json;
 
 use super::*;
-use crate::model::spec::parse_policy_settings;
-use crate::model::usage::Entry;
-use crate::model::{Command, CommandBody, State, StatusChanges};
 use crate::policy::Claims;
 
 struct World {

@@ -9,6 +9,11 @@ use std::time::SystemTime;
 use http::Method;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
+use raftgate_base::secrets::Keyring;
+use raftgate_model::spec::{RouteSpec, Rule};
+use raftgate_model::trial::TrialId;
+use raftgate_model::web_call;
+use raftgate_model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 
 use super::acme::Acme;
 use super::certificate::Certificate;
@@ -36,11 +41,6 @@ use super::teams::Teams;
 use super::trial::TrialTable;
 use super::unreadable::{INACTIVE, closed_listener, refusal_of_inactive};
 use crate::decision::Detached;
-use crate::model::spec::{RouteSpec, Rule};
-use crate::model::trial::TrialId;
-use crate::model::web_call;
-use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
-use crate::secrets::Keyring;
 
 /// The minimum number of changes that triggers a full rebuild. The changes must also affect at
 /// least half of the resources, or an incremental update is faster.
@@ -57,7 +57,7 @@ pub struct Snapshot {
     pub revision: Revision,
     /// The digest of the source state.
     pub digest: Digest,
-    /// The [`Endpoints::version`](crate::model::Endpoints::version) of the source state.
+    /// The [`Endpoints::version`](raftgate_model::Endpoints::version) of the source state.
     pub endpoints_version: u64,
     /// Whether this node discovered the endpoints itself instead of using the replicated ones.
     pub has_local_endpoints: bool,

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use imbl::{OrdMap, OrdSet};
+use raftgate_model::{Kind, Resource, ResourceKey, State};
 
 use super::Snapshot;
 use crate::compile::{Compilation, Compiled, PARALLEL_MIN, compile, run_in_parallel};
@@ -10,7 +11,6 @@ use crate::guards::Guards;
 use crate::index::Index;
 use crate::index::routes::Routes;
 use crate::index::rule::CompiledRoute;
-use crate::model::{Kind, Resource, ResourceKey, State};
 use crate::unreadable::closed_listener;
 
 impl Snapshot {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use fastrand::Rng;
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
+use raftgate_model::path::{EscapedSlashes, normalize};
+use raftgate_model::{Kind, Name, Operation, ResourceKey, State};
 use serde_json::{Value, json};
 
 use super::documents::{apply, put};
-use crate::model::path::{EscapedSlashes, normalize};
-use crate::model::{Kind, Name, Operation, ResourceKey, State};
 use crate::{Matched, RequestView, Snapshot};
 
 /// Builds a rule from a string such as `+=/admin`.

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use fastrand::Rng;
+use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_model::spec::canonical;
+use raftgate_model::{Kind, Name, Operation, ResourceKey, State};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 
 use super::documents::{apply, put};
-use crate::model::spec::canonical;
-use crate::model::{Kind, Name, Operation, ResourceKey, State};
-use crate::secrets::{Keyring, SecretLocation};
 use crate::{Chain, Snapshot};
 
 fn name(text: &str) -> Name {

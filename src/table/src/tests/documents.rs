@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method};
-use serde_json::{Value, json};
-
-use super::{TestRequest, matched_rule};
-use crate::model::{
+use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, Revision, State, Timestamp,
     Transaction,
 };
+use serde_json::{Value, json};
+
+use super::{TestRequest, matched_rule};
 use crate::{CANDIDATES_MAX, CLOSEST_MAX, Live, Snapshot};
 
 pub(super) fn name(text: &str) -> Name {
@@ -246,7 +246,7 @@ fn dangling_references_are_named_once() {
                      {"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "here"}}}]},
         {"matches": [{"path": {"value": "/x"}}], "backendRefs": [{"name": "a"}, {"name": "z"}]},
     ]});
-    let spec = crate::model::spec::parse_route(&document).unwrap().spec;
+    let spec = raftgate_model::spec::parse_route(&document).unwrap().spec;
     assert_eq!(
         Snapshot::build(&state).dangling(&spec),
         [name("a"), name("shadow"), name("z")]

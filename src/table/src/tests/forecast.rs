@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fastrand::Rng;
+use raftgate_model::spec::{parse_grpc_route, parse_route};
+use raftgate_model::{Kind, Operation, ResourceKey, State};
 use serde_json::{Value, json};
 
 use super::documents::{apply, put};
 use super::seeds::seeds;
 use super::updates::random_operation;
-use crate::model::spec::{parse_grpc_route, parse_route};
-use crate::model::{Kind, Operation, ResourceKey, State};
 use crate::{Others, RouteOutline, Snapshot};
 
 /// Returns the outline that the admin API would pass on for `operation`. The outer `None` means

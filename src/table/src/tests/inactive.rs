@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use raftgate_model::{Kind, Operation, ResourceKey, State};
 use serde_json::{Value, json};
 
 use super::TestRequest;
 use super::documents::{apply, get, grpc, name, put};
 use crate::Snapshot;
-use crate::model::{Kind, Operation, ResourceKey, State};
 
 /// Returns the route that serves the request, or the status of its refusal.
 fn outcome(table: &Arc<Snapshot>, request: &TestRequest) -> String {

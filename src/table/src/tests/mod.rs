@@ -17,16 +17,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use raftgate_model::spec::{
+    HeaderMatch, PathMatch, PathMatchType, Pattern, QueryMatch, RouteMatch, RouteSpec, Rule,
+    ValueMatch,
+};
+use raftgate_model::{Kind, Name, Resource, ResourceKey, Revision, Timestamp};
 
 use super::compile::compile_route;
 use super::index::conditions::RequestView;
 use super::index::rule::CompiledRoute;
 use super::snapshot::Snapshot;
-use crate::model::spec::{
-    HeaderMatch, PathMatch, PathMatchType, Pattern, QueryMatch, RouteMatch, RouteSpec, Rule,
-    ValueMatch,
-};
-use crate::model::{Kind, Name, Resource, ResourceKey, Revision, Timestamp};
 
 /// An uncompiled test route.
 #[derive(Debug, Clone)]

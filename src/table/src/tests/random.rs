@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use http::{HeaderMap, Method};
+use raftgate_model::spec::{PathMatch, Pattern};
+use raftgate_model::template::{Segment, Template};
 
 use super::seeds::seeds;
 use super::{
@@ -12,8 +14,6 @@ use super::{
     matched_rule, path_match, push, query_match, reference, rule_of, snapshot_of,
 };
 use crate::index::shard::{captures, literal_prefix};
-use crate::model::spec::{PathMatch, Pattern};
-use crate::model::template::{Segment, Template};
 
 const HOSTS: [&str; 6] = ["com", "a.com", "b.a.com", "c.b.a.com", "d.com", "x.y.a.com"];
 const PATTERNS: [&str; 7] = [

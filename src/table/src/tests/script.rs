@@ -25,13 +25,13 @@
 //! `~` makes both parts regular expressions. `grpc` lines go through the document parser.
 
 use http::{HeaderMap, Method};
+use raftgate_model::spec::parse_grpc_route;
 use serde_json::json;
 
 use super::{
     PathMatchType, RouteMatch, RouteSpec, TestRequest, TestRoute, header_match, path_match, push,
     query_match, rule_of, snapshot_of,
 };
-use crate::model::spec::parse_grpc_route;
 
 /// Runs a script and returns the number of requests in it. Panics with a list of all failing lines.
 pub(super) fn run(script: &str) -> usize {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use fastrand::Rng;
+use raftgate_model::{Kind, Operation, ResourceKey, Revision, State};
 use serde_json::{Value, json};
 
 use super::documents::{apply, call, get, grpc, name, put, put_bytes, service, to};
 use super::seeds::seeds;
 use crate::Snapshot;
-use crate::model::{Kind, Operation, ResourceKey, Revision, State};
 
 pub(super) fn random_operation(rng: &mut Rng, state: &State) -> Operation {
     let names = ["a", "b", "c", "d", "e"];

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use raftgate_model::trial::{Record, Running};
+use raftgate_model::{Kind, ResourceKey, State, Stored as _};
+
 use super::reach::Reach;
 use super::{Trial, TrialTable};
 use crate::Snapshot;
-use crate::model::trial::{Record, Running};
-use crate::model::{Kind, ResourceKey, State, Stored as _};
 
 const OVER: &str = "the trial has ended, or another write has changed one of its resources";
 

@@ -15,15 +15,16 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftgate_base::observe::KnownBug;
+use raftgate_base::time;
+use raftgate_model::trial::{Tally, TrialId};
+use raftgate_model::{Kind, Name, ResourceKey};
 use tokio::sync::watch;
 
 pub use self::compiler::TrialCompiler;
+
 use self::reach::Reach;
 use super::{Service, ServiceId, Snapshot};
-use crate::model::trial::{Tally, TrialId};
-use crate::model::{Kind, Name, ResourceKey};
-use crate::observe::KnownBug;
-use crate::time;
 
 /// The time for which a grant lasts.
 pub const GRANT_TIME: Duration = Duration::from_secs(3);

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use memchr::memmem;
+use raftgate_model::schema::walk::references_in;
+use raftgate_model::{Kind, Name, ResourceKey, State};
 
 use super::TrialTable;
-use crate::model::schema::walk::references_in;
-use crate::model::{Kind, Name, ResourceKey, State};
 use crate::policies::references;
 use crate::{CompiledRule, Snapshot};
 

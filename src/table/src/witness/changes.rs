@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raftgate_model::hostname::intersect;
+use raftgate_model::spec::{PathMatch, Place, RouteMatch};
+use raftgate_model::{Kind, Name, ResourceKey};
+
 use super::language::literal_start;
 use super::request::Site;
 use crate::index::key::ANY_HOST;
 use crate::index::rule::CompiledRoute;
-use crate::model::hostname::intersect;
-use crate::model::spec::{PathMatch, Place, RouteMatch};
-use crate::model::{Kind, Name, ResourceKey};
 use crate::policies::references;
 use crate::{CompiledRule, Snapshot};
 

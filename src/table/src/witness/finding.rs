@@ -1,10 +1,10 @@
 //! The results of an examination, and their descriptions.
 
+use raftgate_model::{Kind, Name, ResourceKey, Revision, State};
 use serde::{Deserialize, Serialize};
 
 use super::Witness;
 use crate::impact::RouteId;
-use crate::model::{Kind, Name, ResourceKey, Revision, State};
 
 /// The kind of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -3,14 +3,15 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use raftgate_model::spec::{PathMatchType, StreamMode};
+use raftgate_model::{Kind, Name};
+
 use super::finding::{Class, Finding};
 use super::language::{FILLER, Solver};
 use super::request::{Arrival, Site, Witness};
 use crate::bypass::host_specificity;
 use crate::decision::{Decision, Facts, Gate, Obstacle};
 use crate::impact::RouteId;
-use crate::model::spec::{PathMatchType, StreamMode};
-use crate::model::{Kind, Name};
 use crate::{AttachedPolicy, CompiledRule, Matched, Snapshot};
 
 /// Returns a host that a pattern matches, and that no other route is likely to name.

@@ -6,6 +6,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::rc::Rc;
 
 use itertools::Itertools as _;
+use raftgate_model::spec::{PathMatch, PathMatchType, ValueMatch};
 use regex_automata::hybrid::LazyStateID;
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson;
@@ -13,7 +14,6 @@ use regex_automata::util::{start, syntax};
 use regex_automata::{Anchored, MatchKind};
 
 use crate::index::accepts;
-use crate::model::spec::{PathMatch, PathMatchType, ValueMatch};
 
 /// The text for a part that may be anything.
 pub(super) const FILLER: &str = "any";

@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use itertools::Itertools as _;
+use raftgate_model::spec::Guard;
+use raftgate_model::{Revision, State};
 
 use super::finding::{Class, Finding, Findings};
 use super::language::Solver;
 use super::request::{FileListener, Site};
 use super::search::{FINDINGS_MAX, WRITE_BUDGET, examine_with, sites};
 use crate::decision::Obstacle;
-use crate::model::spec::Guard;
-use crate::model::{Revision, State};
 use crate::policy::section_against_strangers;
 use crate::{AttachedPolicy, Live, Snapshot};
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::spec::{AccessRule, StreamMode};
+use raftgate_model::{Kind, Name, ResourceKey};
+
 use super::request::Arrival;
-use crate::model::spec::{AccessRule, StreamMode};
-use crate::model::{Kind, Name, ResourceKey};
 use crate::policy::{section_against_strangers, section_for_requests};
 use crate::{AttachedPolicy, RequestView};
 

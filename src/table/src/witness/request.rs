@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
+use raftgate_model::hostname::taking;
+use raftgate_model::spec::ListenerRole;
 
 use crate::decision::{Decision, Facts};
-use crate::model::hostname::taking;
-use crate::model::spec::ListenerRole;
 use crate::{Matched, OpenListener, RequestView, Snapshot};
 
 /// A listener as witnesses see it. The table does not know those from a node's file.

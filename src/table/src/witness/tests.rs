@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use itertools::Itertools as _;
+use raftgate_model::State;
 use serde_json::{Value, json};
 
 use super::search::examine_with;
 use super::{Findings, examine};
 use crate::Live;
 use crate::impact::tests::{changed, table};
-use crate::model::State;
 
 /// Parses a route such as `/admin +keys`. A path can start with `=` or `~`. The other words are
 /// `@HOST`, `>SERVICE`, `-POLICY`, `#LISTENER`, `^NEW_PREFIX`, `&MIRROR`, `HEADER:VALUE` and a method.

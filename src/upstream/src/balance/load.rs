@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_peak_counts_immediately_and_then_fades() {
-        let start = crate::time::now();
+        let start = raftgate_base::time::now();
         let [fast, slow] = [10, 1000].map(Duration::from_millis);
         let first = PeakLatency::with(None, fast, start);
         let peak = PeakLatency::with(Some(first), slow, start);

@@ -13,13 +13,13 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
+use raftgate_base::time;
 use thiserror::Error;
 
 use self::body_copy::{BodyCopy, CopyWatch, Tap, tap};
 use self::client_body::{ClientBody, ClientBodyError};
 use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
-use crate::time;
 use crate::wire::Trailers;
 
 /// The progress of a request body.

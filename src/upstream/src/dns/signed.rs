@@ -9,12 +9,11 @@ use hickory_proto::op::{Message, MessageType, ResponseCode};
 use hickory_proto::rr::rdata::tsig::TsigError;
 use hickory_proto::rr::{TSigVerifier, TSigner};
 use hickory_proto::serialize::binary::DecodeError;
+use raftgate_base::time;
+use raftgate_model::Timestamp;
+use raftgate_model::spec::DnsKey;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-
-use crate::model::Timestamp;
-use crate::model::spec::DnsKey;
-use crate::time;
 
 /// The permitted clock skew, in seconds (RFC 8945 §10).
 const CLOCK_SKEW_MAX: u16 = 300;

@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 
+use raftgate_base::descriptors;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::client::TlsStream;
@@ -12,7 +13,6 @@ use tokio_rustls::client::TlsStream;
 use super::Endpoint;
 use super::counted_stream::CountedStream;
 use crate::addresses::Target;
-use crate::descriptors;
 use crate::error::{ExchangeError, SendFailure};
 use crate::http1::{Http1, Wire};
 use crate::http2::{self, HandshakeError};

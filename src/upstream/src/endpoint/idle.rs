@@ -4,8 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Instant;
 
+use raftgate_base::time;
+
 use super::Endpoint;
-use crate::time;
 
 /// The maximum number of idle connections per endpoint and worker. With more concurrent clients
 /// than this, connections are opened and closed repeatedly.

@@ -32,6 +32,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::Request;
+use raftgate_base::observe::Counter;
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::spec::{Protocol, ProxyVersion};
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -49,10 +53,6 @@ use super::http2::{self, Http2Pool};
 use super::monitor::health::{EndpointHealth, Exclusion};
 use super::overload::{ServiceLoad, Slot};
 use super::tls::{Secured, TlsClient, TlsProblem};
-use crate::model::Name;
-use crate::model::spec::{Protocol, ProxyVersion};
-use crate::observe::Counter;
-use crate::time;
 
 /// The maximum time that a connection stays idle.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);

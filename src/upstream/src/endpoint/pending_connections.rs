@@ -8,13 +8,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use raftgate_base::time;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::SendFailure;
 use crate::http1::Http1;
-use crate::time;
 
 /// The maximum age at which an attempt can be taken over by another request. The age is also capped
 /// at a quarter of the connect timeout.

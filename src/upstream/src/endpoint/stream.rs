@@ -4,13 +4,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ppp::{v1, v2};
+use raftgate_model::spec::ProxyVersion;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use super::Endpoint;
 use crate::error::SendFailure;
 use crate::http1::{Http1, Switched, Wire};
-use crate::model::spec::ProxyVersion;
 
 /// Returns the PROXY header for a connection between two addresses, or for one of the gateway's own.
 pub fn proxy_header(version: ProxyVersion, ends: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {

@@ -18,12 +18,13 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use raftgate_base::time;
 use tokio::sync::{Mutex, Notify};
 
 pub(super) use self::connection::{Begun, HandshakeError, handshake};
 pub(super) use self::exchange::{Exchange, ResponseStream, Unsent};
+
 use super::error::SendFailure;
-use crate::time;
 
 /// The maximum number of streams per connection, even if the endpoint allows more.
 const STREAMS_MAX: u32 = 256;

@@ -11,13 +11,13 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
+use raftgate_base::pb::health::{self, ServingStatus};
+use raftgate_model::spec::{ActiveCheck, CheckRequest, HeaderValue, socket_path};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::endpoint::Endpoint;
-use crate::model::spec::{ActiveCheck, CheckRequest, HeaderValue, socket_path};
-use crate::pb::health::{self, ServingStatus};
 
 /// The maximum size of the response to a gRPC check.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;

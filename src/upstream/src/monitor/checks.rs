@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use raftgate_base::time;
+use raftgate_model::spec::ActiveCheck;
 use tokio::task::spawn_local;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::check::check;
 use super::health::EndpointHealth;
 use crate::endpoint::Endpoint;
-use crate::model::spec::ActiveCheck;
-use crate::time;
 
 /// The maximum rate of checks. With more endpoints than this allows, the intervals get longer.
 const CHECKS_PER_SECOND: u32 = 2_000;

@@ -10,12 +10,12 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use raftgate_base::backoff::Backoff;
+use raftgate_base::time;
 use tokio::sync::{Semaphore, watch};
 
 use super::host_name::{HostName, HostNames, Resolution};
-use crate::backoff::Backoff;
 use crate::dns::{self, Answer, LookupError, Resolver};
-use crate::time;
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(60);

@@ -26,6 +26,10 @@ use std::sync::{Arc, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use raftgate_base::observe::CounterVec;
+use raftgate_base::time;
+use raftgate_model::spec::ServiceOptions;
+use raftgate_table::{Certificate, Live, MonitoredServices, Service, Snapshot};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
@@ -33,16 +37,13 @@ use self::checks::{EndpointChecks, FirstResults, Pace};
 use self::follow::{Resolvers, follow};
 use self::host_name::HostName;
 pub use self::registry::{EndpointRegistry, EndpointStatus};
+
 use super::addresses::{EndpointId, ResolvedEndpoint, Target, resolve};
 use super::endpoint::idle::IdleBudget;
 use super::endpoint::{Connects, Endpoint};
 use super::service::{Key, key_of};
 use super::tls::TlsClients;
 use crate::dns::Resolver;
-use crate::model::spec::ServiceOptions;
-use crate::observe::CounterVec;
-use crate::table::{Certificate, Live, MonitoredServices, Service, Snapshot};
-use crate::time;
 
 /// The maximum number of concurrent operating system lookups, each of which blocks a thread.
 const SYSTEM_LOOKUPS_MAX: usize = 128;

@@ -4,15 +4,15 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Instant, SystemTime};
 
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_table::{Service, ServiceId, Snapshot};
 use tokio::sync::mpsc;
 
 use super::health::{EndpointHealth, ExcludedEndpoints, ExclusionReport, Owner};
 use super::host_name::{HostName, HostNames};
 use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
-use crate::model::Name;
 use crate::overload::ServiceLoad;
-use crate::table::{Service, ServiceId, Snapshot};
-use crate::time;
 
 /// The health records of one service's endpoints.
 type Endpoints = HashMap<EndpointId, Weak<EndpointHealth>>;
@@ -286,8 +286,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::spec::parse_service;
-    use crate::model::{Name, Revision};
+    use raftgate_model::spec::parse_service;
+    use raftgate_model::{Name, Revision};
 
     #[test]
     fn health_is_kept_while_it_is_in_use() {

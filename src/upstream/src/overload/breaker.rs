@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::backoff::Backoff;
-use crate::model::spec::BreakerPolicy;
+use raftgate_base::backoff::Backoff;
+use raftgate_model::spec::BreakerPolicy;
 
 /// The maximum time that the breaker stays open.
 const OPEN_MAX: Duration = Duration::from_secs(60);
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn it_opens_by_the_share_of_errors_in_the_window() {
         let mut breaker = Breaker::default();
-        let start = crate::time::now();
+        let start = raftgate_base::time::now();
         assert_eq!(
             send(&mut breaker, 19, true, start),
             19,
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn probes_that_never_end_do_not_keep_others_out() {
         let mut breaker = Breaker::default();
-        let start = crate::time::now();
+        let start = raftgate_base::time::now();
         assert_eq!(send(&mut breaker, 99, true, start), 20);
         let admitted = |breaker: &mut Breaker, after| {
             (0..9)
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn probes_close_it_or_open_it_for_twice_as_long() {
         let mut breaker = Breaker::default();
-        let mut now = crate::time::now();
+        let mut now = raftgate_base::time::now();
         assert_eq!(send(&mut breaker, 99, true, now), 20);
         for pause in [5, 10, 20, 40, 60, 60] {
             assert_eq!(

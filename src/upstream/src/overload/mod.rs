@@ -22,13 +22,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::spec::{OverloadPolicy, ServiceSpec};
+
 use self::breaker::Breaker;
 use self::retry_budget::RetryBudget;
 pub(super) use self::slots::Slot;
+
 use self::slots::Slots;
-use crate::model::Name;
-use crate::model::spec::{OverloadPolicy, ServiceSpec};
-use crate::time;
 
 /// The load of one service.
 #[derive(Debug, Default)]

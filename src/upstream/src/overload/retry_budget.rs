@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn retries_are_limited_to_a_share_of_requests_or_ten_per_second() {
         let mut budget = RetryBudget::default();
-        let start = crate::time::now();
+        let start = raftgate_base::time::now();
         let retries = |budget: &mut RetryBudget, now| {
             (0..9_999)
                 .take_while(|_| budget.take_retry(20, now))

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use itertools::Itertools as _;
+use raftgate_base::secrets::random_bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::openid_client::{LoginError, OpenIdClient, Tokens, browser_url};
-use crate::secrets::random_bytes;
 
 /// One login, from the redirect to the provider until its tokens are verified.
 #[derive(Clone, Copy)]

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use raftgate_base::config::OutboundProxy;
+use raftgate_model::spec::{RegistryServers, ServerAddress, is_public_address};
+use raftgate_table::{Live, ServiceId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::client::TlsStream;
 
-use crate::config::OutboundProxy;
-use crate::model::spec::{RegistryServers, ServerAddress, is_public_address};
-use crate::table::{Live, ServiceId};
 use crate::tls::{ServerProtocol, ServerTls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,10 +8,10 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use raftgate_model::spec::ServerAddress;
 use tokio::time::timeout;
 
 use super::connector::Connector;
-use crate::model::spec::ServerAddress;
 use crate::tls::ServerProtocol;
 
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::header::{ACCEPT, HOST};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
-
-use super::{Connector, HttpClient, HttpError};
-use crate::model::spec::{
+use raftgate_model::spec::{
     AllowedHosts, HostAddresses, KeySource, RegistryServers, ServerAddress, ServiceTls,
 };
-use crate::model::{Name, Revision};
-use crate::table::{Live, ServiceId};
+use raftgate_model::{Name, Revision};
+use raftgate_table::{Live, ServiceId};
+
+use super::{Connector, HttpClient, HttpError};
 
 /// The timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(5);

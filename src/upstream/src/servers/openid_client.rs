@@ -12,16 +12,16 @@ use http::{Method, Request, StatusCode, request};
 use http_body_util::Full;
 use itertools::Itertools as _;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::spec::{AllowedHosts, ClientAuthentication, JwtMethod};
+use raftgate_table::Live;
+use raftgate_table::policy::{
+    Checks, Claims, Provider, Purpose, TokenError, UNKNOWN_KEY, denies_email, unverified_claims,
+};
 use serde_json::{Map, Value};
 use thiserror::Error;
 
 use super::{HttpError, IssuerClient};
-use crate::model::secret_text::HIDDEN;
-use crate::model::spec::{AllowedHosts, ClientAuthentication, JwtMethod};
-use crate::policy::{
-    Checks, Claims, Provider, Purpose, TokenError, UNKNOWN_KEY, denies_email, unverified_claims,
-};
-use crate::table::Live;
 
 /// The characters that cannot stay in the value of a form.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC

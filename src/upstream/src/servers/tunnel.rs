@@ -2,10 +2,9 @@
 
 use std::io;
 
+use raftgate_base::config::OutboundProxy;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-use crate::config::OutboundProxy;
 
 const RESPONSE_BYTES_MAX: usize = 8 * 1024;
 

@@ -5,8 +5,9 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use raftgate_base::time;
+
 use crate::endpoint::Endpoint;
-use crate::time;
 
 /// The time for which a failed request counts. Otherwise an endpoint that fails quickly would look
 /// like the least loaded one.

@@ -14,7 +14,15 @@ use std::rc::Rc;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
+use raftgate_base::observe::CounterVec;
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::spec::BalancingPolicy;
+use raftgate_model::trial::TrialId;
+use raftgate_table::{Certificate, Service, ServiceId, Snapshot};
+
 pub use self::in_flight::InFlight;
+
 use self::in_flight::RecentFailures;
 use self::runtime::{Runtime, is_in, may_be_chosen};
 use super::endpoint::Endpoint;
@@ -23,12 +31,6 @@ use super::monitor::health::Exclusion;
 use super::monitor::registry::EndpointRegistry;
 use super::overload::ServiceLoad;
 use super::tls::TlsClients;
-use crate::model::Name;
-use crate::model::spec::BalancingPolicy;
-use crate::model::trial::TrialId;
-use crate::observe::CounterVec;
-use crate::table::{Certificate, Service, ServiceId, Snapshot};
-use crate::time;
 
 /// The name of a service, and the trial if it is a trial's version. A service that is recreated has
 /// the same key, and so replaces its predecessor.

@@ -8,11 +8,11 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use itertools::Itertools as _;
+use raftgate_model::spec::{self, BalancingPolicy, LoadBalancing};
 
 use super::runtime::{Runtime, gets_requests, is_in};
 use crate::balance::{Load, Rendezvous, slow_start_share};
 use crate::endpoint::Endpoint;
-use crate::model::spec::{self, BalancingPolicy, LoadBalancing};
 
 /// The number of random picks in search of a usable endpoint. After that, all are scanned.
 const PICKS_MAX: usize = 8;

@@ -5,6 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use itertools::{Itertools as _, izip};
+use raftgate_model::spec;
+use raftgate_table::{Certificate, Service};
 
 use super::policy::Tier;
 use super::starts::Starts;
@@ -13,10 +15,8 @@ use super::{Upstreams, key_of};
 use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
 use crate::balance::{Points, RoundRobin, choose};
 use crate::endpoint::{Connects, Endpoint};
-use crate::model::spec;
 use crate::monitor::health::Exclusion;
 use crate::monitor::host_name::HostName;
-use crate::table::{Certificate, Service};
 
 /// The maximum number of round-robin turns to skip in search of a usable endpoint. After that, all
 /// endpoints are scanned.

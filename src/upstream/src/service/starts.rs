@@ -5,10 +5,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use raftgate_base::time;
+use raftgate_model::slow_start;
+use raftgate_table::{Service, Snapshot};
+
 use super::Upstreams;
-use crate::model::slow_start;
-use crate::table::{Service, Snapshot};
-use crate::time;
 
 /// The starting endpoints of one service.
 #[derive(Debug, Default)]

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use raftgate_base::observe::Metrics;
+use raftgate_base::time;
+use raftgate_model::Revision;
+use raftgate_model::spec::parse_service;
+use raftgate_table::ServiceId;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::model::Revision;
-use crate::model::spec::parse_service;
-use crate::observe::Metrics;
-use crate::table::ServiceId;
-use crate::time;
 
 const PICKS: usize = 20_000;
 

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
+use raftgate_base::time;
+use raftgate_model::Stored as _;
+use raftgate_model::spec::{BalancingPolicy, LoadBalancing};
+use raftgate_model::zones::ServingNodes;
+use raftgate_table::{Service, Snapshot};
 
 use super::Upstreams;
 use super::policy::{TURNS_MAX, Tier};
 use super::runtime::Runtime;
 use crate::balance::{RoundRobin, choose};
 use crate::endpoint::Endpoint;
-use crate::model::Stored as _;
-use crate::model::spec::{BalancingPolicy, LoadBalancing};
-use crate::model::zones::ServingNodes;
-use crate::table::{Service, Snapshot};
-use crate::time;
 
 /// The time after which the shares follow the health of the endpoints.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);

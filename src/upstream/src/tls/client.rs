@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use raftgate_model::spec::{Authorities, Protocol, ServiceTls, TlsVersion};
+use raftgate_table::{Certificate, ServiceId};
 use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
@@ -17,8 +19,6 @@ use tokio_rustls::client::TlsStream;
 use super::authorities::SystemAuthorities;
 use super::problem::TlsProblem;
 use super::verifier::Verifier;
-use crate::model::spec::{Authorities, Protocol, ServiceTls, TlsVersion};
-use crate::table::{Certificate, ServiceId};
 
 /// The ALPN protocol IDs (RFC 7301 §6).
 const HTTP1: &[u8] = b"http/1.1";
@@ -149,7 +149,7 @@ impl Secured {
     pub(crate) fn new(client: &Arc<TlsClient>, address: &str) -> Secured {
         let host = match &client.identity.tls.hostname {
             Some(hostname) => hostname,
-            None if crate::model::spec::socket_path(address).is_some() => "localhost",
+            None if raftgate_model::spec::socket_path(address).is_some() => "localhost",
             None => host_of(address),
         };
         Secured {

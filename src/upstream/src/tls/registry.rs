@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use raftgate_model::spec::ServiceTls;
+use raftgate_table::{Certificate, Live, Service, ServiceId};
 use rustls::crypto::CryptoProvider;
 use rustls_native_certs::{CertificateResult, load_native_certs};
 
 use super::SystemAuthorities;
 use super::client::{Identity, TlsClient};
-use crate::model::spec::ServiceTls;
-use crate::table::{Certificate, Live, Service, ServiceId};
 
 /// The minimum number of cached services required before unused entries are swept.
 const SERVICES_MIN: usize = 16;

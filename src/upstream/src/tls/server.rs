@@ -3,14 +3,14 @@
 use std::io;
 use std::sync::Arc;
 
+use raftgate_model::spec::{Protocol, ServiceTls};
+use raftgate_table::{Certificate, ServiceId};
 use rustls_native_certs::load_native_certs;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use super::SystemAuthorities;
 use super::client::{Identity, Secured, TlsClient, TlsError};
-use crate::model::spec::{Protocol, ServiceTls};
-use crate::table::{Certificate, ServiceId};
 
 /// The application protocol used with a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,6 +3,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
+use raftgate_model::spec::parse_service;
+use raftgate_model::{Name, Revision};
+use raftgate_table::{Service, ServiceId};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
@@ -13,9 +16,6 @@ use tokio_rustls::TlsAcceptor;
 
 use super::client::{Secured, TlsClient, TlsError};
 use super::{TlsClients, TlsProblem};
-use crate::model::spec::parse_service;
-use crate::model::{Name, Revision};
-use crate::table::{Service, ServiceId};
 
 /// A self-signed certificate that serves as the system's CA.
 static MACHINE: LazyLock<CertifiedKey<rcgen::KeyPair>> =

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftgate_model::hostname::wildcard_of;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{
@@ -14,8 +15,6 @@ use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
 };
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Version};
-
-use crate::model::hostname::wildcard_of;
 
 /// The verifier of an endpoint's certificate. It always checks that the endpoint has the private
 /// key.

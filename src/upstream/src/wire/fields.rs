@@ -7,8 +7,7 @@ use http::header::{
     WWW_AUTHENTICATE,
 };
 use http::{HeaderMap, HeaderName};
-
-use crate::model::client_info::is_told_of_senders;
+use raftgate_model::client_info::is_told_of_senders;
 
 /// The prefix of gRPC media types.
 const GRPC_TYPE: &[u8] = b"application/grpc";

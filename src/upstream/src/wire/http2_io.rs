@@ -24,12 +24,12 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
+use raftgate_base::time;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 
 use super::frame_rewriter::FrameRewriter;
 use super::permit::{Buffer, Permit};
-use crate::time;
 
 /// The maximum number of buffered bytes.
 const BYTES_MAX: usize = 64 * 1024;

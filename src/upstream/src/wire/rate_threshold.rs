@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use crate::time;
+use raftgate_base::time;
 
 /// A counter of events in one-second windows.
 #[derive(Debug)]

@@ -1,14 +1,14 @@
 //! Describes how an explained request would use the cache.
 
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
-
-use super::Question;
-use crate::model::spec::Filter;
-use crate::policy::{
+use raftgate_model::spec::Filter;
+use raftgate_table::policy::{
     Passed, Step, cache_bypass, has_unkeyed_cookie, identity_by_rule, keeping_needed_headers,
     may_be_credential, remove_ignored,
 };
-use crate::table::{AttachedPolicy, Matched, Service};
+use raftgate_table::{AttachedPolicy, Matched, Service};
+
+use super::Question;
 
 /// Returns the step of the policy whose cache applies. `passed` is `None` if a guard refuses the request.
 pub(super) fn step(

@@ -1,9 +1,9 @@
 //! Removes the resources of other teams from an explanation.
 
-use crate::api;
-use crate::model::Kind;
-use crate::model::access::Scope;
-use crate::model::secret_text::HIDDEN;
+use raftgate_api as api;
+use raftgate_model::Kind;
+use raftgate_model::access::Scope;
+use raftgate_model::secret_text::HIDDEN;
 
 /// Keeps the routes that the scope owns. The client still learns that another route or policy
 /// decides about its request, but not which one or why.

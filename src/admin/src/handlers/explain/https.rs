@@ -1,16 +1,16 @@
 //! Explains the handshake and the redirects of a request.
 
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_model::hostname::wildcard_of;
+use raftgate_model::redirect::{ClientOrigin, HttpsRedirect};
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_table::decision::Ending;
+use raftgate_table::policy::parameter_value;
+use raftgate_table::{Matched, OpenListener, Snapshot};
 
 use super::Question;
-use crate::api;
 use crate::handlers::certificates::{expiry, validity};
-use crate::model::hostname::wildcard_of;
-use crate::model::redirect::{ClientOrigin, HttpsRedirect};
-use crate::model::secret_text::HIDDEN;
-use crate::policy::parameter_value;
-use crate::table::decision::Ending;
-use crate::table::{Matched, OpenListener, Snapshot};
 
 /// Describes the certificate that an HTTPS listener presents.
 pub(super) fn handshake(

@@ -18,25 +18,26 @@ use std::sync::Arc;
 use axum::extract::Request;
 use http::StatusCode;
 use http::header::HOST;
+use raftgate_api as api;
+use raftgate_api::openapi::Right;
+use raftgate_checks::Fact;
+use raftgate_model::login::CALLBACK_PATH;
+use raftgate_model::spec::Filter;
+use raftgate_model::{Kind, Name, Revision};
+use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
+use raftgate_table::policy::{self, Section};
+use raftgate_table::{
+    AttachedPolicy, Attachment, Bypass, CandidateReport, Matched, Service, Snapshot, is_grpc,
+};
 
 use self::question::Question;
 use super::endpoints::{endpoint, files};
+use crate::Shared;
 use crate::access::Principal;
-use crate::api::openapi::Right;
-use crate::checks::Fact;
-use crate::model::login::CALLBACK_PATH;
-use crate::model::spec::Filter;
-use crate::model::{Kind, Name, Revision};
-use crate::policy::{self, Section};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at, sorted, system_time};
-use crate::table::decision::{Decision, Ending, Facts, Obstacle};
-use crate::table::{
-    AttachedPolicy, Attachment, Bypass, CandidateReport, Matched, Service, Snapshot, is_grpc,
-};
-use crate::{Shared, api};
 
 const PASSED_ON: &str =
     "a TLS listener takes the new connections for this host; try the URL with tls://";

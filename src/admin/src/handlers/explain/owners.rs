@@ -1,10 +1,9 @@
 //! Names the Kubernetes objects behind the resources of an explanation.
 
 use bytes::Bytes;
-
-use crate::api::Explanation;
-use crate::model::managed::{ManagedBy, backend_policy};
-use crate::model::{Kind, Name, ResourceKey, State};
+use raftgate_api::Explanation;
+use raftgate_model::managed::{ManagedBy, backend_policy};
+use raftgate_model::{Kind, Name, ResourceKey, State};
 
 /// Adds the objects of the route that handles the request, and of its policies and backends.
 pub(super) fn name(state: &State, report: &mut Explanation) {

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use http::Uri;
+use raftgate_api::openapi::Right;
+use raftgate_model::spec::Filter;
+use raftgate_script::{self as script, Facts, Job, Message};
+use raftgate_table::policy::{IdentityHeaders, Passed, Step, hide};
+use raftgate_table::{AttachedPolicy, Matched, Service};
 
 use super::Question;
 use crate::access::Principal;
-use crate::api::openapi::Right;
-use crate::model::spec::Filter;
-use crate::policy::{IdentityHeaders, Passed, Step, hide};
 use crate::protocol::body::offload;
-use crate::script::{self, Facts, Job, Message};
-use crate::table::{AttachedPolicy, Matched, Service};
 
 /// Returns the request as the policies leave it.
 fn request_of(question: &Question, passed: &Passed, identity: &IdentityHeaders) -> Option<Message> {

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use http::Uri;
+use raftgate_admission::at;
+use raftgate_api::{self as api, field_names};
+use raftgate_model::spec::{FieldError, StreamMode};
+use raftgate_model::{Kind, hostname};
+use raftgate_table::policy::Connection;
+use raftgate_table::{OpenListener, Snapshot};
 use serde_json::Value;
 
 use super::question::{revision, source};
 use super::{backends, https, policy_steps, snapshot_at};
 use crate::Shared;
 use crate::access::Principal;
-use crate::admission::at;
-use crate::api::{self, field_names};
-use crate::model::spec::{FieldError, StreamMode};
-use crate::model::{Kind, hostname};
-use crate::policy::Connection;
 use crate::protocol::fields::Fields;
 use crate::protocol::problem::Problem;
-use crate::table::{OpenListener, Snapshot};
 
 /// Returns true if the URL in a request's body describes a connection.
 pub(super) fn is_asked(body: &Value) -> bool {

@@ -1,8 +1,9 @@
 //! `GET /v1/audit`: the latest audit lines of all members.
 
-use crate::api::{AuditGap, AuditLine, AuditLines};
+use raftgate_api::{AuditGap, AuditLine, AuditLines};
+use raftgate_base::observe::AuditRecord;
+
 use crate::members::Query;
-use crate::observe::AuditRecord;
 use crate::protocol::call::Admitted;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::protocol::render::{Reply, ok_at};

@@ -2,13 +2,14 @@
 
 use std::time::SystemTime;
 
+use raftgate_checks::{Finding, codes};
+use raftgate_model::State;
+use raftgate_raft::{ClusterStatus, MemberStatus, Role, Trouble, TroubleKind};
+
 use super::expiry::{expiry_phrase, is_near};
 use crate::Shared;
-use crate::checks::{Finding, codes};
 use crate::handlers::accounts::lasting_tokens;
-use crate::model::State;
 use crate::protocol::render::{now, system_time, time};
-use crate::raft::{ClusterStatus, MemberStatus, Role, Trouble, TroubleKind};
 
 /// The time for which a member may serve an outdated revision.
 const LAG_MILLIS_MAX: u64 = 60_000;

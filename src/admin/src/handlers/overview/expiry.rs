@@ -1,6 +1,7 @@
 //! Describes the time until a certificate or a credential expires.
 
-use crate::model::Timestamp;
+use raftgate_model::Timestamp;
+
 use crate::protocol::render::now;
 
 const HOUR_MILLIS: u64 = 3_600_000;

@@ -1,10 +1,10 @@
 //! The warning about a feature level that is lower than this version supports.
 
 use itertools::Itertools as _;
+use raftgate_model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
+use raftgate_model::{EPHEMERAL_IDS, NodeId};
 
 use crate::members::node_list;
-use crate::model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
-use crate::model::{EPHEMERAL_IDS, NodeId};
 
 /// The main feature of each level that has one. `docs/operate/upgrades.md` has the full list.
 const FEATURES: [(u32, &str); 23] = [

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use raftgate_base::observe::{RequesterFilter, TailFilter};
+use raftgate_model::{Kind, Name, hostname, units};
+
 use super::traffic::route_filter;
-use crate::model::{Kind, Name, hostname, units};
-use crate::observe::{RequesterFilter, TailFilter};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 

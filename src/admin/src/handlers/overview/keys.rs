@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use raftgate_base::secrets::rotation::{Holder, unreadable};
+use raftgate_checks::{Fact, Finding, codes};
+use raftgate_model::Kind;
+use raftgate_table::Snapshot;
 use tokio::time::Instant;
 
 use super::expiry::{DAY_MILLIS, expiry_phrase, is_near};
 use crate::Shared;
-use crate::checks::{Fact, Finding, codes};
 use crate::cluster::Phase;
 use crate::members::node_list;
-use crate::model::Kind;
 use crate::protocol::render::now;
-use crate::secrets::rotation::{Holder, unreadable};
-use crate::table::Snapshot;
 
 /// The time for which a starting node waits to learn whether the others have a key that it lacks.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(15);

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use crate::checks::{Cause, Finding, codes};
-use crate::config::LocalConfig;
-use crate::model::spec::{Fallback, Files, socket_path};
-use crate::model::{Kind, Name};
-use crate::table::Snapshot;
+use raftgate_base::config::LocalConfig;
+use raftgate_checks::{Cause, Finding, codes};
+use raftgate_model::spec::{Fallback, Files, socket_path};
+use raftgate_model::{Kind, Name};
+use raftgate_table::Snapshot;
 
 const DISK_TIMEOUT: Duration = Duration::from_millis(200);
 

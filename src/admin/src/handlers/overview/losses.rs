@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use raftgate_api::AuditGap;
+use raftgate_base::observe::Metrics;
+use raftgate_checks::{Finding, codes};
+use raftgate_model::{NodeId, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use crate::Shared;
-use crate::api::AuditGap;
-use crate::checks::{Finding, codes};
-use crate::model::{NodeId, Timestamp};
-use crate::observe::Metrics;
 use crate::protocol::render::{now, time};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use axum::response::Response;
+use raftgate_api::{FileListener, NodePorts, PortFailure, Ports};
+use raftgate_checks::{Fact, Finding, codes};
+use raftgate_model::{Kind, Name};
+use raftgate_table::{NodeListeners, OpenListener, Snapshot, UdpProblem, UdpState};
 
 use super::report::NodeReport;
 use crate::Shared;
-use crate::api::{FileListener, NodePorts, PortFailure, Ports};
-use crate::checks::{Fact, Finding, codes};
 use crate::members::{Query, Reports};
-use crate::model::{Kind, Name};
 use crate::protocol::call::Admitted;
 use crate::protocol::render::ok_at;
-use crate::table::{NodeListeners, OpenListener, Snapshot, UdpProblem, UdpState};
 
 /// The maximum number of failures in a report, so that its size does not grow with the listeners.
 const FAILURES_MAX: usize = 64;

@@ -4,15 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_api::openapi::Right;
+use raftgate_base::observe::{CredentialUses, ErrorExample, ErrorGroup};
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::{Kind, Name, ResourceKey, Timestamp};
 
 use super::traffic::route_filter;
 use crate::access::Principal;
-use crate::api;
-use crate::api::openapi::Right;
 use crate::members::Query;
-use crate::model::secret_text::HIDDEN;
-use crate::model::{Kind, Name, ResourceKey, Timestamp};
-use crate::observe::{CredentialUses, ErrorExample, ErrorGroup};
 use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at, time};

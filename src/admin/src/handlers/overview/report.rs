@@ -1,25 +1,23 @@
 //! The facts that only a node itself knows.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-
 use std::time::Instant;
 
+use raftgate_api::{Alert, Process, Stretch};
+use raftgate_base::observe::{ErrorOrigins, Machine, RecentTraffic};
+use raftgate_checks::{Cause, Fact, Finding, codes, listeners_without_certificate, reason_of};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::{Kind, NodeId, Revision, Timestamp};
+use raftgate_raft::Node;
+use raftgate_table::{Service, Snapshot, witness};
+use raftgate_upstream::Exclusion;
 use serde::{Deserialize, Serialize};
 
 use super::expiry::{CERTIFICATE_WARNING_DAYS, expiry_phrase, is_near};
 use crate::Shared;
-use crate::api::{Alert, Process, Stretch};
-use crate::checks::{Cause, Fact, Finding, codes, listeners_without_certificate, reason_of};
-
 use crate::impact::guards;
 use crate::members::Reports;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{Kind, NodeId, Revision, Timestamp};
-use crate::observe::{ErrorOrigins, Machine, RecentTraffic};
 use crate::protocol::render::{now, system_time};
-use crate::raft::Node;
-use crate::table::{Service, Snapshot, witness};
-use crate::upstream::Exclusion;
 
 /// The maximum number of excluded endpoints, and of resources that are not served, in a report.
 const LISTED_MAX: usize = 1_000;

@@ -5,18 +5,19 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_base::observe::kept::{Fault, KEPT_MILLIS, KeptQuery, KeptReport, KeptRequest};
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp, units};
 
 use super::filters::{filters, parsed};
+use crate::Shared;
 use crate::access::Principal;
 use crate::members::Query;
-use crate::model::managed::ManagedBy;
-use crate::model::secret_text::HIDDEN;
-use crate::model::{Kind, Name, ResourceKey, State, Timestamp, units};
-use crate::observe::kept::{Fault, KEPT_MILLIS, KeptQuery, KeptReport, KeptRequest};
 use crate::protocol::call::Admitted;
 use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::protocol::render::{Reply, ok_at, time};
-use crate::{Shared, api};
 
 const ITEMS_DEFAULT: usize = 40;
 

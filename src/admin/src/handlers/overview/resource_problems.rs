@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools as _;
+use raftgate_base::observe::{Counts, FAILING_SHARE, Range};
+use raftgate_checks::judge::harm::Harm;
+use raftgate_checks::{Cause, Fact, Finding, codes};
+use raftgate_model::kinds::columns::joined;
+use raftgate_model::schema::walk::references_in;
+use raftgate_model::trial::{Class, Ended, Running, Symptom, TrialId};
+use raftgate_model::{Kind, Name, NodeId, ResourceKey, Revision, State, Stored as _, Timestamp};
+use raftgate_table::{Certificate, Snapshot};
 
 use super::expiry::{CERTIFICATE_WARNING_DAYS, DAY_MILLIS, expiry_phrase, is_near};
 use super::report::{Exclusions, NodeReport, endpoint_count};
 use crate::Shared;
 use crate::access::Principal;
-use crate::checks::judge::harm::Harm;
-use crate::checks::{Cause, Fact, Finding, codes};
 use crate::handlers::certificates::fallback_note;
 use crate::members::{Reports, node_list};
-use crate::model::kinds::columns::joined;
-use crate::model::schema::walk::references_in;
-use crate::model::trial::{Class, Ended, Running, Symptom, TrialId};
-use crate::model::{Kind, Name, NodeId, ResourceKey, Revision, State, Stored as _, Timestamp};
-use crate::observe::{Counts, FAILING_SHARE, Range};
 use crate::protocol::render::{now, time};
-use crate::table::{Certificate, Snapshot};
 
 /// The number of 5xx responses below which a route does not count as failing.
 const ERRORS_MIN: u64 = 5;

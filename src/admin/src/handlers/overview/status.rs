@@ -4,6 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
 
 use itertools::Itertools as _;
+use raftgate_api::{self as api, Alert};
+use raftgate_checks::judge::harm::Harm;
+use raftgate_checks::{Finding, Rendered, codes, merged};
+use raftgate_model::access::Role;
+use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::upkeep::{Demoted, VoterGoal};
+use raftgate_model::{Kind, NodeId, Revision, Selection, State, Stored as _};
+use raftgate_raft::{ClusterStatus, MemberStatus, Node};
 use serde::Deserialize as _;
 
 use super::report::NodeReport;
@@ -12,21 +20,13 @@ use super::traffic::{figures_with, origins, recent_counts, visible_routes};
 use super::{cluster_problems, feature_level, resource_problems};
 use crate::Shared;
 use crate::access::Principal;
-use crate::api::{self, Alert};
-use crate::checks::judge::harm::Harm;
-use crate::checks::{Finding, Rendered, codes, merged};
 use crate::handlers::reads::member;
 use crate::impact::guards;
 use crate::judge::{self, Hearing};
 use crate::members::{Query, Reports, node_list};
-use crate::model::access::Role;
-use crate::model::secret_text::HIDDEN;
-use crate::model::upkeep::{Demoted, VoterGoal};
-use crate::model::{Kind, NodeId, Revision, Selection, State, Stored as _};
 use crate::protocol::body::offload;
 use crate::protocol::call::Admitted;
 use crate::protocol::render::{Reply, ok_at, time};
-use crate::raft::{ClusterStatus, MemberStatus, Node};
 
 const PROBLEMS_MAX: usize = 100;
 
@@ -193,7 +193,7 @@ fn zone_warning(cluster: &ClusterStatus, reports: &Reports<NodeReport>) -> Optio
     let voters = cluster
         .members
         .iter()
-        .filter(|member| member.role == crate::raft::Role::Voter)
+        .filter(|member| member.role == raftgate_raft::Role::Voter)
         .map(|member| member.id)
         .collect_vec();
     let zones = reports

@@ -1,11 +1,11 @@
 //! Counts the voters that may fail before writes stop.
 
 use itertools::Itertools as _;
+use raftgate_checks::{Finding, codes};
+use raftgate_model::NodeId;
+use raftgate_raft::{ClusterStatus, MemberStatus, Role, Trouble};
 
-use crate::checks::{Finding, codes};
 use crate::members::node_list;
-use crate::model::NodeId;
-use crate::raft::{ClusterStatus, MemberStatus, Role, Trouble};
 
 /// The number of voters up to which a promotion is suggested. Further learners are likely intended.
 const SUGGESTED_VOTERS_MAX: usize = 5;

@@ -4,18 +4,19 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use itertools::Itertools as _;
+use raftgate_api as api;
+use raftgate_base::observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
+use raftgate_model::{Kind, Name, NodeId, ResourceKey, Timestamp};
+use raftgate_table::Snapshot;
 
 use super::report::NodeReport;
+use crate::Shared;
 use crate::access::Principal;
 use crate::members::{Query, Reports};
-use crate::model::{Kind, Name, NodeId, ResourceKey, Timestamp};
-use crate::observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::protocol::render::{Reply, now, ok_at, time};
-use crate::table::Snapshot;
-use crate::{Shared, api};
 
 const TOP_DEFAULT: usize = 10;
 /// The number of routes whose history is included.

@@ -1,10 +1,11 @@
-//! Reports the [troubles](crate::table::troubles) of this node.
+//! Reports the [troubles](raftgate_table::troubles) of this node.
+
+use raftgate_checks::{Cause, Finding, codes};
+use raftgate_model::Kind;
+use raftgate_table::Snapshot;
+use raftgate_table::troubles::Trouble;
 
 use crate::Shared;
-use crate::checks::{Cause, Finding, codes};
-use crate::model::Kind;
-use crate::table::Snapshot;
-use crate::table::troubles::Trouble;
 
 pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
     let troubles = shared.admin.live.troubles();

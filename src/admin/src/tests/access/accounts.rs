@@ -1,8 +1,9 @@
 //! Tests of roles, tokens and their revocation.
 
+use raftgate_model::access::token_id;
+
 use super::*;
 use crate::calls::descriptions;
-use crate::model::access::token_id;
 use crate::tests::openapi::filled;
 
 /// Returns the roles that may make a call. This repeats the manual, independently of the code.
@@ -137,7 +138,7 @@ async fn wrong_expired_and_mistyped_tokens_are_refused() {
             "not known",
         );
     }
-    let new = crate::secrets::new_token().unwrap();
+    let new = raftgate_base::secrets::new_token().unwrap();
     let path = format!("PUT /v1/accounts/admin/tokens/{}", new.id);
     let hash = sha256(&new.text).to_string();
     for (body, part) in [
@@ -261,7 +262,7 @@ async fn an_admin_cannot_lock_everybody_out() {
 async fn a_flood_of_invented_tokens_does_not_silence_the_audit_log() {
     let teams = Teams::new().await;
     for _ in 0..300 {
-        let token = crate::secrets::new_token().unwrap().text;
+        let token = raftgate_base::secrets::new_token().unwrap().text;
         teams.call(&token, "GET /v1/routes", &json!({})).await;
     }
     teams.put("services/last", &service(1)).await;

@@ -1,8 +1,9 @@
 //! Tests the limits of scopes, and the parts of shared limits that are reserved for admins.
 
+use raftgate_model::access::{AccessChange, AccountDocument};
+use raftgate_model::{CommandBody, Name};
+
 use super::*;
-use crate::model::access::{AccessChange, AccountDocument};
-use crate::model::{CommandBody, Name};
 
 async fn limited(teams: &Teams, limits: Value) -> String {
     let scope = json!({"prefixes": ["shop-"], "hostnames": ["*.shop.example"], "limits": limits});

@@ -8,11 +8,12 @@ mod reading;
 mod scopes;
 mod witnesses;
 
+use raftgate_model::access::{NewToken, sha256};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+
 use super::api::TestResponse;
 use super::certificates::raise;
 use super::*;
-use crate::model::access::{NewToken, sha256};
-use crate::model::limits::FEATURE_LEVEL_MAX;
 
 /// The API of a cluster with accounts.
 pub(super) struct Teams {
@@ -24,7 +25,7 @@ impl Teams {
     pub(super) async fn new() -> Teams {
         let api = Api::with_keys(&[1]);
         raise(&api, FEATURE_LEVEL_MAX);
-        let token = crate::secrets::new_token().unwrap();
+        let token = raftgate_base::secrets::new_token().unwrap();
         let hash = sha256(&token.text).to_string();
         let first = json!({"account": "admin", "tokenId": token.id, "sha256": hash});
         let response = api.send("POST /v1/access", &[], first.to_string()).await;
@@ -55,7 +56,7 @@ impl Teams {
     /// Creates an account, and returns a token for it.
     pub(super) async fn account(&self, name: &str, spec: &Value) -> String {
         self.put(&format!("accounts/{name}"), spec).await;
-        let NewToken { id, text } = crate::secrets::new_token().unwrap();
+        let NewToken { id, text } = raftgate_base::secrets::new_token().unwrap();
         let hash = json!({"sha256": sha256(&text).to_string()});
         self.put(&format!("accounts/{name}/tokens/{id}"), &hash)
             .await;

@@ -1,7 +1,8 @@
 //! Tests that each rule of a scope applies to every kind of write.
 
+use raftgate_model::Kind;
+
 use super::*;
-use crate::model::Kind;
 
 /// Returns documents that exceed the scope of `shop`, each with a part of its refusal.
 fn excesses() -> Vec<(&'static str, &'static str, Value, &'static str)> {

@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
 
+use raftgate_checks::judge::evidence::{self, Coverage};
+use raftgate_checks::judge::suspect::undo_risk;
+use raftgate_checks::judge::watch::Watch;
+use raftgate_checks::judge::{harm, outcomes};
+use raftgate_model::trial::Symptom;
+use raftgate_table::impact::Observation;
 use serde_json::{Value, json};
 
 use self::world::{World, catalogue, outcome};
 use crate::Cluster as _;
-use crate::checks::judge::evidence::{self, Coverage};
-use crate::checks::judge::suspect::undo_risk;
-use crate::checks::judge::watch::Watch;
-use crate::checks::judge::{harm, outcomes};
-use crate::model::trial::Symptom;
-use crate::table::impact::Observation;
 
 const FAILS: &str = "500 backend";
 
@@ -501,7 +501,7 @@ async fn the_slow_failures_of_a_new_endpoint_are_not_blamed_on_a_revision() {
     for _ in 0..20 {
         world.now += std::time::Duration::from_millis(100);
         let mut waiting = world.request("");
-        waiting.outcome.response = crate::model::trial::Response::MISSING;
+        waiting.outcome.response = raftgate_model::trial::Response::MISSING;
         let failed = Observation {
             outcome: outcome(FAILS),
             replaces: Some(waiting.outcome),

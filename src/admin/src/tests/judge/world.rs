@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Method};
+use raftgate_checks::judge::evidence::{self, Cases};
+use raftgate_checks::judge::harm::{self, Harm};
+use raftgate_checks::judge::watch::Watch;
+use raftgate_model::trial::{Media, Outcome, Response, Sender};
+use raftgate_model::{Kind, Name, ResourceKey, Revision};
+use raftgate_table::RequestView;
+use raftgate_table::impact::{Cohort, Observation};
 use serde_json::{Map, Value, json};
 
 use crate::Cluster as _;
-use crate::checks::judge::evidence::{self, Cases};
-use crate::checks::judge::harm::{self, Harm};
-use crate::checks::judge::watch::Watch;
-use crate::model::trial::{Media, Outcome, Response, Sender};
-use crate::model::{Kind, Name, ResourceKey, Revision};
-use crate::table::RequestView;
-use crate::table::impact::{Cohort, Observation};
 use crate::tests::api::{Api, put_operation};
 use crate::tests::certificates::{TestCertificate, raise};
 
@@ -117,7 +117,7 @@ impl World {
             nodes: (0..nodes).map(|_| Default::default()).collect(),
             specs: Map::new(),
         };
-        raise(&world.api, crate::model::limits::FEATURE_LEVEL_MAX);
+        raise(&world.api, raftgate_model::limits::FEATURE_LEVEL_MAX);
         world.tick();
         world.change(base).await;
         world

@@ -12,15 +12,16 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::conclusion::Decision;
-use super::member::{MemberState, Report};
-use crate::members::Order;
-use crate::model::NodeId;
-use crate::model::trial::{
+use raftgate_model::NodeId;
+use raftgate_model::trial::{
     Cause, Finding, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings,
     Symptom, Tally, TrialId, Verdict,
 };
-use crate::table::trial::GRANT_TIME;
+use raftgate_table::trial::GRANT_TIME;
+
+use super::conclusion::Decision;
+use super::member::{MemberState, Report};
+use crate::members::Order;
 
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which a briefly paused follower can still become the first node.

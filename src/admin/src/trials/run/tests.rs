@@ -1,7 +1,8 @@
 //! Tests the leader's decisions with scripted members.
 
+use raftgate_model::trial::Group;
+
 use super::*;
-use crate::model::trial::Group;
 
 /// A trial of 100 seconds. Node 1 leads, and node 3 is the busiest follower.
 struct Script {

@@ -1,11 +1,11 @@
 //! Compares `[[listener]]` with the kind `Listener`, and tests the keys that they share.
 
+use raftgate_model::Kind;
+use raftgate_model::schema::Type;
+use raftgate_model::spec::parse_listener;
 use serde_json::json;
 
 use crate::config::{NodeConfig, Overrides, source};
-use crate::model::Kind;
-use crate::model::schema::Type;
-use crate::model::spec::parse_listener;
 
 const RESOURCES: &str =
     "[listener_resources]\naddress = '127.0.0.1'\nallowed_ports = [80, ' 5000 - 5999']\n";

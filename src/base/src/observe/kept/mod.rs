@@ -15,12 +15,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::fast::RandomState;
 use itertools::Itertools as _;
+use raftgate_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use self::packed::Packed;
 pub use self::record::{Fault, KeptAttempt, KeptRequest};
+
 use super::{Metrics, RequesterFilter, RouteFilter, TailFilter};
-use crate::model::Timestamp;
 
 /// The default of `requests.memory`.
 pub const KEPT_BYTES_DEFAULT: u64 = 8 << 20;

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use raftgate_model::trial::TrialId;
+
 use super::{Fault, KeptAttempt, KeptRequest};
-use crate::model::trial::TrialId;
 
 /// The memory of a list node, of reference counts, and of the rounding of short texts.
 const OVERHEAD: usize = 64;

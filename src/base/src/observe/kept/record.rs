@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use raftgate_model::Timestamp;
+use raftgate_model::trial::TrialId;
 use serde::Serialize;
 
-use crate::model::Timestamp;
-use crate::model::trial::TrialId;
 use crate::observe::{AccessEntry, Completed, Requester};
 
 /// The reason why a request is kept.

@@ -13,15 +13,16 @@ use std::collections::HashMap;
 use std::sync::{MutexGuard, PoisonError};
 
 use itertools::Itertools as _;
+use raftgate_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::counts::Buckets;
 use self::counts::Slot;
 pub use self::counts::{BUCKET_BOUNDS, Counts};
 pub use self::ring::Range;
+
 use self::ring::Ring;
 use super::Metrics;
-use crate::model::Timestamp;
 
 /// The maximum number of pairs that have a ring, which needs 12 KB.
 const PAIRS_MAX: usize = 1_000;

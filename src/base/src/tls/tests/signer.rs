@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use raftgate_model::Timestamp;
 use rustls::pki_types::CertificateDer;
 
 use crate::config::{NodeConfig, RenewalConfig};
-use crate::model::Timestamp;
 use crate::tls::files::Reader;
 use crate::tls::names::Identity;
 use crate::tls::{Authority, PeerFiles, PeerTls, Signer, Subject, Validity};

@@ -4,6 +4,9 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use itertools::Itertools as _;
+use raftgate_model::acme::{Credentials, Hosted};
+use raftgate_model::hostname::{to_ascii, to_unicode};
+use raftgate_model::spec::Secret;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -11,9 +14,6 @@ use super::{Action, Record, encoded, read_credentials};
 use crate::acme::failure::{Failure, Limit};
 use crate::acme::http::Sender;
 use crate::acme::job::Job;
-use crate::model::acme::{Credentials, Hosted};
-use crate::model::hostname::{to_ascii, to_unicode};
-use crate::model::spec::Secret;
 
 const URL: &str = "https://api.cloudflare.com/client/v4";
 /// The lowest TTL that all plans allow.

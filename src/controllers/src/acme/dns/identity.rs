@@ -9,6 +9,9 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response};
 use http_body_util::Full;
+use raftgate_base::config::{AwsIdentity, Route53Identity};
+use raftgate_model::acme::api_url;
+use raftgate_model::spec::ServerAddress;
 use roxmltree::Document;
 use zeroize::Zeroizing;
 
@@ -16,9 +19,6 @@ use super::aws::Key;
 use super::route53::text;
 use super::{encoded, read_secret};
 use crate::acme::http::Sender;
-use crate::config::{AwsIdentity, Route53Identity};
-use crate::model::acme::api_url;
-use crate::model::spec::ServerAddress;
 
 /// The addresses of the agent of EKS Pod Identity, which has no TLS.
 const AGENTS: [IpAddr; 2] = [

@@ -6,6 +6,9 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use itertools::Itertools as _;
+use raftgate_base::backoff::Backoff;
+use raftgate_base::config::AcmeConfig;
+use raftgate_model::acme::{AccessKey, Credentials, Hosted};
 use roxmltree::{Document, Node};
 use tokio::time::{Instant, sleep};
 
@@ -15,9 +18,6 @@ use super::{Action, POLL_INTERVAL, RECORD_TTL, Record, encoded, read_credentials
 use crate::acme::failure::{Failure, Limit};
 use crate::acme::http::Sender;
 use crate::acme::job::Job;
-use crate::backoff::Backoff;
-use crate::config::AcmeConfig;
-use crate::model::acme::{AccessKey, Credentials, Hosted};
 
 const URL: &str = "https://route53.amazonaws.com";
 const PAGES_MAX: usize = 1_000;

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use itertools::Itertools as _;
+use raftgate_base::config::{AcmeConfig, AwsIdentity, Route53Identity};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
@@ -10,7 +11,6 @@ use super::aws::Key;
 use super::cloudflare::Cloudflare;
 use super::route53::{Route53, named_key};
 use crate::acme::http::Sender;
-use crate::config::{AcmeConfig, AwsIdentity, Route53Identity};
 
 /// Starts a server that passes the text of each request to `respond`, and returns its URL.
 async fn serve(respond: impl Fn(&str) -> (u16, String) + Send + 'static) -> String {

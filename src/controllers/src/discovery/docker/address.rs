@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use itertools::Itertools as _;
+use raftgate_model::NodeId;
 
 use super::engine::Listed;
 use super::labels::of_compose;
-use crate::model::NodeId;
 
 /// The reason why a container has no address.
 #[derive(Debug, thiserror::Error)]

@@ -13,14 +13,12 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use itertools::Itertools as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_base::config::DockerSocket;
 use raftgate_base::sandbox::socket_advice;
 use serde_json::Value;
 use tokio::net::{TcpStream, UnixStream};
-
 use tokio::task::JoinSet;
 use tokio_util::either::Either;
-
-use crate::config::DockerSocket;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const LIST_BYTES_MAX: usize = 64 * 1024 * 1024;

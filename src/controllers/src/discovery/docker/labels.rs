@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
+use raftgate_model::docker::Container;
+use raftgate_model::path::{EscapedSlashes, normalize};
+use raftgate_model::spec::{hostname_or_wildcard, parse_route};
+use raftgate_model::spelling::suggestion;
+use raftgate_model::{Name, hostname};
 use serde_json::json;
 
 use super::address::{Choice, Machine};
 use super::engine::Listed;
-use crate::model::docker::Container;
-use crate::model::path::{EscapedSlashes, normalize};
-use crate::model::spec::{hostname_or_wildcard, parse_route};
-use crate::model::spelling::suggestion;
-use crate::model::{Name, hostname};
 
 const KEYS: [&str; 7] = [
     "raftgate.host",

@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use itertools::Itertools as _;
 use raftgate_base::clock;
+use raftgate_model::docker::{Container, Engine};
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::spec::{DockerSpec, Instance};
+use raftgate_model::{
+    EndpointChange, EndpointSource, Kind, Name, NodeId, Operation, Precondition, ResourceKey,
+    Revision, State, Stored as _, Transaction,
+};
+use raftgate_raft::controller::{Leadership, WriteError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::active;
 use super::plan::{Plan, Planner};
-use crate::controller::{Leadership, WriteError};
 use crate::discovery::instances::Counts;
 use crate::discovery::source::{difference, mark_empty_list, show_counts};
 use crate::discovery::{Following, Target};
-use crate::model::docker::{Container, Engine};
-use crate::model::managed::ManagedBy;
-use crate::model::spec::{DockerSpec, Instance};
-use crate::model::{
-    EndpointChange, EndpointSource, Kind, Name, NodeId, Operation, Precondition, ResourceKey,
-    Revision, State, Stored as _, Transaction,
-};
 
 /// The silence after which a node's containers are removed. It starts again with each leader.
 const LEASE: Duration = Duration::from_secs(15);

@@ -19,10 +19,11 @@ mod reporter;
 mod tests;
 mod withdrawal;
 
+use raftgate_model::spec::{DockerSpec, parse_docker};
+use raftgate_model::{Kind, Resource, State};
+
 pub(super) use self::leader::follow;
 pub use self::reporter::task;
-use crate::model::spec::{DockerSpec, parse_docker};
-use crate::model::{Kind, Resource, State};
 
 pub(super) fn spec_of(discovery: &Resource) -> Option<DockerSpec> {
     Some(

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use itertools::Itertools as _;
+use raftgate_model::docker::{Container, OWNER_KIND};
+use raftgate_model::managed::{ManagedBy, digest, validated};
+use raftgate_model::spec::{DockerSpec, Instance, canonical};
+use raftgate_model::spelling::suggested_resource;
+use raftgate_model::{Kind, Name, Resource, ResourceKey, State};
 use serde_json::{Value, json};
 
 use crate::discovery::instances::InstanceSet;
-use crate::model::docker::{Container, OWNER_KIND};
-use crate::model::managed::{ManagedBy, digest, validated};
-use crate::model::spec::{DockerSpec, Instance, canonical};
-use crate::model::spelling::suggested_resource;
-use crate::model::{Kind, Name, Resource, ResourceKey, State};
 
 /// The desired state.
 #[derive(Debug, Default)]

@@ -10,6 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use itertools::Itertools as _;
 use raftgate_base::clock;
+use raftgate_base::config::DockerSocket;
+use raftgate_base::task::{End, Task};
+use raftgate_model::docker::{Container, Engine};
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::spec::{DockerSpec, Instance};
+use raftgate_model::{
+    Command, CommandBody, EndpointSource, Kind, Name, State, StatusChanges, Stored as _, hostname,
+};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -21,16 +29,8 @@ use super::address::Machine;
 use super::engine::{self, EngineError, Listed};
 use super::labels::{describe, has_labels_of, of_compose};
 use super::withdrawal::Withdrawal;
-use crate::config::DockerSocket;
 use crate::discovery::Options;
 use crate::discovery::sources::wanted;
-use crate::model::docker::{Container, Engine};
-use crate::model::managed::ManagedBy;
-use crate::model::spec::{DockerSpec, Instance};
-use crate::model::{
-    Command, CommandBody, EndpointSource, Kind, Name, State, StatusChanges, Stored as _, hostname,
-};
-use crate::task::{End, Task};
 
 /// The time between two lists. Events make the next one earlier, but a proxy may forbid them.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,12 +1,12 @@
 //! Tests labels and addresses. `tests/processes/docker.rs` has the whole way to a response.
 
+use raftgate_model::docker::Container;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::address::Machine;
 use super::engine::Listed;
 use super::labels::describe;
-use crate::model::docker::Container;
 
 /// Returns the recorded container `site-shop-1` with further labels, and with replaced fields.
 fn listed(labels: Value, fields: Value) -> Listed {
@@ -205,7 +205,7 @@ async fn an_event_names_a_stopped_container() {
         }
     };
     let stopped = std::cell::RefCell::new(String::new());
-    let socket = crate::config::DockerSocket::Unix(path);
+    let socket = raftgate_base::config::DockerSocket::Unix(path);
     let (result, ()) = tokio::join!(
         super::engine::watch(&socket, |id| stopped.borrow_mut().extend(id)),
         engine

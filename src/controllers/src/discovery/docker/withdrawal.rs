@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgate_model::docker::Container;
+use raftgate_model::spec::Instance;
+use raftgate_model::{EndpointChange, EndpointChanges, EndpointSource, Resource, Stored as _};
+
 use crate::discovery::Options;
-use crate::model::docker::Container;
-use crate::model::spec::Instance;
-use crate::model::{EndpointChange, EndpointChanges, EndpointSource, Resource, Stored as _};
 
 /// A difference between this node's endpoints and the replicated ones. Dropping it ends that.
 pub(super) struct Withdrawal<'a> {

@@ -16,14 +16,14 @@ use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Request};
 use http_body_util::Full;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_model::spec::{Consul, Instance, InstanceStatus};
+use raftgate_upstream::{Connector, HttpClient};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::{Access, Found, NAMES, Retry, without_brackets};
-use crate::model::spec::{Consul, Instance, InstanceStatus};
-use crate::upstream::{Connector, HttpClient};
 
 /// How long a blocking query waits for a change.
 const WAIT: Duration = Duration::from_secs(60);

@@ -8,12 +8,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_model::spec::{Dns, Instance};
+use raftgate_upstream::dns::{LookupError, RecordResolver, RecordSource, Records};
 use tokio::time::Instant;
 
 use super::dns_secured::SecuredResolver;
 use super::{Access, Found, Retry};
-use crate::dns::{LookupError, RecordResolver, RecordSource, Records};
-use crate::model::spec::{Dns, Instance};
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(60);

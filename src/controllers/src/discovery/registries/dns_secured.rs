@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RData, RecordType, TSigVerifier};
+use raftgate_model::spec::{Dns, DnsKey, RegistryServers, ServerAddress};
+use raftgate_upstream::dns::signed::{self, read_response};
+use raftgate_upstream::dns::{LookupError, RecordSource, Records};
+use raftgate_upstream::{Connector, ServerConnection, ServerProtocol, TlsProblem};
 use tokio::sync::Semaphore;
 
 use super::Access;
-use crate::dns::signed::{self, read_response};
-use crate::dns::{LookupError, RecordSource, Records};
-use crate::model::spec::{Dns, DnsKey, RegistryServers, ServerAddress};
-use crate::upstream::{Connector, ServerConnection, ServerProtocol, TlsProblem};
 
 /// The connection limit across all names. Each connection carries one query at a time, and Unbound
 /// accepts ten connections by default.

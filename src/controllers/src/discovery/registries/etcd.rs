@@ -12,6 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message;
+use raftgate_base::pb::etcd::{
+    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
+};
+use raftgate_model::spec::{Etcd, EtcdFormat, Instance, ServerAddress};
+use raftgate_upstream::Connector;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,12 +29,6 @@ use tonic_prost::ProstCodec;
 
 use super::etcd_values::read;
 use super::{Access, Found, NAMES, Retry, grpc_client, grpc_error};
-use crate::model::spec::{Etcd, EtcdFormat, Instance, ServerAddress};
-use crate::pb::etcd::{
-    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest,
-    WatchRequest, WatchResponse,
-};
-use crate::upstream::Connector;
 
 /// The maximum number of keys per response.
 const PAGE_KEYS: i64 = 1_000;

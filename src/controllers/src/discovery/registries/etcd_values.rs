@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 
+use raftgate_model::spec::{EtcdFormat, Instance};
 use serde_json::{Map, Value};
 
 use super::without_brackets;
-use crate::model::spec::{EtcdFormat, Instance};
 
 /// The weight that the Kitex and Hertz resolvers use if a value does not specify a positive weight.
 const CLOUDWEGO_WEIGHT: u64 = 10;

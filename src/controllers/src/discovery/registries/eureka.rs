@@ -13,11 +13,11 @@ use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http::header::{ACCEPT, ACCEPT_ENCODING, AUTHORIZATION};
 use http::{Request, StatusCode};
+use raftgate_model::spec::{EurekaSpec, Instance, InstanceStatus};
+use raftgate_upstream::HttpClient;
 use serde_json::Value;
 
 use super::{Access, Found, MESSAGE_BYTES_MAX, NAMES, Retry, without_brackets};
-use crate::model::spec::{EurekaSpec, Instance, InstanceStatus};
-use crate::upstream::HttpClient;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);

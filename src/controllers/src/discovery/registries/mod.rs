@@ -17,21 +17,20 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use raftgate_base::backoff::{Backoff, jittered};
+use raftgate_base::secrets::SecretLocation;
+use raftgate_model::spec::{
+    DiscoverySpec, DropGuard, EurekaSpec, Instance, Registry, RegistryServers, RouteTemplate,
+    Secret, ServerAddress, parse_discovery, parse_eureka,
+};
+use raftgate_model::{Kind, Name, Revision};
+use raftgate_table::{Live, ServiceId};
+use raftgate_upstream::{Connector, ServerProtocol};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
-
-use crate::backoff::{Backoff, jittered};
-use crate::model::spec::{
-    DiscoverySpec, DropGuard, EurekaSpec, Instance, Registry, RegistryServers, RouteTemplate,
-    Secret, ServerAddress, parse_discovery, parse_eureka,
-};
-use crate::model::{Kind, Name, Revision};
-use crate::secrets::SecretLocation;
-use crate::table::{Live, ServiceId};
-use crate::upstream::{Connector, ServerProtocol};
 
 /// The interval between pings, and the timeout for each ping.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);

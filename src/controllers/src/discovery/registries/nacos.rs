@@ -12,6 +12,9 @@ use http::uri::PathAndQuery;
 use http::{Request, StatusCode};
 use http_body_util::Full;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_base::pb::nacos::Payload;
+use raftgate_model::spec::{Instance, InstanceStatus, Nacos};
+use raftgate_upstream::{Connector, HttpClient};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -23,9 +26,6 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 use super::{Access, Found, NAMES, Retry, grpc_client, grpc_error, without_brackets};
-use crate::model::spec::{Instance, InstanceStatus, Nacos};
-use crate::pb::nacos::Payload;
-use crate::upstream::{Connector, HttpClient};
 
 /// The offset of the gRPC port from the configured port.
 const GRPC_PORT_OFFSET: u16 = 1_000;

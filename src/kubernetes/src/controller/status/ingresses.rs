@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
+use raftgate_model::spec::{IngressSettings, StatusWrites};
 use serde_json::{Value, json};
 
 use super::View;
 use super::conditions::elements;
 use crate::endpoints::service_addresses;
-use crate::model::spec::{IngressSettings, StatusWrites};
 use crate::server::{Id, ObjectKind};
 use crate::translation::class_id;
 

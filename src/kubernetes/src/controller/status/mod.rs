@@ -10,16 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::{Kind, Name, ResourceKey, Revision, State};
+use raftgate_table::Snapshot;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub(super) use self::ingresses::affects_ingresses;
+
 use super::findings::{self, SKIPPED};
 use super::served::Served;
-use crate::model::managed::ManagedBy;
-use crate::model::{Kind, Name, ResourceKey, Revision, State};
 use crate::server::{Call, Id, Object, ObjectKind, Store};
-use crate::table::Snapshot;
 use crate::translation::{Fault, Translation, is_parent};
 
 /// The time after which the status says that a change is not served yet.

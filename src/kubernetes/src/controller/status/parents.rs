@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
+use raftgate_model::spec::GatewayMode;
 use serde_json::{Value, json};
 
 use super::conditions::{Conditions, elements};
 use super::{View, policies};
 use crate::endpoints::service_addresses;
-use crate::model::spec::GatewayMode;
 use crate::server::{GATEWAY_GROUP, Id, ObjectKind};
 use crate::translation::{CLUSTER_LABEL, Checked, Fault, Listener, Parent, service_id};
 

@@ -4,16 +4,16 @@
 //! all controllers, so that they agree on it.
 
 use itertools::Itertools as _;
+use raftgate_model::managed::ManagedBy;
+use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_table::IssuerProblem;
 use serde_json::{Value, json};
 
 use super::View;
 use super::conditions::{Conditions, elements};
 use super::routes::Entries;
 use crate::controller::findings::{BLOCKED, OTHER_BLOCKED, SKIPPED};
-use crate::model::managed::ManagedBy;
-use crate::model::{Kind, Name, ResourceKey};
 use crate::server::{Id, Object, ObjectKind};
-use crate::table::IssuerProblem;
 use crate::translation::{ANNOTATION, Checked, DETACHED, Fault, ObjectReport, Use, class_id};
 
 const AFFECTED: &str = "raftgate.internal/PolicyAffected";

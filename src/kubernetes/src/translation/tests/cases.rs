@@ -35,6 +35,9 @@ use std::fs;
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use raftgate_model::CommandBody;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::spec::KubernetesSpec;
 use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
@@ -42,9 +45,6 @@ use super::cluster::Cluster;
 use super::text;
 use super::world::{World, certificate, discovery, object, settings_for};
 use crate::endpoints;
-use crate::model::CommandBody;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::spec::KubernetesSpec;
 use crate::server::{Defaults, Id, Object, ObjectKind};
 
 /// Returns the objects and resources that every case has.

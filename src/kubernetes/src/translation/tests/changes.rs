@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use raftgate_model::{ResourceKey, State};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::world::settings;
-use crate::model::{ResourceKey, State};
 use crate::server::{Event, GATEWAY_GROUP, Object, Store};
 use crate::translation::{Ports, Translation};
 

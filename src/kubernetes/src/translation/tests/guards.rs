@@ -5,11 +5,11 @@
 
 use fastrand::Rng;
 use itertools::iproduct;
+use raftgate_model::spec::Pattern;
 use serde_json::{Value, json};
 
 use super::cases::basics;
 use super::world::{World, object, settings_for};
-use crate::model::spec::Pattern;
 
 const HOSTS: [&str; 3] = ["admin.shop.test", "www.shop.test", "other.test"];
 const PATHS: [&str; 12] = [

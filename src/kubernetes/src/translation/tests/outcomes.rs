@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use itertools::{Itertools as _, iproduct};
+use raftgate_table::witness::examine;
 use raftgate_testing::seeds;
 use serde_json::{Value, json};
 
 use super::cases::basics;
 use super::world::{World, object};
 use crate::server::{Event, Object};
-use crate::table::witness::examine;
 
 const GATEWAY: usize = 0;
 const NAMESPACE: usize = 1;

@@ -1,10 +1,10 @@
 //! Tests of objects that are too large for one resource.
 
+use raftgate_model::Kind;
 use serde_json::{Value, json};
 
 use super::cases::basics;
 use super::world::{World, object};
-use crate::model::Kind;
 
 fn world_with(rules: impl Iterator<Item = Value>) -> World {
     let mut world = World::new(&json!({}));

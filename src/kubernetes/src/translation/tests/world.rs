@@ -8,20 +8,20 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
 use itertools::Itertools as _;
+use raftgate_base::secrets::Keyring;
+use raftgate_model::hostname::taking;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::managed::SECRET_LABEL;
+use raftgate_model::spec::{KubernetesSpec, canonical, parse_kubernetes};
+use raftgate_model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
+use raftgate_table::decision::{Ending, Facts};
+use raftgate_table::{Matched, OpenListener, RequestView, Snapshot};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::model::hostname::taking;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::managed::SECRET_LABEL;
-use crate::model::spec::{KubernetesSpec, canonical, parse_kubernetes};
-use crate::model::{
-    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
-};
-use crate::secrets::Keyring;
 use crate::server::{Change, Event, Id, Object, Store};
-use crate::table::decision::{Ending, Facts};
-use crate::table::{Matched, OpenListener, RequestView, Snapshot};
 use crate::translation::{Ports, Settings, Translation};
 
 /// Returns the spec of a `Discovery` with the additional fields in `more`.
@@ -249,7 +249,7 @@ impl World {
             .listener_resources()
             .iter()
             .filter(|(_, it)| it.spec.role.port == Some(port));
-        let open = |(name, it): (&Name, &Arc<crate::table::ListenerResource>)| {
+        let open = |(name, it): (&Name, &Arc<raftgate_table::ListenerResource>)| {
             OpenListener::new(
                 name.as_str(),
                 ([127, 0, 0, 1], port).into(),
@@ -318,7 +318,7 @@ impl World {
     /// Deletes a policy, as an administrator does.
     pub(super) fn release(&mut self, name: &str) {
         let key = ResourceKey::new(Kind::Policy, Name::new(name).unwrap());
-        assert!(crate::model::managed::is_unread(
+        assert!(raftgate_model::managed::is_unread(
             &self.written.remove(&key).unwrap()
         ));
         self.write([(key, None)]);

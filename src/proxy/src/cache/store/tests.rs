@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use http::{HeaderMap, Response, StatusCode};
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::spec::CacheSettings;
+use raftgate_table::policy::Audience;
 
 use super::*;
 use crate::cache::entry::Origin;
 use crate::cache::rules::Terms;
-use crate::model::Name;
-use crate::model::spec::CacheSettings;
-use crate::policy::Audience;
-use crate::time;
 
 const MIB: usize = 1024 * 1024;
 

@@ -32,6 +32,7 @@ use bytes::Bytes;
 use h2::server::{Builder, Handshake, SendResponse};
 use h2::{Reason, RecvStream, server};
 use http::Request;
+use raftgate_upstream::wire::Http2Io;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
@@ -42,7 +43,6 @@ use super::super::worker::DRAIN_GRACE;
 use super::io::{PREFACE, Watched};
 use super::streams::{OpenStream, STREAMS_MAX};
 use super::{ClientConnection, Phase, Protocol};
-use crate::wire::Http2Io;
 
 /// The per-request flow-control window, which limits the bytes in flight to the backend.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;

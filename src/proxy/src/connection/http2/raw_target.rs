@@ -12,10 +12,10 @@
 use bytes::{Bytes, BytesMut};
 use http::Uri;
 use http::uri::PathAndQuery;
+use raftgate_model::path;
 use tokio::io::ReadBuf;
 
 use crate::connection::huffman;
-use crate::model::path;
 
 /// Returns the substitute for a character that h2 may reject.
 pub(in super::super) fn substitute(character: u8) -> Option<u8> {

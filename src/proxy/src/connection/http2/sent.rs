@@ -2,9 +2,8 @@
 //! to the client.
 
 use h2::Reason;
-
-use crate::wire::frames::Frames;
-use crate::wire::frames::kind::{DATA, RST_STREAM};
+use raftgate_upstream::wire::frames::Frames;
+use raftgate_upstream::wire::frames::kind::{DATA, RST_STREAM};
 
 /// An inspector for written frames, which may be split at any byte.
 #[derive(Debug, Default)]

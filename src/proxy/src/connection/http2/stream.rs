@@ -13,6 +13,8 @@ use h2::{Reason, RecvStream, SendStream};
 use http::header::{CONTENT_LENGTH, EXPECT, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, request};
 use http_body::Body;
+use raftgate_upstream::wire::Sending;
+use raftgate_upstream::{ClientBody, GoAhead, StreamBody};
 use tokio::time::timeout;
 
 use super::super::streams::{
@@ -22,8 +24,6 @@ use super::super::{ClientConnection, Phase};
 use super::blocks::Findings;
 use super::tunnel_stream::TunnelStream;
 use crate::exchange::respond::body::BodyError;
-use crate::upstream::{ClientBody, GoAhead, StreamBody};
-use crate::wire::Sending;
 
 /// The number of headers that the gateway usually adds to a request.
 const ADDED_HEADERS: usize = 7;

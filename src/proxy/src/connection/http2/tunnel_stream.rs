@@ -7,9 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use h2::{Reason, RecvStream, SendStream};
+use raftgate_upstream::wire::poll_room;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::wire::poll_room;
 
 /// Both directions of a stream whose request and response headers have been exchanged.
 #[derive(Debug)]

@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use quinn::SendStream;
+use raftgate_upstream::{ClientBody, GoAhead, Remainder, StreamBody};
 use tokio::time::timeout;
 
 use super::body::Frames;
@@ -26,7 +27,6 @@ use crate::connection::streams::{
 use crate::connection::{ClientConnection, Phase};
 use crate::exchange::respond::body::ResponseBody;
 use crate::framing::HEAD_LONG;
-use crate::upstream::{ClientBody, GoAhead, Remainder, StreamBody};
 
 /// The time without a packet from the client after which its response no longer delays a drain.
 const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_secs(3);

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode, request};
+use raftgate_model::redirect::HttpsRedirect;
 
 use super::Admitted;
 use crate::connection::ClientConnection;
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
-use crate::model::redirect::HttpsRedirect;
 
 /// Returns true if [`respond`] or a login may have a response. This check is all that other requests pay.
 #[inline]

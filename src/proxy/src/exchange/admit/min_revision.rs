@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
+use raftgate_model::{Published, Revision};
+use raftgate_table::Live;
 use tokio::sync::watch;
 
 use crate::message::error::ProxyError;
-use crate::model::{Published, Revision};
-use crate::table::Live;
 
 const MIN_REVISION: &str = "raftgate-min-revision";
 const TIMEOUT: &str = "raftgate-timeout";
@@ -54,7 +54,7 @@ impl RevisionWaiters {
             Some(value) => value
                 .to_str()
                 .ok()
-                .and_then(|text| crate::model::spec::parse_duration(text).ok())
+                .and_then(|text| raftgate_model::spec::parse_duration(text).ok())
                 .ok_or(ProxyError::bad_request(
                     "Raftgate-Timeout must be a duration, such as \"5s\" or \"250ms\"",
                 ))?,

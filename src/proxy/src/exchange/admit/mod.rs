@@ -9,6 +9,11 @@ use std::borrow::Cow;
 use http::header::ACCESS_CONTROL_REQUEST_METHOD;
 use http::{Method, StatusCode, request};
 use hyper::body::Body as _;
+use raftgate_model::MethodRefusal;
+use raftgate_model::client_info::{self, ClientInfo};
+use raftgate_model::path::{self, EscapedSlashes, PathError, SlashRefusal};
+use raftgate_table::{AcceptedRoutes, OpenListener};
+use raftgate_upstream::ClientBody;
 
 use super::prepare::NormalPath;
 use super::respond::Reply;
@@ -20,11 +25,6 @@ use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
 use crate::message::protocol::Protocol;
-use crate::model::MethodRefusal;
-use crate::model::client_info::{self, ClientInfo};
-use crate::model::path::{self, EscapedSlashes, PathError, SlashRefusal};
-use crate::table::{AcceptedRoutes, OpenListener};
-use crate::upstream::ClientBody;
 
 /// The listener, host and path of a request that passed validation.
 pub(crate) struct Admitted<'c> {

@@ -11,11 +11,11 @@ use flate2::write::GzDecoder;
 use http::HeaderMap;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use hyper::body::{Body, Frame, SizeHint};
+use raftgate_upstream::{ClientBody, StreamBody};
 
 use crate::exchange::Incoming;
 use crate::exchange::respond::body::Transform;
 use crate::message::tokens::{ADDED_BYTES, Prompt, TokenScanner, hide_added_event};
-use crate::upstream::{ClientBody, StreamBody};
 
 /// The length from which an unfinished event cannot be the one with the usage.
 const EVENT_BYTES_MAX: usize = 8 * 1024;

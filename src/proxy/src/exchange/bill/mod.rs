@@ -9,19 +9,19 @@ use std::sync::Arc;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, RANGE, UPGRADE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, request};
 use raftgate_base::clock;
+use raftgate_model::Name;
+use raftgate_model::overrides::overrides_method;
+use raftgate_model::spec::{Cost, QuotaSettings};
+use raftgate_model::usage::Amount;
+use raftgate_table::quota::{Denial, Ticket};
+use raftgate_table::{AttachedPolicy, Matched};
+use raftgate_upstream::RequestBody;
 
 use self::bodies::TokenReader;
 use super::policies::identity::CallerHeaders;
 use super::{Exchange, Incoming};
 use crate::message::error::ProxyError;
 use crate::message::tokens::{Prompt, TokenScanner, is_free};
-use crate::model::Name;
-use crate::model::overrides::overrides_method;
-use crate::model::spec::{Cost, QuotaSettings};
-use crate::model::usage::Amount;
-use crate::table::quota::{Denial, Ticket};
-use crate::table::{AttachedPolicy, Matched};
-use crate::upstream::RequestBody;
 use crate::worker::Worker;
 
 /// The highest cost of one request. Thousands of them still fit into a number of JavaScript.

@@ -11,6 +11,12 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
+use raftgate_base::observe::KnownBug;
+use raftgate_base::time;
+use raftgate_model::spec::KeySettings;
+use raftgate_table::Matched;
+use raftgate_table::policy::Audience;
+use raftgate_upstream::RequestBody;
 
 use super::lookup::Lookup;
 use super::send;
@@ -26,12 +32,6 @@ use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
-use crate::model::spec::KeySettings;
-use crate::observe::KnownBug;
-use crate::policy::Audience;
-use crate::table::Matched;
-use crate::time;
-use crate::upstream::RequestBody;
 
 /// The time limit for the headers of a response that no client waits for.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,8 +5,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Weak};
 
 use foldhash::HashMap;
-
-use crate::table::CompiledRule;
+use raftgate_table::CompiledRule;
 
 const KNOWN_MAX: usize = 16_384;
 

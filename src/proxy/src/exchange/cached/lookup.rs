@@ -5,6 +5,15 @@ use std::sync::Arc;
 
 use http::header::{COOKIE, FORWARDED, HOST};
 use http::{HeaderMap, HeaderName, Request, Uri, request};
+use raftgate_model::client_info::{is_claim, is_consumer_claim, is_spelled_like};
+use raftgate_model::overrides::{describes_target, overrides_method, overrides_path, remove_where};
+use raftgate_model::spec::{CacheSettings, Filter, KeySettings, Secret};
+use raftgate_table::policy::{
+    Audience, Caller, IdentityHeaders, NeededParameters, identity_by_rule, is_impersonal,
+    is_keyed_by_caller, keep_header, keeping_needed_headers, keyed_cookies, may_be_credential,
+    remove_ignored, withheld_headers,
+};
+use raftgate_table::{AttachedPolicy, Snapshot};
 use sha2::{Digest as _, Sha256};
 use smol_str::{SmolStr, format_smolstr};
 
@@ -15,15 +24,6 @@ use crate::exchange::Routed;
 use crate::exchange::policies::identity::CallerHeaders;
 use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
-use crate::model::client_info::{is_claim, is_consumer_claim, is_spelled_like};
-use crate::model::overrides::{describes_target, overrides_method, overrides_path, remove_where};
-use crate::model::spec::{CacheSettings, Filter, KeySettings, Secret};
-use crate::policy::{
-    Audience, Caller, IdentityHeaders, NeededParameters, identity_by_rule, is_impersonal,
-    is_keyed_by_caller, keep_header, keeping_needed_headers, keyed_cookies, may_be_credential,
-    remove_ignored, withheld_headers,
-};
-use crate::table::{AttachedPolicy, Snapshot};
 
 /// The headers that differ between one caller's requests, and do not say who the caller is.
 const NOT_OF_CALLER: [&str; 12] = [

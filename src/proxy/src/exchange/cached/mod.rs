@@ -18,6 +18,10 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Body as _;
+use raftgate_base::observe::{AccessOptions, Counter};
+use raftgate_table::Matched;
+use raftgate_table::policy::cache_bypass;
+use raftgate_upstream::RequestBody;
 
 use self::fetch::{
     Fetch, Fetched, has_signed_conditions, is_outage, remove_conditions, whole_range,
@@ -25,7 +29,6 @@ use self::fetch::{
 use self::lookup::{Found, Lookup};
 use super::Routed;
 use super::exchange_record::ExchangeRecord;
-
 use super::forward::{Destination, Forwarded, SendOptions, overload, within};
 use super::prepare::Prepared;
 use super::prepare::backend::Backend;
@@ -37,10 +40,6 @@ use crate::cache::store::Store;
 use crate::connection::ClientConnection;
 use crate::files::conditions::{Selection, Version};
 use crate::message::error::ProxyError;
-use crate::observe::{AccessOptions, Counter};
-use crate::policy::cache_bypass;
-use crate::table::Matched;
-use crate::upstream::RequestBody;
 
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 /// The number of fetches that a request waits for. One may be cancelled, and one be for other requests.

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 
 use http::HeaderMap;
+use raftgate_model::client_info::{X_FORWARDED_PROTO, scheme};
+use raftgate_table::policy::client_address;
 
 use super::ExchangeRecord;
 use crate::connection::ClientConnection;
-use crate::model::client_info::{X_FORWARDED_PROTO, scheme};
-use crate::policy::client_address;
 
 /// A trusted proxy's description of its client.
 #[derive(Debug, Default)]

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use raftgate_base::observe::{AccessEntry, AccessOptions, Requester, Span, Tailed};
+use raftgate_base::time;
+use raftgate_model::{Name, client_info};
+use raftgate_table::Service;
+
 use super::{ExchangeRecord, LogFields};
 use crate::message::protocol::Protocol;
-use crate::model::{Name, client_info};
-use crate::observe::{AccessEntry, AccessOptions, Requester, Span, Tailed};
-use crate::table::Service;
-use crate::time;
 
 impl ExchangeRecord {
     /// Writes the request to the access log, to the tails that want it and, if it is sampled, to its

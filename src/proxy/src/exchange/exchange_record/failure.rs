@@ -7,14 +7,14 @@ use std::time::Instant;
 
 use http::header::HOST;
 use http::{HeaderMap, request};
+use raftgate_base::observe::ErrorKind;
+use raftgate_base::observe::kept::{Fault, KeptAttempt, KeptRequest};
+use raftgate_base::time;
+use raftgate_model::{Name, Timestamp, hostname};
 
 use super::{ExchangeRecord, cut};
 use crate::message::grpc::GRPC_STATUS;
 use crate::message::protocol::Protocol;
-use crate::model::{Name, Timestamp, hostname};
-use crate::observe::ErrorKind;
-use crate::observe::kept::{Fault, KeptAttempt, KeptRequest};
-use crate::time;
 
 const TARGET_BYTES_MAX: usize = 128;
 /// The number of attempts in a record. The last one is always among them.

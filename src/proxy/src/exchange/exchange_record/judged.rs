@@ -1,11 +1,12 @@
 //! Passes the facts about a sampled or tried request on to its shape and its outcome.
 
+use raftgate_base::observe::kept::Fault;
+use raftgate_model::trial::{Response, Sender};
+use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_table::AttachedPolicy;
+
 use super::ExchangeRecord;
 use crate::exchange::draw::set_cookies;
-use crate::model::trial::{Response, Sender};
-use crate::model::{Kind, Name, ResourceKey};
-use crate::observe::kept::Fault;
-use crate::table::AttachedPolicy;
 
 impl ExchangeRecord {
     /// Returns true if the response is that of a backend, a file or the cache.

@@ -17,6 +17,12 @@ use std::time::Instant;
 
 use http::header::{REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
+use raftgate_base::observe::{AccessOptions, Completed, Trace};
+use raftgate_base::time;
+use raftgate_model::Revision;
+use raftgate_model::trial::TrialId;
+use raftgate_table::{CompiledRule, Matched, Service, UsualCounter};
+use raftgate_upstream::{Admission, ClientBody, InFlight};
 
 use self::client::Reported;
 use self::counters::{Counters, Labels, method_label};
@@ -27,12 +33,6 @@ use super::forward::outcome::Outcome;
 use crate::connection::ClientConnection;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
-use crate::model::Revision;
-use crate::model::trial::TrialId;
-use crate::observe::{AccessOptions, Completed, Trace};
-use crate::table::{CompiledRule, Matched, Service, UsualCounter};
-use crate::time;
-use crate::upstream::{Admission, ClientBody, InFlight};
 use crate::worker::sampler::PendingShape;
 use crate::worker::trials::Part;
 use crate::worker::watched::Watched;

@@ -2,13 +2,13 @@
 
 use http::StatusCode;
 use itertools::Itertools as _;
+use raftgate_base::observe::AccessOptions;
+use raftgate_model::Name;
+use raftgate_model::spec::AccessRule;
+use raftgate_table::AttachedPolicy;
+use raftgate_table::policy::{Caller, Refusal, Section};
 
 use super::ExchangeRecord;
-use crate::model::Name;
-use crate::model::spec::AccessRule;
-use crate::observe::AccessOptions;
-use crate::policy::{Caller, Refusal, Section};
-use crate::table::AttachedPolicy;
 
 /// The number of entries of `access` that a record describes.
 const ALLOWED_MAX: usize = 4;

@@ -5,15 +5,15 @@ use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use http::{HeaderMap, StatusCode};
+use raftgate_base::observe::LogThrottle;
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_table::Service;
+use raftgate_upstream::{Admission, Endpoint};
 
 use super::ExchangeRecord;
 use crate::exchange::forward::outcome::{Outcome, PassiveCheck, is_unavailable};
 use crate::exchange::forward::overload::note_outcome;
-use crate::model::Name;
-use crate::observe::LogThrottle;
-use crate::table::Service;
-use crate::time;
-use crate::upstream::{Admission, Endpoint};
 
 impl ExchangeRecord {
     /// Records the service that the request is routed to.

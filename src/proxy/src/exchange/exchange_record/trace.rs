@@ -3,8 +3,8 @@
 use http::{HeaderMap, HeaderName, HeaderValue};
 use itertools::Itertools as _;
 use opentelemetry::trace::{SpanId, TraceId};
+use raftgate_base::observe::{Trace, Traces};
 
-use crate::observe::{Trace, Traces};
 use crate::worker::Worker;
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");

@@ -6,6 +6,13 @@ use std::time::Instant;
 
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response, StatusCode};
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::spec::Rule;
+use raftgate_upstream::{
+    Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendFailure,
+    UpstreamBody,
+};
 
 use super::outcome::{ClientInfluence, Outcome, PassiveCheck, had_enough_time};
 use super::retry::{Decision, FailedRequest, Next, Retries};
@@ -16,13 +23,6 @@ use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
-use crate::model::Name;
-use crate::model::spec::Rule;
-use crate::time;
-use crate::upstream::{
-    Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendFailure,
-    UpstreamBody,
-};
 
 /// The number of connect timeouts after which further attempts require a retry policy on the rule.
 /// Each timeout lasts for the service's full `connectTimeout`.

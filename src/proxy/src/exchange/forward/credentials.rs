@@ -1,11 +1,11 @@
 //! Adds a service's credentials. This is the last step before sending, so no other part sees them.
 
 use http::Request;
+use raftgate_model::client_info::is_spelled_like;
+use raftgate_model::overrides::{overrides_method, remove_where};
+use raftgate_model::spec::BackendCredentials;
 
 use crate::message::error::ProxyError;
-use crate::model::client_info::is_spelled_like;
-use crate::model::overrides::{overrides_method, remove_where};
-use crate::model::spec::BackendCredentials;
 
 pub(super) fn add<B>(
     credentials: &BackendCredentials,

@@ -13,6 +13,10 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
+use raftgate_model::spec::Rule;
+use raftgate_upstream::{
+    Admission, Endpoint, NoEndpoint, RequestBody, Reuse, UpstreamBody, Upstreams,
+};
 
 use self::attempts::{Attempts, Step};
 use self::outcome::Outcome;
@@ -22,10 +26,6 @@ use super::prepare::backend::{Backend, set_host};
 use crate::connection::ClientConnection;
 use crate::message::error::ProxyError;
 use crate::message::upgrade::Upgrade;
-use crate::model::spec::Rule;
-use crate::upstream::{
-    Admission, Endpoint, NoEndpoint, RequestBody, Reuse, UpstreamBody, Upstreams,
-};
 
 /// A backend's response and the deadline for its body.
 pub(crate) type Forwarded = (Response<UpstreamBody>, Option<Instant>);

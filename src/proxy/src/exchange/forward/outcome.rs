@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Body as _;
+use raftgate_base::time;
+use raftgate_table::{Service, Snapshot};
+use raftgate_upstream::wire::Trailers;
+use raftgate_upstream::{BodyProgress, BodyState, Endpoint, SendFailure, UpstreamBody, Upstreams};
 
 use crate::message::grpc::GRPC_STATUS;
-use crate::table::{Service, Snapshot};
-use crate::time;
-use crate::upstream::{BodyProgress, BodyState, Endpoint, SendFailure, UpstreamBody, Upstreams};
-use crate::wire::Trailers;
 use crate::worker::Worker;
 
 /// An error response that comes sooner than this cannot be a reaction to a slow upload.

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use http::Request;
+use raftgate_model::Name;
+use raftgate_model::spec::OverloadPolicy;
+use raftgate_table::Service;
+use raftgate_upstream::{Admission, Refused, RequestBody};
 
 use super::outcome::Outcome;
 use super::{Destination, Forwarded, SendOptions, forward};
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::message::error::ProxyError;
-use crate::model::Name;
-use crate::model::spec::OverloadPolicy;
-use crate::table::Service;
-use crate::upstream::{Admission, Refused, RequestBody};
 use crate::worker::Worker;
 
 /// Calls [`forward`] if the service's limits and breaker admit the request.

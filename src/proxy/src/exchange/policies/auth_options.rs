@@ -8,16 +8,16 @@ use http::header::{
     SET_COOKIE, TRAILER, WWW_AUTHENTICATE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use raftgate_model::client_info::{X_FORWARDED_FOR, X_FORWARDED_PROTO, is_spelled_like};
+use raftgate_model::overrides::remove_where;
+use raftgate_model::request_text::RequestParts;
+use raftgate_model::spec::{AuthStyle, ExternalAuth, ExternalAuthOptions};
+use raftgate_table::AttachedPolicy;
+use raftgate_table::policy::{AuthAnswer, Hidden, client_address};
 
 use super::external_auth::AuthServices;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
-use crate::model::client_info::{X_FORWARDED_FOR, X_FORWARDED_PROTO, is_spelled_like};
-use crate::model::overrides::remove_where;
-use crate::model::request_text::RequestParts;
-use crate::model::spec::{AuthStyle, ExternalAuth, ExternalAuthOptions};
-use crate::policy::{AuthAnswer, Hidden, client_address};
-use crate::table::AttachedPolicy;
 
 /// The headers of a service's response that would misdescribe the client's request.
 static NOT_COPIED: [HeaderName; 7] = [

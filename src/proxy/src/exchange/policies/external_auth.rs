@@ -12,6 +12,12 @@ use http::header::{
 };
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, request};
+use raftgate_model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
+use raftgate_model::overrides::{describes_target, remove_where};
+use raftgate_model::spec::{ExternalAuth, Filter};
+use raftgate_table::policy::{AuthAnswer, AuthService, Hidden, hide};
+use raftgate_table::{AttachedPolicy, Attachment, Matched};
+use raftgate_upstream::RequestBody;
 
 use super::service_call::{CallError, ServiceCall};
 use crate::connection::ClientConnection;
@@ -19,12 +25,6 @@ use crate::exchange::admit::Admitted;
 use crate::exchange::prepare::backend::Backend;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
-use crate::model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
-use crate::model::overrides::{describes_target, remove_where};
-use crate::model::spec::{ExternalAuth, Filter};
-use crate::policy::{AuthAnswer, AuthService, Hidden, hide};
-use crate::table::{AttachedPolicy, Attachment, Matched};
-use crate::upstream::RequestBody;
 
 const X_FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");

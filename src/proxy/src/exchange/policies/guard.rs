@@ -3,6 +3,14 @@
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, Response, request};
+use raftgate_model::overrides::{overrides_method, remove_where};
+use raftgate_model::spec::{FixedResponse, PolicySpec};
+use raftgate_table::decision::{Decision, Obstacle};
+use raftgate_table::policy::{
+    Confinement, Grant, IdentityHeaders, Passed, Question, Reason, Refusal, client_address,
+    decide_confined, hide, key_owner,
+};
+use raftgate_table::{AttachedPolicy, Snapshot, is_grpc};
 
 use super::external_auth::AuthServices;
 use super::identity::CallerHeaders;
@@ -17,14 +25,6 @@ use crate::exchange::scripts::Scripts;
 use crate::exchange::{Early, Exchange, Incoming, Routed};
 use crate::message::compression::offer_strong_tags;
 use crate::message::error::ProxyError;
-use crate::model::overrides::{overrides_method, remove_where};
-use crate::model::spec::{FixedResponse, PolicySpec};
-use crate::policy::{
-    Confinement, Grant, IdentityHeaders, Passed, Question, Reason, Refusal, client_address,
-    decide_confined, hide, key_owner,
-};
-use crate::table::decision::{Decision, Obstacle};
-use crate::table::{AttachedPolicy, Snapshot, is_grpc};
 
 impl Exchange<'_> {
     /// Evaluates all policies that apply to the request, and removes its credentials. Finds its caller,

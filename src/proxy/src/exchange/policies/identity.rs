@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use memchr::memmem::find;
+use raftgate_model::overrides::remove_where;
+use raftgate_model::spec::Filter;
+use raftgate_table::policy::{Caller, Confinement, IdentityHeaders};
+use raftgate_table::{AttachedPolicy, Attachment, Matched, Policy, Service};
 
 use crate::exchange::scripts::Scripted;
 use crate::message::filter::names_request_field;
-use crate::model::overrides::remove_where;
-use crate::model::spec::Filter;
-use crate::policy::{Caller, Confinement, IdentityHeaders};
-use crate::table::{AttachedPolicy, Attachment, Matched, Policy, Service};
 
 /// The consumer's name.
 const X_CONSUMER: HeaderName = HeaderName::from_static("x-consumer");

@@ -13,6 +13,11 @@ use std::sync::Arc;
 
 use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, Response, request};
+use raftgate_model::client_info::X_FORWARDED_PROTO;
+use raftgate_model::spec::{ContentCoding, Cors, ErrorPage, Place};
+use raftgate_table::decision::{Decision, Target};
+use raftgate_table::policy::{LimitState, login_cookies};
+use raftgate_table::{AttachedPolicy, Matched, RequestView, Snapshot};
 
 use self::login::renewal;
 use super::Incoming;
@@ -21,11 +26,6 @@ use crate::message::cors::Sharing;
 use crate::message::header_set::HeaderSet;
 use crate::message::rate_limit;
 use crate::message::security_headers::SecurityAdvice;
-use crate::model::client_info::X_FORWARDED_PROTO;
-use crate::model::spec::{ContentCoding, Cors, ErrorPage, Place};
-use crate::policy::{LimitState, login_cookies};
-use crate::table::decision::{Decision, Target};
-use crate::table::{AttachedPolicy, Matched, RequestView, Snapshot};
 
 /// The headers that a rule and its policies add to every response, including the gateway's own.
 #[derive(Debug, Default)]

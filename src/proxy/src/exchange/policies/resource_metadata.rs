@@ -5,16 +5,16 @@ use std::sync::Arc;
 use http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, StatusCode, request};
 use itertools::Itertools as _;
+use raftgate_model::client_info::X_FORWARDED_PROTO;
+use raftgate_model::spec::{AccessRule, Authentication, ClaimRule, is_below};
+use raftgate_table::decision::Facts;
+use raftgate_table::policy::{Claims, Reason, Refusal};
+use raftgate_table::{AttachedPolicy, RequestView, Snapshot};
 use serde_json::json;
 
 use crate::exchange::Routed;
 use crate::exchange::admit::Admitted;
 use crate::exchange::respond::{Content, Reply};
-use crate::model::client_info::X_FORWARDED_PROTO;
-use crate::model::spec::{AccessRule, Authentication, ClaimRule, is_below};
-use crate::policy::{Claims, Reason, Refusal};
-use crate::table::decision::Facts;
-use crate::table::{AttachedPolicy, RequestView, Snapshot};
 
 const PREFIX: &str = "/.well-known/oauth-protected-resource";
 

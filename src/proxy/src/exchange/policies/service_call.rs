@@ -8,15 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use raftgate_model::Name;
+use raftgate_table::{Matched, Service};
+use raftgate_upstream::{InFlight, RequestBody, Reuse, UpstreamBody, Upstreams};
 use tokio::time::{Instant, timeout_at};
 
 use crate::exchange::forward::outcome::{PassiveCheck, is_provoked};
 use crate::exchange::forward::overload;
 use crate::exchange::prepare::backend::{names_endpoint, set_host};
 use crate::exchange::prepare::first_report::await_first_report;
-use crate::model::Name;
-use crate::table::{Matched, Service};
-use crate::upstream::{InFlight, RequestBody, Reuse, UpstreamBody, Upstreams};
 use crate::worker::Worker;
 
 /// The maximum number of attempts if a connection cannot be opened or is closed before a response

@@ -6,6 +6,14 @@ use std::sync::Arc;
 use http::header::HOST;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, StatusCode};
+use raftgate_model::Name;
+use raftgate_model::spec::{
+    Failover, Files, Filter, HeaderEdits, PathModifier, PolicyOptions, ServiceOptions,
+};
+use raftgate_table::decision::Decision;
+use raftgate_table::{AttachedPolicy, Attachment, Certificate, Matched, Service, Snapshot};
+use raftgate_upstream::Endpoint;
+use raftgate_upstream::balance::{choose, stable_hash};
 
 use super::first_report::await_first_report;
 use super::session::Session;
@@ -14,14 +22,6 @@ use crate::connection::ClientConnection;
 use crate::exchange::Routed;
 use crate::message::filter;
 use crate::message::sub_path::{SubPath, after_prefix, is_same_host};
-use crate::model::Name;
-use crate::model::spec::{
-    Failover, Files, Filter, HeaderEdits, PathModifier, PolicyOptions, ServiceOptions,
-};
-use crate::table::decision::Decision;
-use crate::table::{AttachedPolicy, Attachment, Certificate, Matched, Service, Snapshot};
-use crate::upstream::Endpoint;
-use crate::upstream::balance::{choose, stable_hash};
 
 /// The backend chosen for a request.
 pub(crate) struct Backend<'a> {

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::table::Service;
+use raftgate_table::Service;
+
 use crate::worker::Worker;
 
 /// The maximum time that a request waits.

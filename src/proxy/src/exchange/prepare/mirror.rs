@@ -19,14 +19,14 @@ use http::header::TE;
 use http::{HeaderValue, Request, Response, StatusCode, request};
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use raftgate_model::Name;
+use raftgate_model::spec::{Filter, RequestMirror, Timeouts};
+use raftgate_table::{Matched, Service};
+use raftgate_upstream::{Endpoint, RequestBody, Reuse, UpstreamBody, Upstreams};
 use tokio::task::JoinSet;
 
 use super::backend::{names_endpoint, set_host};
 use crate::exchange::policies::identity::CallerHeaders;
-use crate::model::Name;
-use crate::model::spec::{Filter, RequestMirror, Timeouts};
-use crate::table::{Matched, Service};
-use crate::upstream::{Endpoint, RequestBody, Reuse, UpstreamBody, Upstreams};
 use crate::worker::Worker;
 
 /// The maximum number of mirrored requests in flight per worker.

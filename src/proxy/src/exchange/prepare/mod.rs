@@ -13,6 +13,11 @@ use http::header::{CONNECTION, EXPECT, HOST, TE, TRAILER};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version, request};
 use hyper::body::Body;
+use raftgate_model::client_info::is_consumer_claim;
+use raftgate_model::spec::Filter;
+use raftgate_table::{Matched, is_grpc};
+use raftgate_upstream::RequestBody;
+use raftgate_upstream::wire::Trailers;
 
 use self::backend::Backend;
 use super::exchange_record::ExchangeRecord;
@@ -25,13 +30,6 @@ use crate::message::header_set::HeaderSet;
 use crate::message::protocol::Protocol;
 use crate::message::upgrade::Upgrade;
 use crate::message::{filter, grpc, headers};
-use crate::model::client_info::is_consumer_claim;
-
-use crate::model::spec::Filter;
-
-use crate::table::{Matched, is_grpc};
-use crate::upstream::RequestBody;
-use crate::wire::Trailers;
 
 /// A request that is ready to be forwarded.
 pub(super) struct Prepared {

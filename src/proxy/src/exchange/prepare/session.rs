@@ -17,19 +17,19 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
+use raftgate_base::time;
+use raftgate_model::client_info::X_FORWARDED_PROTO;
+use raftgate_model::limits::{FAILOVER_LEVEL, SHARES_LEVEL};
+use raftgate_model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
+use raftgate_model::{Name, Timestamp};
+use raftgate_table::Matched;
+use raftgate_table::decision::Target;
+use raftgate_table::policy::{cookie_value, cookie_values};
+use raftgate_upstream::Endpoint;
 use siphasher::sip::SipHasher24;
 
 use super::backend::Backend;
 use crate::connection::ClientConnection;
-use crate::model::client_info::X_FORWARDED_PROTO;
-use crate::model::limits::{FAILOVER_LEVEL, SHARES_LEVEL};
-use crate::model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
-use crate::model::{Name, Timestamp};
-use crate::policy::{cookie_value, cookie_values};
-use crate::table::Matched;
-use crate::table::decision::Target;
-use crate::time;
-use crate::upstream::Endpoint;
 
 /// The number of cookies with the session's name that are tried. Several paths can each have one.
 const COOKIES_MAX: usize = 4;

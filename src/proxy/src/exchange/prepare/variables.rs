@@ -5,6 +5,11 @@ use std::borrow::Cow;
 use http::header::COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue, request};
 use percent_encoding::percent_decode_str;
+use raftgate_base::time;
+use raftgate_model::Timestamp;
+use raftgate_model::spec::{self, Filter, HeaderModifier, HeaderTemplate, TemplatePart, Variable};
+use raftgate_table::Matched;
+use raftgate_table::policy::{client_address, cookie_values, parameter_value};
 use serde_json::Value;
 
 use crate::connection::ClientConnection;
@@ -12,11 +17,6 @@ use crate::exchange::admit::Admitted;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::policies::identity::CallerHeaders;
 use crate::message::{edits, filter, query};
-use crate::model::Timestamp;
-use crate::model::spec::{self, Filter, HeaderModifier, HeaderTemplate, TemplatePart, Variable};
-use crate::policy::{client_address, cookie_values, parameter_value};
-use crate::table::Matched;
-use crate::time;
 
 /// The maximum size of a computed header. A template could otherwise multiply a client's input.
 const VALUE_BYTES_MAX: usize = 16 * 1024;

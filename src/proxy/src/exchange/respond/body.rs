@@ -8,6 +8,9 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
+use raftgate_model::spec::ContentCoding;
+use raftgate_upstream::wire::Trailers;
+use raftgate_upstream::{ExchangeError, UpstreamBody};
 use thiserror::Error;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -15,15 +18,11 @@ use super::compressed_body::CompressedBody;
 use crate::cache::fill::FillingBody;
 use crate::connection::revocation::REVOKED;
 use crate::exchange::exchange_record::ExchangeRecord;
+use crate::exchange::grpc_web::WebCall;
 use crate::files::body::FileBody;
 use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
-use crate::model::spec::ContentCoding;
-
-use crate::exchange::grpc_web::WebCall;
-use crate::upstream::{ExchangeError, UpstreamBody};
-use crate::wire::Trailers;
 
 /// The number of response bytes after which a connection yields to the worker's other tasks.
 ///

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use flate2::Compress;
 use flate2::write::ZlibEncoder;
 use http_body::{Body, Frame, SizeHint};
+use raftgate_model::spec::ContentCoding;
 use zstd::stream::write::Encoder as ZstdEncoder;
 
 use super::body::{BodyError, Streamed};
-use crate::model::spec::ContentCoding;
 
 /// The fastest compression level, as used by other gateways. gzip also uses its fastest level.
 const ZSTD_LEVEL: i32 = 1;

@@ -11,6 +11,9 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, LOCATION, TRAILER, UPGRADE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Version};
 use hyper::body::Body;
+use raftgate_model::spec::{ErrorPage, Filter};
+use raftgate_upstream::wire::Trailers;
+use raftgate_upstream::{Switched, UpstreamBody};
 
 use super::exchange_record::ExchangeRecord;
 use super::forward::Forwarded;
@@ -24,9 +27,6 @@ use crate::message::error_page::{self, Source};
 use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
 use crate::message::{edits, grpc, headers};
-use crate::model::spec::{ErrorPage, Filter};
-use crate::upstream::{Switched, UpstreamBody};
-use crate::wire::Trailers;
 
 /// Adds a `Trailer` header that announces the trailers of a gRPC call. Backends omit this header,
 /// but over HTTP/1.1 only announced trailers are sent.

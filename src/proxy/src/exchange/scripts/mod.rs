@@ -16,6 +16,16 @@ use http::header::{
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, request};
 use hyper::body::Body as _;
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_model::client_info::is_spelled_like;
+use raftgate_model::overrides::remove_where;
+use raftgate_model::spec::{PeerCertificate, Script};
+use raftgate_script::{Call, Facts, Job, Message, Start, Step};
+use raftgate_table::policy::{ClientCertificate, client_address};
+use raftgate_table::{AttachedPolicy, Attachment, Snapshot};
+use raftgate_upstream::wire::Trailers;
+use raftgate_upstream::{ClientBody, RequestBody};
 
 use self::bodies::{ReadError, Share};
 use super::exchange_record::ExchangeRecord;
@@ -31,16 +41,6 @@ use crate::message::error::ProxyError;
 use crate::message::filter;
 use crate::message::header_set::HeaderSet;
 use crate::message::protocol::Protocol;
-use crate::model::Name;
-use crate::model::client_info::is_spelled_like;
-use crate::model::overrides::remove_where;
-use crate::model::spec::{PeerCertificate, Script};
-use crate::policy::{ClientCertificate, client_address};
-use crate::script::{Call, Facts, Job, Message, Start, Step};
-use crate::table::{AttachedPolicy, Attachment, Snapshot};
-use crate::time;
-use crate::upstream::{ClientBody, RequestBody};
-use crate::wire::Trailers;
 
 /// The size of a call's response that every script can read. `maxBody` may allow more.
 const CALL_RESPONSE_BYTES: usize = 1024 * 1024;

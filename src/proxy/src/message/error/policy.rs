@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
+use raftgate_model::Name;
+use raftgate_table::policy::{CROSS_ORIGIN, Reason};
+use raftgate_table::quota::Denial;
 
 use super::{ProxyError, retry_after};
-use crate::model::Name;
-use crate::policy::{CROSS_ORIGIN, Reason};
-use crate::table::quota::Denial;
 
 /// The longest `Retry-After` for which a client should sleep instead of failing.
 const SLEEP_SECONDS_MAX: u64 = 60;

@@ -2,11 +2,11 @@
 
 use http::header::{ALLOW, CONTENT_RANGE, SEC_WEBSOCKET_VERSION};
 use http::{HeaderValue, StatusCode};
+use raftgate_model::path::SlashRefusal;
+use raftgate_model::{MethodRefusal, Revision};
 
 use super::ProxyError;
 use crate::message::framing_error::FramingError;
-use crate::model::path::SlashRefusal;
-use crate::model::{MethodRefusal, Revision};
 
 impl ProxyError {
     fn of_client(status: StatusCode, detail: &'static str) -> ProxyError {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use http::StatusCode;
+use raftgate_model::Name;
+use raftgate_upstream::{MissingSocket, NoEndpoint, Refused, SendFailure, TlsProblem};
 
 use super::{ProxyError, retry_after};
-use crate::model::Name;
-use crate::upstream::{MissingSocket, NoEndpoint, Refused, SendFailure, TlsProblem};
 
 impl ProxyError {
     /// Returns 503 for a service whose files this node cannot read.

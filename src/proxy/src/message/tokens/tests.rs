@@ -1,7 +1,7 @@
+use raftgate_model::usage::Amount;
 use serde_json::json;
 
 use super::*;
-use crate::model::usage::Amount;
 
 fn amount(parts: &[&[u8]]) -> Amount {
     let mut scanner = TokenScanner::default();

@@ -2,10 +2,11 @@
 
 use std::io;
 
+use raftgate_model::usage::Amount;
+
 use super::formats::{Count, count_at, is_end, is_generated_text};
 use super::paths::{Event, Reader, count};
 use super::{BYTES_PER_TOKEN, Prompt};
-use crate::model::usage::Amount;
 
 /// The decompressed size after which the rest is estimated.
 const DECODED_BYTES_MAX: u64 = 64 << 20;

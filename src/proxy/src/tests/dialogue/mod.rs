@@ -41,6 +41,7 @@ use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use raftgate_model::Kind;
 use raftgate_testing::wait::Deadline;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;
@@ -52,7 +53,6 @@ use super::node::{sealed, yaml};
 use super::notation::{Parts, items, meets};
 use super::sessions::enable_sessions;
 use crate::ListenerOptions;
-use crate::model::Kind;
 use crate::tests::clock::{pass, pass_until, passing};
 
 #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt;
+use raftgate_model::Kind::{Route, Service};
 use serde_json::json;
 
 use super::frames::{
@@ -21,7 +22,6 @@ use super::gateway::{
 };
 use super::http2::{block_on, connect, get, h2c, next_head};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 use crate::tests::clock::{pass, pass_until};
 
 /// Starts a backend that replies to each request with the frames built for its stream ID.

@@ -5,13 +5,13 @@ use std::net::UdpSocket;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
+use raftgate_table::UdpState;
 use raftgate_testing::wait::until;
 
 use super::client::{Client, Event, closed, endpoint, frame, request, tls, value};
 use super::{bound, gateway, https, role, serving, with_http3};
 use crate::ListenerOptions;
 use crate::connection::http3::frames::{Code, DATA, GOAWAY};
-use crate::table::UdpState;
 use crate::tests::clock::{pass, pass_until, run_clock};
 use crate::tests::frames::Outcome::{self, Status};
 use crate::tests::gateway::{Backend, Gateway, OK, field};
@@ -324,7 +324,7 @@ fn a_filter_removes_the_offer() {
     assert!(offer(&gateway, "a.example").is_some());
     let filter = serde_json::json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["Alt-Svc"]}});
     gateway.put(&[(
-        crate::model::Kind::Route,
+        raftgate_model::Kind::Route,
         "r",
         serde_json::json!({"rules": [{"filters": [filter], "backendRefs": [{"name": "s"}]}]}),
     )]);

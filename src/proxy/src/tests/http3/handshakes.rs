@@ -3,13 +3,13 @@
 use std::net::UdpSocket;
 
 use quinn::Endpoint;
+use raftgate_base::config::ClientAuth;
+use raftgate_model::Kind::Certificate;
 use raftgate_testing::wait::{eventually, until};
 use rustls::pki_types::CertificateDer;
 
 use super::client::{Client, endpoint, headers, tls};
 use super::{bound, enable, gateway, https, serving};
-use crate::config::ClientAuth;
-use crate::model::Kind::Certificate;
 use crate::tests::authority::{Authority, document};
 use crate::tests::frames::Outcome::{self, Status};
 use crate::tests::gateway::{Backend, Gateway, OK, field};

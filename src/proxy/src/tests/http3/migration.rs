@@ -4,8 +4,9 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use raftgate_model::Kind::Policy;
+
 use super::client::Client;
-use crate::model::Kind::Policy;
 use crate::tests::clock::run_clock;
 use crate::tests::frames::Outcome::Status;
 use crate::tests::gateway::{Backend, Gateway, OK, field};

@@ -12,15 +12,17 @@ mod repeated;
 use std::cell::Cell;
 use std::net::SocketAddr;
 
+use raftgate_base::config::ListenerTlsConfig;
+use raftgate_base::observe::RequestSinks;
+use raftgate_model::Kind::{Certificate, Route, Service};
+use raftgate_model::spec::ListenerRole;
+use raftgate_table::OpenListener;
+
 pub(super) use self::relay::relay;
+
 use super::authority::document;
 use super::gateway::{Backend, Gateway, route_to, service};
 use super::secure;
-use crate::config::ListenerTlsConfig;
-use crate::model::Kind::{Certificate, Route, Service};
-use crate::model::spec::ListenerRole;
-use crate::observe::RequestSinks;
-use crate::table::OpenListener;
 use crate::{BoundListener, ListenerOptions, bind};
 
 thread_local! {

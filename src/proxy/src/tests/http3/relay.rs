@@ -9,13 +9,13 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, Request, Response, StatusCode};
 use quinn::SendStream;
+use raftgate_upstream::wire::poll_room;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 
 use super::client::{Client, Event, Fields, Receiver, frame, headers, value};
 use crate::connection::http3::frames::DATA;
-use crate::wire::poll_room;
 
 const CANCELLED: u32 = 0x10c;
 const OF_CONNECTIONS: [&str; 5] = [

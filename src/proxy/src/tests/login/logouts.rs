@@ -1,8 +1,9 @@
 //! Tests the logouts that involve the provider.
 
+use raftgate_model::Kind::Service;
+use raftgate_table::policy::unverified_claims;
+
 use super::site::{Attempt, BROWSER, Site, cookies, form, jar, opaque};
-use crate::model::Kind::Service;
-use crate::policy::unverified_claims;
 use crate::tests::gateway::{field, service};
 use crate::tests::notation::{body, check};
 use crate::tests::revocations::{assert_open, assert_revoked, streaming, websocket};

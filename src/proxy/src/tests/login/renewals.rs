@@ -1,9 +1,10 @@
 //! Tests the renewal of sessions, and the token for the backend.
 
+use raftgate_model::CommandBody;
+use raftgate_model::Kind::{Route, Service};
+use raftgate_model::limits::EXPIRY_LEVEL;
+
 use super::site::{BROWSER, Site, cookies, form, jar, opaque};
-use crate::model::CommandBody;
-use crate::model::Kind::{Route, Service};
-use crate::model::limits::EXPIRY_LEVEL;
 use crate::tests::clock::{pass, pass_until, passing};
 use crate::tests::gateway::{Backend, OK, block_until, service, status};
 use crate::tests::notation::{body, check};

@@ -1,12 +1,13 @@
 //! Tests what a session allows, and how it ends.
 
+use raftgate_base::time;
+use raftgate_model::Kind::{Policy, Route};
+
 use super::site::{Attempt, BROWSER, Site, cookies, jar};
 use super::{ATTRIBUTES, USER_HEADER};
-use crate::model::Kind::{Policy, Route};
 use crate::tests::clock::pass;
 use crate::tests::gateway::block_until;
 use crate::tests::notation::check;
-use crate::time;
 
 /// A policy's section that passes the session's claims to the application.
 const SHOW_CLAIMS: &str = r#"script: {source: 'function envoy_on_request(h)

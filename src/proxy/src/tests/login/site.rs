@@ -8,18 +8,18 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use percent_encoding::percent_decode_str;
+use raftgate_base::time;
+use raftgate_model::CommandBody;
+use raftgate_model::Kind::{Policy, Route, Service};
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_table::policy::{KeySet, Provider};
 use serde_json::{Value, json};
 
 use crate::ListenerOptions;
-use crate::model::CommandBody;
-use crate::model::Kind::{Policy, Route, Service};
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::policy::{KeySet, Provider};
 use crate::tests::clock::pass;
 use crate::tests::gateway::{Backend, Gateway, OK, field, service};
 use crate::tests::node::{sealed, yaml};
 use crate::tests::notation::{check, values};
-use crate::time;
 
 /// A browser's navigation, without its request line.
 pub(super) const BROWSER: &str = "Host: localhost | Accept: text/html";

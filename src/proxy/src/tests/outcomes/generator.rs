@@ -5,11 +5,11 @@ use std::sync::LazyLock;
 
 use fastrand::Rng;
 use itertools::Itertools as _;
+use raftgate_model::managed::validated;
+use raftgate_model::schema::Type;
+use raftgate_model::{Digest, Kind};
 use serde_json::{Value, json};
 
-use crate::model::managed::validated;
-use crate::model::schema::Type;
-use crate::model::{Digest, Kind};
 use crate::tests::gateway::service;
 use crate::tests::node::yaml;
 

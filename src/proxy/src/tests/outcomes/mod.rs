@@ -14,6 +14,8 @@ use std::fs;
 
 use fastrand::Rng;
 use itertools::{Itertools as _, izip};
+use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_table::witness::examine;
 use raftgate_testing::seeds;
 
 use self::generator::{Generator, RESOURCES};
@@ -22,8 +24,6 @@ use self::request::{Request, recorder};
 use super::gateway::{Gateway, service};
 use super::http3::is_relayed;
 use crate::ListenerOptions;
-use crate::model::{Kind, Name, ResourceKey};
-use crate::table::witness::examine;
 
 const EDITS: usize = 12;
 

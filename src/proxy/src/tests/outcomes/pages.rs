@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 use itertools::iproduct;
+use raftgate_model::{Digest, Kind};
+use raftgate_table::witness::examine;
 use raftgate_testing::seeds;
 use serde_json::json;
 
 use super::request::recorder;
 use crate::ListenerOptions;
-use crate::model::{Digest, Kind};
-use crate::table::witness::examine;
 use crate::tests::gateway::{Gateway, field, service, status};
 
 /// The policies of each round: places, lists of addresses, and groups.

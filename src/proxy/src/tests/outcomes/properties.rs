@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use itertools::Itertools as _;
+use raftgate_model::spec::{Guard, Sections};
+use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
+use raftgate_table::impact::{Amount, Comparison, Effect, Shape, Source};
+use raftgate_table::policy::{Checks, Question, Section, Step, explain_passed};
+use raftgate_table::witness::{Class, Finding, Findings};
+use raftgate_table::{AcceptedRoutes, AttachedPolicy, Matched, Snapshot};
 use serde_json::{Value, json};
 
 use super::request::{Observed, Outcome, Request, STRANGER};
-use crate::model::spec::{Guard, Sections};
-use crate::model::{Kind, Name, ResourceKey};
-use crate::policy::{Checks, Question, Section, Step, explain_passed};
-use crate::table::decision::{Decision, Ending, Facts, Obstacle};
-use crate::table::impact::{Amount, Comparison, Effect, Shape, Source};
-use crate::table::witness::{Class, Finding, Findings};
-use crate::table::{AcceptedRoutes, AttachedPolicy, Matched, Snapshot};
 use crate::tests::gateway::{field, status};
 
 type Checked = Result<&'static str, String>;

@@ -5,8 +5,8 @@ use std::io::Write as _;
 use fastrand::Rng;
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
+use raftgate_table::RequestView;
 
-use crate::table::RequestView;
 use crate::tests::gateway::{Backend, Gateway, field, status};
 use crate::tests::http3::is_relayed;
 

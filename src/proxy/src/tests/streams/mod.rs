@@ -7,14 +7,14 @@ use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use raftgate_base::observe::{AccessLog, Metrics, RequestSinks};
+use raftgate_model::Kind::{self, Policy, Service};
+use raftgate_model::spec::StreamMode;
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Client, Gateway, block_until, refusing, service};
 use super::node::yaml;
 use crate::ListenerOptions;
-use crate::model::Kind::{self, Policy, Service};
-use crate::model::spec::StreamMode;
-use crate::observe::{AccessLog, Metrics, RequestSinks};
 use crate::tests::clock::{pass, pass_until, passing};
 
 /// Starts a backend that sends its name and a semicolon, and then echoes. When the client has

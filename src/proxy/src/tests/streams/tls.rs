@@ -4,13 +4,13 @@ use std::io::{Read as _, Write as _};
 use std::net::Shutdown;
 use std::sync::Arc;
 
+use raftgate_base::observe::RequestSinks;
+use raftgate_model::Kind::{self, Certificate, Route, Service};
+use raftgate_model::spec::StreamMode::{self, Passthrough, Terminate};
 use rustls::ClientConnection;
 use serde_json::json;
 
 use crate::ListenerOptions;
-use crate::model::Kind::{self, Certificate, Route, Service};
-use crate::model::spec::StreamMode::{self, Passthrough, Terminate};
-use crate::observe::RequestSinks;
 use crate::tests::gateway::{Backend, Gateway, OK, read_until, service};
 use crate::tests::notation::check;
 use crate::tests::{authority, secure};

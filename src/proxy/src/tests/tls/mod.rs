@@ -12,6 +12,8 @@ use http::{Request, StatusCode, Version};
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raftgate_base::config::{ListenerTlsConfig, TlsVersion};
+use raftgate_model::Kind::{Certificate, Route, Service};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::json;
@@ -22,8 +24,6 @@ use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service
 use super::secure::{
     self, Client, HTTP1, HTTP2, client, client_with, credulous_client, issue, issue_for,
 };
-use crate::config::{ListenerTlsConfig, TlsVersion};
-use crate::model::Kind::{Certificate, Route, Service};
 use crate::{ListenerOptions, Tls};
 
 fn defaults() -> ListenerOptions {

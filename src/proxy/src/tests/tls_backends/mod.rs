@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use raftgate_model::Kind::{Route, Service};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
 };
@@ -20,7 +21,6 @@ use super::authority::{Authority, Issued};
 use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::tls_front::{Front, NAME, Terms};
 use crate::ListenerOptions;
-use crate::model::Kind::{Route, Service};
 
 const HTTP1: &[&str] = &["http/1.1"];
 const OLD: [&SupportedProtocolVersion; 1] = [&TLS12];

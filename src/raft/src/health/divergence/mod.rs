@@ -24,10 +24,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use raftgate_model::{Digest, NodeId, Revision, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::model::{Digest, NodeId, Revision, State};
 use crate::shared::Shared;
 use crate::store::{LogId, Membership, Sample, Samples};
 

@@ -194,7 +194,7 @@ fn the_report_names_members_and_omits_removed_ones() {
 
 #[test]
 fn a_voter_with_the_same_later_state_belongs_to_the_majority() {
-    use crate::model::{
+    use raftgate_model::{
         Command, CommandBody, Kind, Name, Operation, ResourceKey, Timestamp, Transaction,
     };
 

@@ -24,6 +24,9 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message as _;
+use raftgate_base::backoff::Backoff;
+use raftgate_base::pb::peer as pb;
+use raftgate_model::NodeId;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -34,12 +37,9 @@ use super::large::{SMALL_BYTES_MAX, time_for};
 use super::learner_link::LearnerLink;
 use super::wire::{self, WireError};
 use super::{CallError, Peer, Peers, call};
-use crate::backoff::Backoff;
 use crate::election::ElectionTimer;
 use crate::election::timing::Timing;
 use crate::health::reception::Reception;
-use crate::model::NodeId;
-use crate::pb::peer as pb;
 use crate::store::delay::ROUND_TRIP_MAX;
 use crate::store::{
     Blocking, Entry, Member, Snapshot, SnapshotFile, SnapshotTrigger, TypeConfig, Vote,

@@ -6,12 +6,12 @@ use openraft::errors::{ErrorSource, StreamingError};
 use openraft::network::RPCTypes;
 use openraft::raft::SnapshotResponse;
 use openraft::{RaftTypeConfig, StorageError};
+use raftgate_base::pb::peer as pb;
+use raftgate_base::pb::peer::snapshot_request::Part;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Network, malformed, withheld};
-use crate::pb::peer as pb;
-use crate::pb::peer::snapshot_request::Part;
 use crate::peers::large::time_for;
 use crate::peers::{CallError, call, wire};
 use crate::store::{Snapshot, SnapshotFile, TypeConfig, Vote};

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use raftgate_base::observe::{Metrics, crash_point};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
@@ -31,10 +32,10 @@ pub use self::file::{Batch, Key, LogFile, Pairs};
 use self::queue::{Job, Queue, Waiter};
 pub use self::reader::LogReader;
 pub(crate) use self::tail::Tail;
+
 use super::blocking::Blocking;
 use super::failure::Failure;
 use super::types::{Entry, LogId, Payload, TypeConfig, Vote};
-use crate::observe::{Metrics, crash_point};
 
 /// The maximum size of appended entries waiting to be written, in KiB.
 ///
@@ -61,7 +62,7 @@ pub(crate) struct LogShared {
     syncs_held: watch::Sender<bool>,
     /// The channel on which the `PublishOnAppend` known bug publishes uncommitted state.
     #[cfg(feature = "known-bugs")]
-    early: std::sync::OnceLock<watch::Sender<crate::model::State>>,
+    early: std::sync::OnceLock<watch::Sender<raftgate_model::State>>,
 }
 
 impl LogShared {
@@ -119,7 +120,7 @@ impl LogShared {
     }
 
     #[cfg(feature = "known-bugs")]
-    pub(crate) fn publish_early_to(&self, states: watch::Sender<crate::model::State>) {
+    pub(crate) fn publish_early_to(&self, states: watch::Sender<raftgate_model::State>) {
         let _ = self.early.set(states);
     }
 
@@ -129,7 +130,7 @@ impl LogShared {
         let Some(states) = self
             .early
             .get()
-            .filter(|_| crate::observe::KnownBug::PublishOnAppend.is_on())
+            .filter(|_| raftgate_base::observe::KnownBug::PublishOnAppend.is_on())
         else {
             return;
         };

@@ -21,11 +21,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use raftgate_base::observe::{KnownBug, delay_sync};
 use sled::Db;
 
 use super::file::{Batch, Key, LogFile, Pairs};
 use super::panic_message;
-use crate::observe::{KnownBug, delay_sync};
 use crate::store::sidecar::sync_directory;
 
 /// The size of sled's page cache. It can be small, because recent entries are read from memory.

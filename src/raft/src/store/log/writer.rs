@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use raftgate_base::observe::crash_point;
 use tokio::time::Instant;
 use tracing::{debug, error, info, warn};
 
@@ -24,7 +25,6 @@ use super::file::{Batch, Key};
 use super::keys::{COMMITTED, PURGED, encode_entry, encode_log_id, index_of};
 use super::queue::{Job, Taken, Waiter};
 use super::{LogShared, panic_message};
-use crate::observe::crash_point;
 use crate::store::blocking::Blocking;
 use crate::store::format::{DiskLogId, DiskMark, DiskVote};
 use crate::store::sidecar::{DirectoryLock, FloorFile, Slots};

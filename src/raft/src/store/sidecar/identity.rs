@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use raftgate_model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::sync_directory;
-use crate::model::NodeId;
 use crate::store::codec::{seal, unseal};
 use crate::store::types::{ClusterId, Incarnation};
 

@@ -10,11 +10,11 @@ use std::marker::PhantomData;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use raftgate_base::observe::KnownBug;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::sync_directory;
-use crate::observe::KnownBug;
 use crate::store::codec::{SEAL_BYTES, seal, unseal};
 
 const VERSION: u8 = 1;

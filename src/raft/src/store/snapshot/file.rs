@@ -20,9 +20,9 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use bytes::Bytes;
+use raftgate_model::{DigestedRecord, State, StateBuilder, StateRecord};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{DigestedRecord, State, StateBuilder, StateRecord};
 use crate::store::codec::{CodecError, decode_body, encode_into};
 use crate::store::format::{DiskLogId, DiskStoredMembership};
 use crate::store::types::{LogId, SnapshotMeta, StoredMembership};

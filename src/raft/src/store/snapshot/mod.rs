@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use raftgate_base::observe::crash_point;
+use raftgate_model::State;
 use tracing::warn;
 
 pub use file::SnapshotFile;
@@ -21,8 +23,6 @@ pub(super) use file::{MAGIC, write_to};
 pub use incoming::{IncomingSnapshot, ReceiveError};
 
 use super::types::SnapshotMeta;
-use crate::model::State;
-use crate::observe::crash_point;
 
 /// The number of snapshots kept: the newest and the previous one.
 const KEPT: usize = 2;

@@ -1,7 +1,8 @@
 //! Tests writing, verifying and restoring backups.
 
+use raftgate_model::{Kind, Name, Operation, ResourceKey, Transaction};
+
 use super::*;
-use crate::model::{Kind, Name, Operation, ResourceKey, Transaction};
 use crate::store::backup::{Backup, BackupError, write_backup};
 
 fn state() -> State {

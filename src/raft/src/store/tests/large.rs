@@ -1,7 +1,8 @@
 //! Tests a snapshot that is large enough to be loaded by two threads.
 
+use raftgate_model::{Kind, Name, Operation, ResourceKey, Transaction};
+
 use super::*;
-use crate::model::{Kind, Name, Operation, ResourceKey, Transaction};
 
 /// Returns a state with several megabytes of resources and history.
 fn state() -> State {

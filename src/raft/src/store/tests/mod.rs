@@ -19,11 +19,11 @@ use openraft::storage::{
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, StorageError};
+use raftgate_base::observe::Metrics;
+use raftgate_model::{Command, CommandBody, State, Timestamp};
 use tempfile::TempDir;
 
 use super::*;
-use crate::model::{Command, CommandBody, State, Timestamp};
-use crate::observe::Metrics;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 

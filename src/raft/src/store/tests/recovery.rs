@@ -1,7 +1,8 @@
 //! Tests a survivor's data directory before, during and after a recovery.
 
+use raftgate_model::{Kind, Name, NodeId, Operation, ResourceKey, Revision, Transaction};
+
 use super::*;
-use crate::model::{Kind, Name, NodeId, Operation, ResourceKey, Revision, Transaction};
 use crate::store::recovery::{RecoveryError, Survivor, finish_interrupted};
 use crate::store::replacement::{self, CONTENT, Step};
 

@@ -3,15 +3,15 @@
 mod namespaces;
 mod tokens;
 
-use serde_json::{Value, json};
-
-use super::*;
-use crate::model::{
+use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::*;
 use crate::policy::authentication::hexadecimal;
 use crate::{RequestView, Snapshot};
-use sha2::{Digest as _, Sha256};
 
 const KEY: &str = "8SxLpGq4kWn0ZbHyEvUc";
 

@@ -429,7 +429,7 @@ async fn a_secret_that_cannot_be_decrypted_fails_closed() {
 #[test]
 fn keys_outlast_a_clock_that_is_set_back() {
     let keys = crate::policy::IssuerKeys::default();
-    let source = crate::model::spec::KeySource::Url("https://a.example/keys".into());
+    let source = raftgate_model::spec::KeySource::Url("https://a.example/keys".into());
     let jwks = json!({"keys": [Signer::new("a").jwk()]}).to_string();
     let later = std::time::SystemTime::now() + Duration::from_secs(600);
     keys.set(

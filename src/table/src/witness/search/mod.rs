@@ -9,6 +9,8 @@ use std::sync::Arc;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method};
 use itertools::Itertools as _;
+use raftgate_model::spec::{ALL_LISTENERS, PathMatch, PathMatchType, UrlRewrite};
+use raftgate_model::{Name, ResourceKey};
 
 use super::changes::{Area, Changes, areas_of, common_host};
 use super::finding::{Class, Finding, Findings};
@@ -19,8 +21,6 @@ use super::request::{FileListener, Site, Witness};
 use crate::decision::CALL_TYPE;
 use crate::impact::RouteId;
 use crate::index::accepts;
-use crate::model::spec::{ALL_LISTENERS, PathMatch, PathMatchType, UrlRewrite};
-use crate::model::{Name, ResourceKey};
 use crate::rewrite::url_rewrite;
 use crate::{AttachedPolicy, Matched, Snapshot};
 

@@ -8,12 +8,12 @@ use std::rc::Rc;
 
 use http::Method;
 use itertools::{Itertools as _, iproduct};
+use raftgate_model::Name;
+use raftgate_model::spec::{Filter, PathMatch, PathModifier};
 
 use super::{Search, WITNESS_COST, other_methods, rewrites};
 use crate::decision::{Decision, Gate};
 use crate::index::accepts;
-use crate::model::Name;
-use crate::model::spec::{Filter, PathMatch, PathModifier};
 use crate::witness::changes::{Area, areas_of};
 use crate::witness::finding::Class;
 use crate::witness::judge::is_open;

@@ -6,16 +6,15 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_model::spec::PathMatch;
 
+use super::{Search, rewrites_path};
 use crate::decision::CALL_TYPE;
 use crate::index::key::ANY_HOST;
-use crate::model::spec::PathMatch;
 use crate::witness::changes::{Area, common_host};
 use crate::witness::judge::example_host;
 use crate::witness::language::prefix;
 use crate::witness::request::{Entrance, Witness};
-
-use super::{Search, rewrites_path};
 
 impl Search<'_> {
     /// Returns a request with the method, headers and query of all areas, unless they contradict each other.

@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::HeaderMap;
+use raftgate_base::observe::Counter;
+use raftgate_model::Name;
+use raftgate_model::spec::Protocol;
 
 use super::framing::{Content, Piece};
 use super::incoming::Incoming;
 use crate::addresses::{EndpointId, ResolvedEndpoint, Target};
 use crate::endpoint::idle::IdleBudget;
 use crate::endpoint::{Connects, Endpoint};
-use crate::model::Name;
-use crate::model::spec::Protocol;
-use crate::observe::Counter;
 
 /// Creates a plain-text endpoint with its own idle budget.
 pub(super) fn endpoint(address: &str) -> Rc<Endpoint> {

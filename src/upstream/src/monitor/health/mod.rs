@@ -24,13 +24,15 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use raftgate_base::backoff::Backoff;
+use raftgate_base::time;
+use raftgate_model::spec::{ActiveCheck, PassiveCheck};
+use raftgate_table::ServiceId;
+
 pub use self::recent::RecentRequests;
+
 use self::recent::Window;
 use crate::addresses::EndpointId;
-use crate::backoff::Backoff;
-use crate::model::spec::{ActiveCheck, PassiveCheck};
-use crate::table::ServiceId;
-use crate::time;
 
 /// The delay between the first failure and the first probe. It doubles after each failed probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

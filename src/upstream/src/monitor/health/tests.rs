@@ -1,8 +1,9 @@
 //! Tests probes, ejections and the verdicts of active checks.
 
+use raftgate_base::time;
+use raftgate_model::spec::CheckRequest;
+
 use super::*;
-use crate::model::spec::CheckRequest;
-use crate::time;
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)

@@ -4,23 +4,23 @@ use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
-use serde_json::Value;
-
-use crate::admission::at;
-use crate::api::{self, field_names};
-use crate::config::LocalConfig;
-use crate::listeners::Listener;
-use crate::model::client_info::{self, ClientInfo};
-use crate::model::path::{
+use raftgate_admission::at;
+use raftgate_api::{self as api, field_names};
+use raftgate_base::config::LocalConfig;
+use raftgate_model::client_info::{self, ClientInfo};
+use raftgate_model::path::{
     EscapedSlashes, PathError, escaped_for_clients, is_whole_server, normalize,
 };
-use crate::model::redirect::HttpsRedirect;
-use crate::model::spec::FieldError;
-use crate::model::{MethodRefusal, Name, Revision, hostname};
-use crate::policy::client_address;
+use raftgate_model::redirect::HttpsRedirect;
+use raftgate_model::spec::FieldError;
+use raftgate_model::{MethodRefusal, Name, Revision, hostname};
+use raftgate_table::decision::Facts;
+use raftgate_table::policy::client_address;
+use raftgate_table::{OpenListener, RequestView, Snapshot};
+use serde_json::Value;
+
+use crate::listeners::Listener;
 use crate::protocol::fields::{Fields, type_of};
-use crate::table::decision::Facts;
-use crate::table::{OpenListener, RequestView, Snapshot};
 
 /// The client address to assume if `sourceAddress` is absent.
 const SOURCE_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

@@ -1,9 +1,9 @@
 //! Tests the parsing of explain requests.
 
+use raftgate_model::path::EscapedSlashes;
 use serde_json::json;
 
 use super::*;
-use crate::model::path::EscapedSlashes;
 
 fn read(body: Value) -> Result<Question, Vec<FieldError>> {
     let listener = |name: &str, port: u16, hostname: Option<&str>| {

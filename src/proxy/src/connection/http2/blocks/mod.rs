@@ -11,6 +11,9 @@ use std::time::Instant;
 
 use h2::Reason;
 use http::uri::PathAndQuery;
+use raftgate_upstream::wire::frames::flag::{END_HEADERS, PADDED, PRIORITY};
+use raftgate_upstream::wire::frames::kind::{CONTINUATION, DATA, HEADERS};
+use raftgate_upstream::wire::frames::{FrameHead, Frames, Part, stream_of};
 use tokio::io::ReadBuf;
 
 use super::super::super::framing::{
@@ -20,9 +23,6 @@ use super::super::io::PREFACE;
 use super::hpack::{Outline, Reader};
 use super::raw_target::{Patch, Patcher};
 use crate::connection::flood_limit::FloodLimit;
-use crate::wire::frames::flag::{END_HEADERS, PADDED, PRIORITY};
-use crate::wire::frames::kind::{CONTINUATION, DATA, HEADERS};
-use crate::wire::frames::{FrameHead, Frames, Part, stream_of};
 
 /// The size of the priority fields that precede the block in a HEADERS frame.
 const PRIORITY_BYTES: usize = 5;

@@ -1,7 +1,8 @@
 //! Tests that feed header blocks to the inspector in reads of different sizes.
 
+use raftgate_base::time;
+
 use super::*;
-use crate::time;
 
 const BASE: &[u8] = &[0x82, 0x86, 0x84];
 const FRAGMENT: &[u8] = &[0x04, 4, b'/', b'a', b'#', b'b'];

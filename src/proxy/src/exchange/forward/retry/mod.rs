@@ -32,10 +32,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use http::header::RETRY_AFTER;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
-
-use crate::backoff::{Backoff, jittered};
-use crate::model::spec::Retry;
-use crate::upstream::{Admission, Delivery, Keep, RequestBody};
+use raftgate_base::backoff::{Backoff, jittered};
+use raftgate_model::spec::Retry;
+use raftgate_upstream::{Admission, Delivery, Keep, RequestBody};
 
 /// The number of retries without a retry policy.
 const RETRIES_DEFAULT: u32 = 1;

@@ -74,7 +74,7 @@ fn backoff_grows_from_the_minimum_up_to_a_cap() {
 
 #[test]
 fn without_a_policy_only_safe_failures_are_retried() {
-    let now = crate::time::now();
+    let now = raftgate_base::time::now();
     for (method, delivery, expected) in [
         (Method::GET, Delivery::Closed, true),
         (Method::PUT, Delivery::Closed, true),
@@ -152,7 +152,7 @@ fn a_copy_equals_the_original() {
 #[test]
 fn codes_count_for_every_method_and_failures_for_idempotent_ones() {
     let policy = policy(&[503], 2);
-    let now = crate::time::now();
+    let now = raftgate_base::time::now();
     for (method, status, expected) in [
         (Method::GET, 503, true),
         (Method::POST, 503, true),
@@ -203,7 +203,7 @@ fn codes_count_for_every_method_and_failures_for_idempotent_ones() {
 #[test]
 fn attempts_and_the_deadline_limit_retries() {
     let policy = policy(&[503], 2);
-    let now = crate::time::now();
+    let now = raftgate_base::time::now();
     let mut retries = Retries::new(Some(&policy), None, false);
     for expected in [true, true, false] {
         let failed_request = exposed(&retries, Method::GET);

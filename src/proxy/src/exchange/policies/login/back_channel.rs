@@ -8,6 +8,12 @@ use std::time::Duration;
 
 use http::header::ORIGIN;
 use http::{StatusCode, request};
+use raftgate_base::observe::LogThrottle;
+use raftgate_base::time;
+use raftgate_model::login::ProviderLogout;
+use raftgate_table::policy::{Purpose, login_cookies, unverified_claims};
+use raftgate_upstream::wire::Trailers;
+use raftgate_upstream::{ClientBody, RequestBody};
 use serde_json::Value;
 
 use super::{client, form_value, parameter, with_cookies};
@@ -15,12 +21,6 @@ use crate::connection::ClientConnection;
 use crate::exchange::respond::Reply;
 use crate::exchange::scripts::bodies::Share;
 use crate::message::error::ProxyError;
-use crate::model::login::ProviderLogout;
-use crate::observe::LogThrottle;
-use crate::policy::{Purpose, login_cookies, unverified_claims};
-use crate::time;
-use crate::upstream::{ClientBody, RequestBody};
-use crate::wire::Trailers;
 use crate::worker::Worker;
 
 const BODY_BYTES_MAX: usize = 16 * 1024;

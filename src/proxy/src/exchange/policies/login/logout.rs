@@ -11,6 +11,14 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use raftgate_model::Digest;
+use raftgate_model::login::CALLBACK_PATH;
+use raftgate_model::redirect::ClientOrigin;
+use raftgate_table::policy::{
+    LOGOUT_MARK_PREFIX, SessionTokens, Sessions, cookie_values, is_cross_origin, login_cookie,
+    login_cookies,
+};
+use raftgate_upstream::LoginError;
 
 use super::{
     ATTEMPTS_MAX, LOGOUT_PATH, all_sessions, begin, client, deletion, members, parameter,
@@ -18,14 +26,6 @@ use super::{
 };
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
-use crate::model::Digest;
-use crate::model::login::CALLBACK_PATH;
-use crate::model::redirect::ClientOrigin;
-use crate::policy::{
-    LOGOUT_MARK_PREFIX, SessionTokens, Sessions, cookie_values, is_cross_origin, login_cookie,
-    login_cookies,
-};
-use crate::upstream::LoginError;
 use crate::worker::Worker;
 
 /// The start of a logout's `state`, which no login's has. The rest is the encoded path to return to.

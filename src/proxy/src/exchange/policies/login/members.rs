@@ -9,15 +9,15 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use itertools::Itertools as _;
+use raftgate_base::time;
+use raftgate_model::{Digest, Name, NodeId};
+use raftgate_table::Snapshot;
+use raftgate_table::policy::Sessions;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::refresh::{Current, Outcome, Verdict};
 use super::renewals::{Call, SLOW_FAILURE};
-use crate::model::{Digest, Name, NodeId};
-use crate::policy::Sessions;
-use crate::table::Snapshot;
-use crate::time;
 use crate::worker::Worker;
 
 /// The context of a message's encryption. That of a response is the encrypted message.

@@ -20,24 +20,24 @@ use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use percent_encoding::percent_decode_str;
 use raftgate_base::clock;
+use raftgate_base::observe::LogThrottle;
+use raftgate_base::time;
+use raftgate_model::login::{CALLBACK_PATH, SUBJECT_CLAIMS};
+use raftgate_model::redirect::ClientOrigin;
+use raftgate_model::spec::{Login, Secret};
+use raftgate_model::{Name, Timestamp};
+use raftgate_table::policy::{
+    Checks, LOGIN_COOKIE_PREFIX, Session, SessionError, SessionTokens, Sessions, User,
+    cookie_values, login_cookie, login_cookies, parameter_value, unverified_claims,
+};
+use raftgate_table::{Live, Snapshot};
+use raftgate_upstream::{ClientBody, CodeFlow, LoginError, OpenIdClient, Tokens};
 use serde::{Deserialize, Serialize};
 
 use crate::connection::ClientConnection;
 use crate::exchange::admit::Admitted;
 use crate::exchange::respond::Reply;
 use crate::message::error::ProxyError;
-use crate::model::login::{CALLBACK_PATH, SUBJECT_CLAIMS};
-use crate::model::redirect::ClientOrigin;
-use crate::model::spec::{Login, Secret};
-use crate::model::{Name, Timestamp};
-use crate::observe::LogThrottle;
-use crate::policy::{
-    Checks, LOGIN_COOKIE_PREFIX, Session, SessionError, SessionTokens, Sessions, User,
-    cookie_values, login_cookie, login_cookies, parameter_value, unverified_claims,
-};
-use crate::table::{Live, Snapshot};
-use crate::time;
-use crate::upstream::{ClientBody, CodeFlow, LoginError, OpenIdClient, Tokens};
 use crate::worker::Worker;
 
 const LOGOUT_PATH: &str = "/.raftgate/logout";

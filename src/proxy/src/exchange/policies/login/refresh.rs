@@ -1,10 +1,10 @@
 //! One call to the provider that renews a session.
 
+use raftgate_table::policy::{Session, SessionError, SessionTokens, Sessions};
+use raftgate_upstream::LoginError;
 use serde::{Deserialize, Serialize};
 
 use super::{client, log_dropped_groups, session_tokens, user_of};
-use crate::policy::{Session, SessionError, SessionTokens, Sessions};
-use crate::upstream::LoginError;
 use crate::worker::Worker;
 
 /// A part of Dex's description for a refresh token that a later login has replaced.

@@ -4,16 +4,16 @@ use std::sync::LazyLock;
 
 use http::header::{ACCEPT, UPGRADE_INSECURE_REQUESTS};
 use http::{Method, StatusCode, request};
+use raftgate_base::observe::LogThrottle;
+use raftgate_base::time;
+use raftgate_model::Name;
+use raftgate_table::AttachedPolicy;
+use raftgate_table::policy::{NO_CREDENTIAL, Reason, Refusal, Session, Sessions};
 
 use super::{begin, logout, target_of};
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::{Early, Routed};
 use crate::message::error::ProxyError;
-use crate::model::Name;
-use crate::observe::LogThrottle;
-use crate::policy::{NO_CREDENTIAL, Reason, Refusal, Session, Sessions};
-use crate::table::AttachedPolicy;
-use crate::time;
 
 /// A request that a policy has refused.
 #[derive(Clone, Copy)]

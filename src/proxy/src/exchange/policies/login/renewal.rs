@@ -5,13 +5,13 @@
 
 use http::header::{AUTHORIZATION, CACHE_CONTROL, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use raftgate_table::policy::{Hidden, LOGIN_COOKIE_PREFIX, Sessions, hide};
+use raftgate_table::{AttachedPolicy, Snapshot};
 
 use super::refresh::Current;
 use super::refusals::sessions_of;
 use super::renewals::renewal;
 use crate::exchange::Routed;
-use crate::policy::{Hidden, LOGIN_COOKIE_PREFIX, Sessions, hide};
-use crate::table::{AttachedPolicy, Snapshot};
 
 /// The headers that override `Cache-Control` for some caches.
 pub(in crate::exchange) const OF_CDNS: [&str; 4] = [

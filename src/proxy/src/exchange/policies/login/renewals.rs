@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
+use raftgate_model::{Digest, Name};
+use raftgate_table::Snapshot;
+use raftgate_table::policy::Sessions;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::members::{self, Members};
 use super::refresh::{self, Current, Outcome, Verdict};
-use crate::model::{Digest, Name};
-use crate::policy::Sessions;
-use crate::table::Snapshot;
 use crate::worker::Worker;
 
 /// The maximum number of sessions whose last renewal or logout is kept.

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
+use raftgate_base::time;
 use socket2::{Domain, Socket, Type};
 
 use super::super::super::body::RequestBody;
@@ -24,7 +25,6 @@ use super::{endpoint, endpoint_of};
 use crate::body::body_copy::{Tap, tap};
 use crate::endpoint::idle::IdleBudget;
 use crate::endpoint::{Endpoint, Reuse};
-use crate::time;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
