@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use raftgate_base::config::{NodeConfig, Overrides};
-use raftgate_base::observe;
+use raftgate_config::{NodeConfig, Overrides};
 use raftgate_ctl::arguments::{
     Arguments, CheckArguments, Command, DescribeArguments, RecoverArguments, RestoreArguments,
     ServeArguments,
 };
 use raftgate_ctl::{self as ctl, on_runtime};
+use raftgate_observe as observe;
 use raftgate_raft::store::Backup;
 
 use crate::server::restart::predecessor::Takeover;

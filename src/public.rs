@@ -202,7 +202,7 @@ pub mod model {
 /// Observability: metrics, structured logs, the access and audit logs, traces, recent
 /// traffic, live requests and scheduling delays.
 pub mod observe {
-    pub use raftgate_base::observe::{
+    pub use raftgate_observe::{
         AccessEntry, AccessLog, AuditEntry, AuditLog, Background, COUNTED_ROUTES_MAX, CRASH_POINTS,
         CountedRoutes, Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, KnownBug,
         LineLog, LogEntry, LogThrottle, Metrics, OTHER_ROUTES, RequestMetrics, RequestSinks,
@@ -212,9 +212,7 @@ pub mod observe {
 
     /// The program's own log, written as structured events to stderr.
     pub mod logging {
-        pub use raftgate_base::observe::logging::{
-            LoggingError, check, flush, init, init_in_background,
-        };
+        pub use raftgate_observe::logging::{LoggingError, check, flush, init, init_in_background};
     }
 }
 
@@ -275,7 +273,7 @@ pub mod raft {
 /// Encrypts ("seals") the secrets in resources, so that they are never replicated or stored
 /// in plaintext.
 pub mod secrets {
-    pub use raftgate_base::secrets::{
+    pub use raftgate_identity::secrets::{
         ClusterKey, ClusterKeys, ImportedKey, KeyFileError, Keyring, OpenError, SealError,
         SecretLocation, create_key_file, new_token,
     };
@@ -311,7 +309,7 @@ pub mod table {
 
 /// TLS for connections between nodes, for the admin API, and for the CLI that calls it.
 pub mod tls {
-    pub use raftgate_base::tls::{
+    pub use raftgate_identity::tls::{
         AdminFiles, AdminTls, Authority, AuthorityError, CallerName, ClientFiles, FileError,
         HandshakeError, HandshakeLimit, HandshakePermit, Issued, PeerFiles, PeerTls, Subject,
         Validity, advice, client_config,

@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn every_bug_of_the_gateway_has_a_case() {
-        let source = include_str!("../../src/base/src/observe/known_bugs.rs");
+        let source = include_str!("../../src/observe/src/known_bugs.rs");
         // `leader-restore` has no effect, and the tests of the processes cover the two crashes.
         let others = ["known-bugs", "leader-restore", "abort-", "panic-"];
         let is_name = |text: &&str| text.contains('-') && !text.contains(' ');

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use raftgate_base::config as internal;
-pub use raftgate_base::config::{
+use raftgate_config as internal;
+pub use raftgate_config::{
     AdminConfig, AdminTlsConfig, AdminToken, ClientAuth, ConfigError, EscapedSlashes,
     ListenerTlsConfig, OidcConfig, OnStorageFailure, PeerTlsConfig, TlsVersion,
 };

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use axum::Router;
 use raftgate_admin::{AuditFile, Callers, Cluster, Listener, Phase, ServingOptions};
-use raftgate_base::config::LocalSettings;
 use raftgate_base::limits::Limits;
 use raftgate_base::membership::MembershipLease;
-use raftgate_base::observe::{AuditLog, Metrics, RequestSinks};
+use raftgate_config::LocalSettings;
 use raftgate_controllers::discovery;
+use raftgate_observe::{AuditLog, Metrics, RequestSinks};
 use raftgate_proxy::{BoundListener, ProxyHandle, StartError};
 use raftgate_raft::Node;
 use raftgate_table::Live;

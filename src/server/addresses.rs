@@ -10,7 +10,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 
-use raftgate_base::config::{EscapedSlashes, ListenerConfig, NodeConfig};
+use raftgate_config::{EscapedSlashes, ListenerConfig, NodeConfig};
 use raftgate_proxy::{self as proxy, BindError, BoundListener, ListenerOptions, ProxyHandle, Tls};
 use raftgate_table::OpenListener;
 use serde::{Deserialize, Serialize};

@@ -11,8 +11,8 @@ use std::io;
 use std::os::fd::AsFd as _;
 
 use raftgate_admin::{self as admin, AdminState, BLOCKING_THREADS_MAX, Secured, ServingOptions};
-use raftgate_base::observe::Metrics;
 use raftgate_base::task::Task;
+use raftgate_observe::Metrics;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;

@@ -4,8 +4,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use raftgate_base::config::{ClusterConfig, NodeConfig};
-use raftgate_base::observe::LogThrottle;
+use raftgate_config::{ClusterConfig, NodeConfig};
+use raftgate_observe::LogThrottle;
 use tokio::net::{UdpSocket, lookup_host};
 
 use super::addresses::Addresses;

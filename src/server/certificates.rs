@@ -10,14 +10,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use raftgate_base::config::{AdminTlsConfig, NodeConfig, PeerTlsConfig};
-use raftgate_base::observe::{Gauge, Metrics};
-use raftgate_base::tls::Signer;
-use raftgate_base::tls::{
+use raftgate_config::{AdminTlsConfig, NodeConfig, PeerTlsConfig};
+use raftgate_identity::tls::Signer;
+use raftgate_identity::tls::{
     ANY_EPHEMERAL, AdminFiles, AdminTls, FileError, PeerFiles, PeerTls, Validity,
 };
 use raftgate_model::NodeId;
 use raftgate_model::pem;
+use raftgate_observe::{Gauge, Metrics};
 use tokio::task;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use raftgate_base::config::NodeConfig;
+use raftgate_config::NodeConfig;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{ServerError, system};

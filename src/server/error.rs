@@ -3,11 +3,11 @@
 use std::io;
 use std::path::PathBuf;
 
-use raftgate_base::observe::TracesError;
 use raftgate_base::sandbox::write_advice;
-use raftgate_base::secrets::KeyFileError;
-use raftgate_base::tls::FileError;
+use raftgate_identity::secrets::KeyFileError;
+use raftgate_identity::tls::FileError;
 use raftgate_model::NodeId;
+use raftgate_observe::TracesError;
 use raftgate_proxy as proxy;
 use raftgate_raft as raft;
 use raftgate_raft::store::OpenError;

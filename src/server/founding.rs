@@ -4,9 +4,9 @@
 //! and a node that has lost its disk never forms a second cluster.
 
 use raftgate_base::clock;
-use raftgate_base::config::NodeConfig;
-use raftgate_base::secrets::new_token;
+use raftgate_config::NodeConfig;
 use raftgate_ctl::arguments::CreateArguments;
+use raftgate_identity::secrets::new_token;
 use raftgate_model::access::{AccessChange, Token, sha256};
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::upkeep::VoterGoal;

@@ -5,9 +5,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use raftgate_base::config::{
-    ListenerConfig, ListenerResources as Section, TLS_OF_HTTP3, disagreement,
-};
+use raftgate_config::{ListenerConfig, ListenerResources as Section, TLS_OF_HTTP3, disagreement};
 use raftgate_model::Name;
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_model::spec::ListenerSpec;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgate_base::config::ListenerConfig;
 use raftgate_base::descriptors;
+use raftgate_config::ListenerConfig;
 use raftgate_model::Name;
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_proxy::ProxyHandle;

@@ -53,15 +53,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_admin::{self as admin, Callers, Phase};
-use raftgate_base::config::{
+use raftgate_base::descriptors;
+use raftgate_base::limits::Limits;
+use raftgate_base::task::Task;
+use raftgate_config::{
     AcmeConfig, ConfigError, EscapedSlashes, ListenerConfig, LocalSettings, NodeConfig,
     OnStorageFailure,
 };
-use raftgate_base::descriptors;
-use raftgate_base::limits::Limits;
-use raftgate_base::observe::Metrics;
-use raftgate_base::task::Task;
 use raftgate_model::Revision;
+use raftgate_observe::Metrics;
 use raftgate_proxy::{self as proxy, BoundListener, Proxy, ProxyHandle, ProxyOptions};
 use raftgate_raft::Node;
 use raftgate_table::Live;

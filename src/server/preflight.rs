@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use raftgate_admin::Callers;
-use raftgate_base::config::NodeConfig;
-use raftgate_base::observe::Metrics;
+use raftgate_config::NodeConfig;
+use raftgate_observe::Metrics;
 use raftgate_raft::store::IdentityFile;
 
 use super::addresses::Group;

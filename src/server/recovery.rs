@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use raftgate_base::config::NodeConfig;
-use raftgate_base::secrets::rotation::{Holder, unreadable};
-use raftgate_base::secrets::{
+use raftgate_config::NodeConfig;
+use raftgate_identity::secrets::rotation::{Holder, unreadable};
+use raftgate_identity::secrets::{
     ClusterKeys, Import, ImportedKey, KeyFileError, Keyring, SecretLocation, new_token,
 };
 use raftgate_model::access::{LIFETIME_DEFAULT, Token, parse_lifetime, sha256};
@@ -265,7 +265,7 @@ pub(super) fn found(
     if config.local.backup.is_some() {
         let is_new = |id: &String| import.as_ref().is_some_and(|import| import.new_key == *id);
         let imported = Vec::from_iter(keyring.key_ids().filter(|id| !is_new(id)));
-        raftgate_base::secrets::exports::record(&config.data_dir, &imported)?;
+        raftgate_identity::secrets::exports::record(&config.data_dir, &imported)?;
     }
     let table = Snapshot::with_keyring(Arc::clone(&keyring)).rebuilt(backup.state());
     let unopened = table

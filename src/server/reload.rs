@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use raftgate_base::config::{ConfigError, LocalConfig, LocalSettings, NodeConfig};
+use raftgate_config::{ConfigError, LocalConfig, LocalSettings, NodeConfig};
 use raftgate_model::Timestamp;
 use raftgate_proxy::BoundListener;
 use raftgate_table::troubles::Trouble;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use raftgate_admin::Cluster;
 use raftgate_base::clock::now;
-use raftgate_base::observe::{Metrics, Range};
 use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp};
+use raftgate_observe::{Metrics, Range};
 use raftgate_table::{Live, Snapshot};
 use tokio::{task, time};
 

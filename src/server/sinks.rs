@@ -6,12 +6,12 @@ use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use raftgate_base::config::NodeConfig;
-use raftgate_base::observe::{
+use raftgate_config::NodeConfig;
+use raftgate_model::NodeId;
+use raftgate_observe::{
     AccessEntry, AccessLog, AuditRecord, Counter, LineLog, LogEntry, Metrics, RequestSinks,
     TraceOptions, Traces,
 };
-use raftgate_model::NodeId;
 use tokio::sync::watch;
 use tokio::task;
 use tokio::time::{sleep, timeout};

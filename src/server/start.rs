@@ -6,12 +6,12 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use raftgate_admin::{AdminState, AuditFile, Callers, Phase, Secured, ServingOptions};
-use raftgate_base::config::{LocalSettings, NodeConfig};
 use raftgate_base::limits::Limits;
-use raftgate_base::observe::{Metrics, SchedulingMonitor, logging};
-use raftgate_base::secrets::{ClusterKeys, Keyring};
 use raftgate_base::task::Task;
+use raftgate_config::{LocalSettings, NodeConfig};
+use raftgate_identity::secrets::{ClusterKeys, Keyring};
 use raftgate_model::{NodeId, Revision, State, Timestamp};
+use raftgate_observe::{Metrics, SchedulingMonitor, logging};
 use raftgate_proxy::Publisher;
 use raftgate_raft::store::IdentityFile;
 use raftgate_raft::{Node, NodeOptions, RaftSettings};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use futures_util::FutureExt as _;
-use raftgate_base::config::NodeConfig;
-use raftgate_base::observe::Metrics;
-use raftgate_base::tls::PeerTls;
+use raftgate_config::NodeConfig;
+use raftgate_identity::tls::PeerTls;
 use raftgate_model::NodeId;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_observe::Metrics;
 use raftgate_raft::store::{self, DirectoryLock, IdentityFile, OpenError, Opened, StoreOptions};
 use raftgate_raft::{Ephemeral, Replacement, ReplacementError, Transport};
 use tokio::net::TcpListener;

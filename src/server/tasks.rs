@@ -149,7 +149,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::future::pending;
 
-    use raftgate_base::config::NodeConfig;
+    use raftgate_config::NodeConfig;
     use raftgate_testing::cluster::Testbed;
     use raftgate_testing::wait::{TIMEOUT, until};
 
@@ -198,7 +198,7 @@ mod tests {
         })
         .await;
         server.admin.open();
-        let tls = raftgate_base::tls::client_config(&Default::default()).unwrap();
+        let tls = raftgate_identity::tls::client_config(&Default::default()).unwrap();
         let client = reqwest::Client::builder().tls_backend_preconfigured(tls);
         let client = client.no_proxy().build().unwrap();
         let get = async |path| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use raftgate_base::observe::CRASH_POINTS;
+use raftgate_observe::CRASH_POINTS;
 
 fn collect(directory: &Path, found: &mut Vec<String>) {
     for entry in std::fs::read_dir(directory).unwrap() {

@@ -191,10 +191,10 @@ fn every_configuration_key_has_its_line() {
     let page = read("docs/reference/node.md");
     let mut keys = BTreeSet::new();
     for file in [
-        "src/base/src/config/file.rs",
-        "src/base/src/config/upkeep.rs",
-        "src/base/src/config/docker.rs",
-        "src/base/src/config/listener_tls.rs",
+        "src/config/src/file.rs",
+        "src/config/src/upkeep.rs",
+        "src/config/src/docker.rs",
+        "src/config/src/listener_tls.rs",
     ] {
         let source = syn::parse_file(&read(file)).unwrap();
         let fields = source.items.iter().filter_map(|item| {
@@ -238,7 +238,7 @@ fn every_configuration_key_has_its_line() {
 #[test]
 fn every_metric_has_its_line() {
     let page = read("docs/reference/metrics.md");
-    let source = read("src/base/src/observe/metrics.rs");
+    let source = read("src/observe/src/metrics.rs");
     let mut help = String::new();
     let mut count = 0;
     for line in source.lines().map(str::trim) {

@@ -5,55 +5,29 @@ use std::fs;
 use raftgate_testing::in_repository;
 use toml::{Table, Value};
 
-/// Each crate, with the crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 17] = [
-    ("features", &[]),
-    ("testing", &[]),
-    ("model", &[]),
-    ("base", &["model"]),
-    ("api", &["model"]),
-    ("table", &["model", "base"]),
-    ("upstream", &["model", "base", "table"]),
-    ("script", &["model", "base"]),
-    ("proxy", &["model", "base", "table", "upstream", "script"]),
-    ("raft", &["model", "base"]),
-    (
-        "controllers",
-        &["model", "base", "table", "upstream", "raft"],
-    ),
-    (
-        "admin",
-        &[
-            "model",
-            "base",
-            "api",
-            "table",
-            "upstream",
-            "raft",
-            "script",
-            "admission",
-            "checks",
-        ],
-    ),
-    ("admission", &["model", "base", "table", "script"]),
-    ("checks", &["model", "base", "api", "table", "admission"]),
-    ("ingress", &["model"]),
-    (
-        "kubernetes",
-        &[
-            "model",
-            "admission",
-            "ingress",
-            "checks",
-            "base",
-            "api",
-            "table",
-            "upstream",
-            "raft",
-            "controllers",
-        ],
-    ),
-    ("ctl", &["model", "base", "api", "ingress", "script"]),
+/// The layers from the bottom up. A crate may depend only on those in earlier layers.
+const LAYERS: [&[&str]; 10] = [
+    &["features", "testing", "model"],
+    &["base", "api", "ingress"],
+    &["observe", "script"],
+    &["config"],
+    &["identity"],
+    &["table", "raft", "ctl"],
+    &["upstream", "admission"],
+    &["proxy", "checks"],
+    &["controllers"],
+    &["kubernetes", "admin"],
+];
+
+/// The imports that the layers allow, but that would tie separate parts together.
+const FORBIDDEN: [(&str, &str); 7] = [
+    ("proxy", "raft"),
+    ("upstream", "raft"),
+    ("admission", "raft"),
+    ("checks", "raft"),
+    ("controllers", "proxy"),
+    ("admin", "proxy"),
+    ("kubernetes", "proxy"),
 ];
 
 /// The crates that are not part of the program.
@@ -66,20 +40,20 @@ const OWNED: [(&str, &[&str]); 21] = [
     ("sled", &["raft"]),
     ("bincode", &["raft"]),
     ("axum", &["admin"]),
-    ("arc-swap", &["base", "table"]),
+    ("arc-swap", &["config", "table"]),
     ("imbl", &["model", "table"]),
-    ("aws-lc-rs", &["base", "table", "script"]),
+    ("aws-lc-rs", &["identity", "table", "script"]),
     ("mlua", &["script"]),
     ("jsonwebtoken", &["table"]),
     ("bcrypt", &["table", "admission"]),
     ("hickory-resolver", &["upstream"]),
-    ("prometheus", &["base"]),
-    ("tracing-subscriber", &["base"]),
-    ("toml", &["base"]),
+    ("prometheus", &["observe"]),
+    ("tracing-subscriber", &["observe"]),
+    ("toml", &["config"]),
     ("clap", &["ctl"]),
     ("reqwest", &["ctl"]),
     ("instant-acme", &["controllers"]),
-    ("rcgen", &["base"]),
+    ("rcgen", &["identity"]),
     ("httparse", &["upstream"]),
     ("h2", &["upstream", "proxy"]),
 ];
@@ -105,10 +79,16 @@ fn dependencies(manifest: &Table) -> Vec<&str> {
 
 #[test]
 fn imports_point_down() {
-    for (name, below) in LAYERS {
-        for package in dependencies(&manifest(&format!("src/{name}"))) {
-            let is_allowed = match package.strip_prefix("raftgate") {
-                Some(other) => below.contains(&other.trim_start_matches('-')),
+    let layer_of = |name: &str| LAYERS.iter().position(|layer| layer.contains(&name));
+    for &name in LAYERS.into_iter().flatten() {
+        let manifest = manifest(&format!("src/{name}"));
+        for package in dependencies(&manifest) {
+            let is_allowed = match package.strip_prefix("raftgate-") {
+                Some(other) => {
+                    layer_of(other) < layer_of(name)
+                        && !FORBIDDEN.contains(&(name, other))
+                        && !FOR_TESTS.contains(&other)
+                }
                 None => OWNED.iter().all(|(library, owners)| {
                     *library != package || owners.contains(&name) || FOR_TESTS.contains(&name)
                 }),
@@ -143,7 +123,7 @@ fn every_crate_is_in_every_list() {
             continue;
         }
 
-        assert!(LAYERS.iter().any(|(layer, _)| *layer == name), "{name}");
+        assert!(LAYERS.concat().contains(&&*name), "{name}");
 
         let is_default = default_members.contains(&folder.into());
         assert!(is_default || FOR_TESTS.contains(&&*name), "{name}");

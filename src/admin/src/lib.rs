@@ -59,9 +59,9 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::post;
 use raftgate_api::openapi::Right;
 use raftgate_base::limits::Limits;
-use raftgate_base::observe::Metrics;
 use raftgate_base::task::{Running, Task};
 use raftgate_model::{Kind, Timestamp};
+use raftgate_observe::Metrics;
 use raftgate_table::Live;
 use raftgate_table::policy::{Checks, IssuerKeys};
 use raftgate_upstream::EndpointRegistry;
@@ -108,7 +108,7 @@ pub struct AdminState {
     /// The rate limit counters.
     pub limits: Arc<Limits>,
     /// The node's directories, sockets and login settings.
-    pub settings: raftgate_base::config::LocalSettings,
+    pub settings: raftgate_config::LocalSettings,
     /// The shapes of the node's recent requests.
     pub shapes: Arc<raftgate_table::impact::Shapes>,
     /// The clients that may call the API.
@@ -149,7 +149,7 @@ struct Shared {
     data_dir: Option<std::path::PathBuf>,
     shares_cluster_ca: bool,
     certificate_lifetime: Option<std::time::Duration>,
-    machine: raftgate_base::observe::Machine,
+    machine: raftgate_observe::Machine,
     /// One permit per watch.
     watches: Arc<Budget>,
     /// One permit per call that waits for the latest accounts.
@@ -288,7 +288,7 @@ fn share(admin: AdminState, options: ServingOptions) -> Arc<Shared> {
         data_dir: options.data_dir.clone(),
         shares_cluster_ca: options.shares_cluster_ca,
         certificate_lifetime: options.certificate_lifetime,
-        machine: raftgate_base::observe::Machine::new(options.data_dir),
+        machine: raftgate_observe::Machine::new(options.data_dir),
         guard_turn: Arc::default(),
         running: options.running,
     })

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftgate_base::observe::RequesterFilter;
 use raftgate_model::Name;
+use raftgate_observe::RequesterFilter;
 use raftgate_raft::Inspector;
 use tokio::runtime::Handle;
 

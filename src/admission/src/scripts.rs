@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::Name;
 use raftgate_model::spec::{FieldError, parse_policy_settings};
 use raftgate_table::open_policy_secrets;

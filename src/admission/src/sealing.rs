@@ -8,7 +8,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::schema::walk::{FoundSecret, sealed_secrets};
 use raftgate_model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate};
 use raftgate_model::{Kind, ResourceKey, State};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::{Command, CommandBody, Name, Operation, State, Timestamp, Transaction};
 use serde_json::json;

@@ -2,18 +2,14 @@
 
 pub mod backoff;
 pub mod clock;
-pub mod config;
 pub mod descriptors;
 pub mod durable;
 pub mod limits;
 pub mod membership;
 pub mod memory;
-pub mod observe;
 pub mod pb;
 pub mod priority;
 pub mod sandbox;
-pub mod secrets;
 pub mod task;
 pub mod testing;
 pub mod time;
-pub mod tls;

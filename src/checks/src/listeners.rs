@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
-use raftgate_base::config::ListenerResources;
+use raftgate_config::ListenerResources;
 use raftgate_model::spec::{Filter, ListenerSpec, PathMatchType, RedirectScheme, RouteSpec, Rule};
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::{OpenListener, RequestView, Snapshot};

@@ -13,8 +13,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::header::LOCATION;
 use http::{Request, StatusCode, Uri};
-use raftgate_base::observe::Metrics;
 use raftgate_model::spec::{KeySource, issuer_of_tenant};
+use raftgate_observe::Metrics;
 use raftgate_table::policy::{IssuerKeys, KeySet, Provider};
 use raftgate_table::troubles::Trouble;
 use raftgate_table::{IssuerProblem, Live, Snapshot};

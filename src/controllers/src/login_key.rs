@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use raftgate_base::secrets::random_bytes;
 use raftgate_base::task::Task;
+use raftgate_identity::secrets::random_bytes;
 use raftgate_model::Status;
 use raftgate_model::Stored as _;
 use raftgate_model::login::{KEY_ID, LoginKey};

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock;
-use raftgate_base::observe::Metrics;
 use raftgate_base::task::Task;
 use raftgate_model::login::ProviderLogout;
 use raftgate_model::{Command, CommandBody, Name, Revision, StatusChanges};
+use raftgate_observe::Metrics;
 use raftgate_raft::Node;
 use raftgate_table::Live;
 use raftgate_table::policy::QueuedLogout;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use itertools::Itertools as _;
-use raftgate_base::secrets::Keyring;
-use raftgate_base::secrets::rotation::{Holder, resealed, unreadable};
 use raftgate_base::task::Task;
+use raftgate_identity::secrets::Keyring;
+use raftgate_identity::secrets::rotation::{Holder, resealed, unreadable};
 use raftgate_model::managed::{Control, ManagedBy};
 use raftgate_model::trial::Running;
 use raftgate_model::{Operation, Precondition, State, Stored as _, Transaction};

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock;
-use raftgate_base::observe::KnownBug;
 use raftgate_base::task::Task;
 use raftgate_model::usage::{Entry, Report, ReportId};
 use raftgate_model::{Command, Outcome};
+use raftgate_observe::KnownBug;
 use raftgate_raft::Node;
 use raftgate_table::Live;
 use tokio::sync::mpsc;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, bail, ensure};
-use raftgate_base::tls::{Authority, AuthorityError, Issued, Subject};
+use raftgate_identity::tls::{Authority, AuthorityError, Issued, Subject};
 use raftgate_model::Timestamp;
 
 use super::arguments::{CertsArguments, CertsCommand, RenewArguments};

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use itertools::Itertools as _;
-use raftgate_base::config::NodeConfig;
-use raftgate_base::tls::{Authority, Issued, Subject};
+use raftgate_config::NodeConfig;
+use raftgate_identity::tls::{Authority, Issued, Subject};
 use serde_json::json;
 use zeroize::Zeroizing;
 

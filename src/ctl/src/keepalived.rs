@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use ipnet::IpNet;
-use raftgate_base::config::NodeConfig;
+use raftgate_config::NodeConfig;
 
 use crate::arguments::KeepalivedArguments;
 use crate::interfaces::{IPV6_ADDRESSES, Ipv6Entry};

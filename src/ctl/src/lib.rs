@@ -69,10 +69,10 @@ use std::process::ExitCode;
 
 use futures_util::future::BoxFuture;
 use raftgate_api::ExplainRequest;
-use raftgate_base::observe::within_patience;
 use raftgate_model::schema::Protection;
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::{Kind, Revision};
+use raftgate_observe::within_patience;
 
 use arguments::{ClientCommand, Connection, DeleteArguments, DemoArguments, Kinds, RouteCommand};
 pub use certs::run as run_certs;

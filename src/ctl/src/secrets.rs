@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use raftgate_base::config::NodeConfig;
-use raftgate_base::secrets::{ClusterKeys, ImportedKey, create_key_file};
+use raftgate_config::NodeConfig;
+use raftgate_identity::secrets::{ClusterKeys, ImportedKey, create_key_file};
 
 use super::arguments::{NodeArguments, SecretsCommand};
 use super::print::out;
@@ -65,7 +65,7 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
         [id] => format!("the key {id}"),
         ids => format!("the keys {}", ids.join(", ")),
     };
-    if let Err(error) = raftgate_base::secrets::exports::record(&config.data_dir, &ids) {
+    if let Err(error) = raftgate_identity::secrets::exports::record(&config.data_dir, &ids) {
         super::print::warning(&format!(
             "{}: {error}; the node will not learn of this export",
             config.data_dir.display()

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::limits::Limits;
-use raftgate_base::observe::KnownBug;
-use raftgate_base::secrets::ClusterKeys;
+use raftgate_identity::secrets::ClusterKeys;
 use raftgate_model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
+use raftgate_observe::KnownBug;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftgate_base::observe::{Metrics, SchedulingGap};
 use raftgate_model::{NodeId, Published};
+use raftgate_observe::{Metrics, SchedulingGap};
 use tokio::sync::watch;
 
 use super::peers::transport::Transport;

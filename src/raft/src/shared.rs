@@ -10,9 +10,9 @@ use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use raftgate_base::membership::MembershipLease;
-use raftgate_base::observe::{Metrics, SchedulingGap};
 use raftgate_base::pb::peer as pb;
 use raftgate_model::{NodeId, Published, State};
+use raftgate_observe::{Metrics, SchedulingGap};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::Instant;
@@ -64,7 +64,7 @@ pub(super) struct Shared {
     pub(super) started_at: Instant,
     /// The time and the reason of the last failure of an automatic change of voters.
     pub(super) failed_promotion: watch::Sender<Option<(Instant, String)>>,
-    pub(super) tls: Option<Arc<raftgate_base::tls::PeerTls>>,
+    pub(super) tls: Option<Arc<raftgate_identity::tls::PeerTls>>,
     pub(super) host: OnceLock<Box<dyn crate::upkeep::Host>>,
     pub(super) tiers: Tiers,
     pub(super) cluster_name: Arc<str>,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raftgate_base::config::NodeConfig;
+use raftgate_config::NodeConfig;
 use raftgate_model::login::{Logout, ProviderLogout};
 use raftgate_model::usage::Report;
 use raftgate_model::{Digest, Stored as _};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgate_base::config::{ConfigError, NodeConfig, Overrides};
+use raftgate_config::{ConfigError, NodeConfig, Overrides};
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::usage::Report;
 use raftgate_model::{Kind, Published, Revision};

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use raftgate_base::secrets::{Keyring, SecretLocation};
 use raftgate_base::time;
+use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::hostname::wildcard_of;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::spec::Chain;

@@ -8,8 +8,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
-use raftgate_base::observe::KnownBug;
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::kinds::SettingsReader;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::refusal::is_refusal;
@@ -20,6 +19,7 @@ use raftgate_model::spec::{
 };
 use raftgate_model::trial::TrialId;
 use raftgate_model::{Kind, Name, Resource, Revision, managed};
+use raftgate_observe::KnownBug;
 use serde_json::Value;
 use smol_str::SmolStr;
 

@@ -30,7 +30,7 @@
 //! active on which listener. A route that is not active on any listener is not in the index.
 //!
 //! Certificates have their own maps, keyed by server name ([`certificates`]). Their private keys
-//! are decrypted here with the node's [`Keyring`](raftgate_base::secrets::Keyring), once per change.
+//! are decrypted here with the node's [`Keyring`](raftgate_identity::secrets::Keyring), once per change.
 //!
 //! | module | purpose |
 //! |---|---|

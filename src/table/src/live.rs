@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arc_swap::ArcSwap;
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::{Endpoints, Published, Revision, State};
 use rustix::time::{ClockId, clock_gettime};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftgate_base::secrets::{CookieKey, Keyring};
+use raftgate_identity::secrets::{CookieKey, Keyring};
 use raftgate_model::Stored as _;
 use raftgate_model::login::{KEY_ID, LoginKey};
 use raftgate_model::spec::Login;

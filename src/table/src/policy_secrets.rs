@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::spec::{PolicyOptions, PolicySpec, Secret, ServiceOptions};
 use raftgate_model::{Kind, Name};
 

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::refusal::{MARK, Unserved};
 use raftgate_model::spec::{ALL_LISTENERS, FieldError, Rule, canonical, may_be_guard, parse_route};
 use raftgate_model::{Kind, Name, Resource, managed};

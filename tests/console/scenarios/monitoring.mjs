@@ -89,7 +89,7 @@ writeFileSync('tests.yml', yaml.stringify({ rule_files: [file('alerts.yml')], te
 promtool(['check', 'config', file('prometheus.yml')]);
 promtool(['test', 'rules', 'tests.yml']);
 
-const source = readFileSync(inProject('src/base/src/observe/metrics.rs'), 'utf8');
+const source = readFileSync(inProject('src/observe/src/metrics.rs'), 'utf8');
 for (const { expr, annotations } of rules) {
   for (const [name] of expr.matchAll(/raftgate_\w+/g)) assert.ok(source.includes(`"${name}"`), name);
   const [page, anchor] = annotations.remedy.split('#');

@@ -1,7 +1,7 @@
 //! Tests the refusals of invitations, and that their secrets stay out of all files.
 
-use raftgate_base::tls::enrolment::{self, Application, Decision};
-use raftgate_base::tls::{NodeKey, Ticket};
+use raftgate_identity::tls::enrolment::{self, Application, Decision};
+use raftgate_identity::tls::{NodeKey, Ticket};
 use raftgate_model::Timestamp;
 use tokio::net::TcpStream;
 

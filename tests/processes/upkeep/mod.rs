@@ -15,8 +15,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use raftgate_base::secrets::ClusterKeys;
-use raftgate_base::secrets::rotation::unreadable;
+use raftgate_identity::secrets::ClusterKeys;
+use raftgate_identity::secrets::rotation::unreadable;
 use raftgate_raft::store::Backup;
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raftgate_base::tls::{Authority, NodeKey, Subject};
+use raftgate_identity::tls::{Authority, NodeKey, Subject};
 
 use super::*;
 use crate::harness::{Traffic, expect_body};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftgate_base::tls::{PeerFiles, PeerTls};
+use raftgate_identity::tls::{PeerFiles, PeerTls};
 
 use super::*;
 use crate::logins::cookies;
@@ -412,7 +412,7 @@ async fn a_rotation_in_which_a_member_has_certified_its_old_key_causes_another()
     // The new node first replaces the key and the short-lived certificate of its enrolment.
     raftgate_testing::wait::until("the first renewal", || {
         let chain = fs::read_to_string(machines.tls(1, "node.pem")).unwrap();
-        let validity = raftgate_base::tls::Validity::of_pem(&chain).unwrap();
+        let validity = raftgate_identity::tls::Validity::of_pem(&chain).unwrap();
         validity.ends_at > raftgate_base::clock::now().seconds() + 86_400
     })
     .await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftgate_base::secrets::rotation::resealed;
+use raftgate_identity::secrets::rotation::resealed;
 use raftgate_model::Kind;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Tests that no file of a node is of any use after a rotation, even with all that the cluster shows.
 
-use raftgate_base::tls::{
+use raftgate_identity::tls::{
     Authority, ClientFiles, Subject, Ticket, client_config, enrolment, to_pem,
 };
 use tokio::net::TcpStream;
@@ -99,7 +99,7 @@ impl Machines {
 
 fn certificate_of_node(text: &str) -> bool {
     let chain = raftgate_model::pem::certificates(text.as_bytes()).unwrap();
-    raftgate_base::tls::node_of(&chain[0], "raftgate").is_ok()
+    raftgate_identity::tls::node_of(&chain[0], "raftgate").is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Extensions, HeaderMap};
-use raftgate_base::observe::KnownBug;
-use raftgate_base::tls::CallerName;
+use raftgate_identity::tls::CallerName;
 use raftgate_model::access::{Access, Account, AccountDocument, Credential};
 use raftgate_model::{Digest, State, Timestamp};
+use raftgate_observe::KnownBug;
 use tokio::time::Instant;
 
 use super::callers::{Claim, Identified};

@@ -11,10 +11,10 @@ use std::time::Instant;
 use axum::extract::Request;
 use axum::response::Response;
 use raftgate_api::AuditGap;
-use raftgate_base::observe::{AuditEntry, AuditLog, AuditRecord, CounterVec, LineLog, LogThrottle};
 use raftgate_model::access::AccessChange;
 use raftgate_model::secret_text::masked;
 use raftgate_model::{CommandBody, Operation, Outcome};
+use raftgate_observe::{AuditEntry, AuditLog, AuditRecord, CounterVec, LineLog, LogThrottle};
 
 use super::Principal;
 use crate::protocol::call::is_write;

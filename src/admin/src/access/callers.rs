@@ -14,8 +14,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use raftgate_base::config::{AdminConfig, AdminToken};
-use raftgate_base::tls::CallerName;
+use raftgate_config::{AdminConfig, AdminToken};
+use raftgate_identity::tls::CallerName;
 use raftgate_model::access::{Account, AccountDocument, Role, sha256, token_id};
 use raftgate_model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use raftgate_model::spec::{JwtMethod, KeySource};

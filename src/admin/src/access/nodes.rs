@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use raftgate_base::tls::{Validity, node_of};
+use raftgate_identity::tls::{Validity, node_of};
 use raftgate_model::{NodeId, State, Timestamp};
 
 use super::Principal;
@@ -71,7 +71,7 @@ pub(crate) fn check_authority(
         .node()
         .and_then(|node| node.signing_key());
     let is_retired =
-        |(key, certificate): (Arc<raftgate_base::tls::SigningKey>, &ClientCertificate)| {
+        |(key, certificate): (Arc<raftgate_identity::tls::SigningKey>, &ClientCertificate)| {
             key.retires(&certificate.0.0)
         };
     if shared.shares_cluster_ca

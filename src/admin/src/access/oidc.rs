@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use raftgate_base::config::OidcConfig;
+use raftgate_config::OidcConfig;
 use raftgate_model::Timestamp;
 use raftgate_model::spec::{ClaimPath, JwtMethod, KeySource, parse_policy};
 use raftgate_table::policy::{Checks, TokenError};

@@ -2,8 +2,8 @@
 
 use raftgate_api as api;
 use raftgate_api::openapi::{Body, Parameter, Right, Values};
-use raftgate_base::observe::{AuditRecord, Tailed, WithOptions};
 use raftgate_model::Kind;
+use raftgate_observe::{AuditRecord, Tailed, WithOptions};
 
 use super::entry::{Entry, Group};
 use super::parameters::{CONSISTENCY, CONTINUE, LIMIT, NAME, SELECTION, header, query};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use http::StatusCode;
 use raftgate_api::{self as api, CertificateState, field_names};
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::acme::{
     Account, Budget, Order, Pause, RenewalRequest, Schedule, ordered_hosts,
 };

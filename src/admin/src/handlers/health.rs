@@ -388,7 +388,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use raftgate_base::secrets::{Keyring, SecretLocation};
+    use raftgate_identity::secrets::{Keyring, SecretLocation};
     use raftgate_model::path::EscapedSlashes;
     use raftgate_model::{
         Command, CommandBody, Operation, ResourceKey, State as Resources, Timestamp, Transaction,

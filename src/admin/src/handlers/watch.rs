@@ -16,8 +16,8 @@ use axum::response::IntoResponse as _;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use raftgate_api::{WatchEvent, WatchGone};
-use raftgate_base::observe::KnownBug;
 use raftgate_model::{Published, Revision, State};
+use raftgate_observe::KnownBug;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 

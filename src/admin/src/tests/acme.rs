@@ -1,7 +1,7 @@
 //! Tests the issuers' documents, and the choice among stored and issued certificates. The orders
 //! themselves are tested with real CAs in `tests/acme`.
 
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{Issued, certificate_id};
 use raftgate_model::limits::{ACME_LEVEL, FEATURE_LEVEL_MAX};

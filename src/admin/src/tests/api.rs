@@ -13,13 +13,13 @@ use http::{HeaderMap, Request, response};
 use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
-use raftgate_base::observe::{AuditLog, Metrics};
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::path::EscapedSlashes;
 use raftgate_model::{
     Command, CommandBody, Kind, Name, NodeId, Operation, Outcome, ResourceKey, Revision, State,
     Timestamp, Transaction,
 };
+use raftgate_observe::{AuditLog, Metrics};
 use raftgate_raft::{
     ClusterStatus, MemberChange, MemberError, MemberLive, MemberStatus, NotAppliedKind,
     ProposeError, ReadError, RegistryStatus, Role,

@@ -31,9 +31,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::StatusCode;
-use raftgate_base::observe::{Counter, Metrics};
-use raftgate_base::tls::{ClientFiles, client_config};
+use raftgate_identity::tls::{ClientFiles, client_config};
 use raftgate_model::Revision;
+use raftgate_observe::{Counter, Metrics};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;

@@ -2,9 +2,9 @@
 
 use std::time::SystemTime;
 
-use raftgate_base::observe::kept::{KeptAttempt, KeptRequest};
-use raftgate_base::observe::{AccessEntry, Completed, RouteSeries};
 use raftgate_model::Timestamp;
+use raftgate_observe::kept::{KeptAttempt, KeptRequest};
+use raftgate_observe::{AccessEntry, Completed, RouteSeries};
 
 use super::access::{Teams, assert_problem};
 use super::certificates::TestCertificate;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use raftgate_base::config::RenewalConfig;
-use raftgate_base::tls::{Authority, PeerFiles, PeerTls, Signer, Subject};
+use raftgate_config::RenewalConfig;
+use raftgate_identity::tls::{Authority, PeerFiles, PeerTls, Signer, Subject};
 use raftgate_model::limits::{FEATURE_LEVEL_MAX, UPKEEP_LEVEL};
 use raftgate_model::spec::SESSION_KEY;
 use raftgate_raft::store::{self, StoreOptions};
@@ -47,7 +47,7 @@ async fn start_signing_node(dir: &std::path::Path, live: &raftgate_table::Live) 
     .unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_address = listener.local_addr().unwrap().to_string();
-    let metrics = raftgate_base::observe::Metrics::new();
+    let metrics = raftgate_observe::Metrics::new();
     let store = StoreOptions {
         dir: dir.join("data"),
         node_id: Some(1),
@@ -81,10 +81,9 @@ async fn start_signing_node(dir: &std::path::Path, live: &raftgate_table::Live) 
 /// Makes each call on a real node, because they need its CA.
 pub(super) async fn make_each_call() -> Api {
     let dir = tempfile::tempdir().unwrap();
-    let live =
-        raftgate_table::Live::with_keyring(Arc::new(raftgate_base::secrets::Keyring::of_bytes(&[
-            1,
-        ])));
+    let live = raftgate_table::Live::with_keyring(Arc::new(
+        raftgate_identity::secrets::Keyring::of_bytes(&[1]),
+    ));
     let node = start_signing_node(dir.path(), &live).await;
     let api = Api::on_node(Default::default(), live, Some(Arc::new(node.clone())));
     let send = async |call: &str, body: Value, status: u16| {

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgate_base::observe::AuditEntry;
 use raftgate_model::access::{AccessRefusal, Role, Scope};
 use raftgate_model::limits::MESSAGE_BYTES_MAX;
 use raftgate_model::trial::{Cause, Ended, Progress, Running, Verdict};
@@ -14,6 +13,7 @@ use raftgate_model::{
     Activation, Command, CommandBody, Kind, Name, Operation, Refusal, Revision, State,
     StatusChanges, Stored as _, Transaction, UploadId,
 };
+use raftgate_observe::AuditEntry;
 use raftgate_table::RouteOutline;
 use tokio::time::Instant;
 

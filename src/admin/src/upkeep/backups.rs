@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Weak;
 use std::time::Duration;
 
-use raftgate_base::config::BackupConfig;
 use raftgate_base::sandbox;
+use raftgate_config::BackupConfig;
 use raftgate_model::{Revision, Timestamp};
 use raftgate_raft::Node;
 use raftgate_raft::store::BackupShelf;

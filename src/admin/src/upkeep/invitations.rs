@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use http::StatusCode;
 use raftgate_api as api;
-use raftgate_base::tls::Ticket;
+use raftgate_identity::tls::Ticket;
 use raftgate_model::upkeep::{Enrolment, Invitation};
 use raftgate_model::{NodeId, State, Stored as _};
 use raftgate_raft::{MemberStatus, Role};

@@ -3,7 +3,7 @@
 //! `secrets export` needs no running node, so it leaves a mark in the data directory.
 
 use raftgate_api as api;
-use raftgate_base::secrets::exports;
+use raftgate_identity::secrets::exports;
 use raftgate_model::Stored as _;
 use raftgate_model::limits::UPKEEP_LEVEL;
 use raftgate_model::upkeep::KeyExport;

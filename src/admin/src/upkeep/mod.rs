@@ -11,11 +11,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftgate_base::observe::AuditEntry;
 use raftgate_base::task::Task;
-use raftgate_base::tls::SigningKey;
+use raftgate_identity::tls::SigningKey;
 use raftgate_model::limits::UPKEEP_LEVEL;
 use raftgate_model::{State, units};
+use raftgate_observe::AuditEntry;
 use raftgate_raft::{Event, Host, Node, TroubleKind};
 
 use crate::Shared;

@@ -6,7 +6,7 @@ use axum::extract::Request;
 use http::StatusCode;
 use itertools::Itertools as _;
 use raftgate_api as api;
-use raftgate_base::secrets::rotation::{Holder, unreadable};
+use raftgate_identity::secrets::rotation::{Holder, unreadable};
 use raftgate_model::Stored as _;
 use raftgate_model::upkeep::{Rotation, SoleAuthority};
 use raftgate_raft::{Node, RotationStep};

@@ -14,8 +14,8 @@ use std::sync::{Arc, LazyLock};
 use std::{env, fs};
 
 use raftgate_admission::{Sealer, document};
-use raftgate_base::secrets::Keyring;
 use raftgate_checks::{Effect, Written};
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::schema::json::spec_schema;
 use raftgate_model::spec::feature_level;
 use raftgate_model::{Kind, Name, ResourceKey, State};

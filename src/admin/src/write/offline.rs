@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use raftgate_admission::{Sealer, at, check_placeholders, document, under};
 use raftgate_api::AllAdvice;
-use raftgate_base::secrets::Keyring;
 use raftgate_checks::{self as checks, Change, Effect, Findings, Place, Written};
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use raftgate_model::schema::respell::respelled;
 use raftgate_model::schema::walk::secrets;

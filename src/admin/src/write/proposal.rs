@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use raftgate_base::observe::KnownBug;
 use raftgate_model::access::Credential;
 use raftgate_model::limits::ACCESS_LEVEL;
 use raftgate_model::{
     Attributed, Command, CommandBody, IdempotencyKey, Outcome, Refusal, Revision, State,
     StatusChanges, Transaction,
 };
+use raftgate_observe::KnownBug;
 use raftgate_raft::ProposeError;
 
 use super::failure::{Shape, not_proposed, refused};

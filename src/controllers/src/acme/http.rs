@@ -9,7 +9,7 @@ use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error};
-use raftgate_base::config::AcmeConfig;
+use raftgate_config::AcmeConfig;
 use raftgate_model::Timestamp;
 use raftgate_model::acme::RETRY_AFTER_MAX;
 use raftgate_model::spec::{RegistryServers, ServerAddress, ServiceTls};

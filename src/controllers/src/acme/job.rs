@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use instant_acme::{CertificateIdentifier, Identifier, NewOrder};
-use raftgate_base::tls::acme::new_key;
+use raftgate_identity::tls::acme::new_key;
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{HOUR, Issued, Order, Pause, Progress, Schedule, ordered_hosts};
 use raftgate_model::spec::Chain;

@@ -1,6 +1,6 @@
 //! Finds the certificates that no member can decrypt, which must be ordered again.
 
-use raftgate_base::secrets::rotation::lacking_in_status;
+use raftgate_identity::secrets::rotation::lacking_in_status;
 use raftgate_model::acme::{Issued, Schedule};
 use raftgate_model::{Status, Stored as _, Timestamp};
 
@@ -31,7 +31,7 @@ pub(super) fn make_due(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftgate_base::secrets::Keyring;
+    use raftgate_identity::secrets::Keyring;
     use raftgate_model::limits::FEATURE_LEVEL_MAX;
     use raftgate_model::{Command, CommandBody, State, StatusChanges};
     use raftgate_table::acme::secret_location;

@@ -47,13 +47,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock::now;
-use raftgate_base::config::AcmeConfig;
-use raftgate_base::observe::Metrics;
-use raftgate_base::secrets::SecretLocation;
 use raftgate_base::task::Task;
+use raftgate_config::AcmeConfig;
+use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::acme::SealedCopies;
 use raftgate_model::spec::{Secret, ServiceTls};
 use raftgate_model::{Kind, Status};
+use raftgate_observe::Metrics;
 use raftgate_raft::Node;
 use raftgate_raft::controller::{self, Controller, Leadership, WriteError};
 use raftgate_table::Live;

@@ -8,7 +8,7 @@ use instant_acme::{
     AuthorizationState, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier,
     OrderStatus,
 };
-use raftgate_base::tls::acme::signing_request;
+use raftgate_identity::tls::acme::signing_request;
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{Challenge, Order, ordered_hosts};
 use raftgate_model::spec::ChallengeKind;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{HOUR, Issued, Order, Pause, Progress};
 use raftgate_model::limits::FEATURE_LEVEL_MAX;

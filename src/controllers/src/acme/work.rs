@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{
     HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, predecessor_id,

@@ -26,8 +26,8 @@ mod target;
 use std::io;
 use std::sync::Arc;
 
-use raftgate_base::observe::Metrics;
 use raftgate_base::task::{Running, Task};
+use raftgate_observe::Metrics;
 use raftgate_raft::Node;
 use raftgate_table::Live;
 
@@ -46,7 +46,7 @@ pub struct Options {
     /// This node's metrics.
     pub metrics: Metrics,
     /// The node's connections to Kubernetes.
-    pub settings: raftgate_base::config::LocalSettings,
+    pub settings: raftgate_config::LocalSettings,
 }
 
 /// A handle to service discovery, which follows the registries while this node is the leader.

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use raftgate_base::observe::Metrics;
 use raftgate_model::limits::DEPLOY_OPTIONS_LEVEL;
 use raftgate_model::spec::{Instance, RouteTemplate};
 use raftgate_model::{EndpointChange, EndpointSource, Name, Revision, State};
+use raftgate_observe::Metrics;
 use raftgate_raft::RegistryStatus;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;

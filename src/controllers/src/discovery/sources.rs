@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use raftgate_base::observe::Metrics;
 use raftgate_model::spec::{parse_service, route_template_of};
 use raftgate_model::{
     EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
 };
+use raftgate_observe::Metrics;
 use raftgate_raft::RegistryStatus;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

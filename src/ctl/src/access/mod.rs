@@ -5,7 +5,7 @@ pub(super) mod token;
 
 use itertools::Itertools as _;
 use raftgate_api::{AccessHistory, AccessResult, FirstAccount, Identity, Page, WriteOutcome};
-use raftgate_base::secrets::new_token;
+use raftgate_identity::secrets::new_token;
 use raftgate_model::access::sha256;
 use reqwest::Method;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, ensure};
 use raftgate_api::{AccessResult, NewToken, Token};
-use raftgate_base::secrets::new_token;
+use raftgate_identity::secrets::new_token;
 use raftgate_model::access::{is_token_id, sha256, token_id};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -153,7 +153,7 @@ async fn variables(client: &Client, connection: &Connection) -> anyhow::Result<S
         let certificates = raftgate_model::pem::certificates(pem.as_bytes())?;
         text += &format!(
             "export RAFTGATE_CA={}\n",
-            shell_quote(raftgate_base::tls::to_pem(&certificates).trim())
+            shell_quote(raftgate_identity::tls::to_pem(&certificates).trim())
         );
     }
     Ok(text)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use ipnet::IpNet;
-use raftgate_base::config::{ConfigError, NodeConfig, Overrides};
+use raftgate_config::{ConfigError, NodeConfig, Overrides};
 use raftgate_model::units;
 
 use crate::setup::layout::SYSTEM_FILE;

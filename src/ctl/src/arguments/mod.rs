@@ -379,7 +379,7 @@ mod tests {
         );
         for name in found {
             assert!(
-                !raftgate_base::config::gives_key(&name, "x"),
+                !raftgate_config::gives_key(&name, "x"),
                 "{name} would be an unknown key of the configuration"
             );
         }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use raftgate_base::config::Overrides;
+use raftgate_config::Overrides;
 
 /// Options that select the local node that a command runs or operates on.
 #[derive(Debug, Args)]

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftgate_api::{AccessResult, Problem, WriteOutcome, WriteResult};
-use raftgate_base::tls::{ClientFiles, advice, client_config};
+use raftgate_identity::tls::{ClientFiles, advice, client_config};
 use raftgate_model::Revision;
 use reqwest::header::{CONTENT_TYPE, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::Context as _;
-use raftgate_base::config::{NodeConfig, Overrides};
+use raftgate_config::{NodeConfig, Overrides};
 use sha2::{Digest as _, Sha256};
 
 use crate::arguments::{Connection, OwnNode};

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
-use raftgate_base::tls::{ClientFiles, client_config};
+use raftgate_identity::tls::{ClientFiles, client_config};
 use raftgate_model::spec::ServerAddress;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use raftgate_base::tls::{Authority, Subject};
+use raftgate_identity::tls::{Authority, Subject};
 use reqwest::Method;
 use serde_json::json;
 

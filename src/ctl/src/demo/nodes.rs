@@ -366,7 +366,7 @@ fn addresses() -> io::Result<[Vec<SocketAddr>; 5]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftgate_base::config::{NodeConfig, Overrides};
+    use raftgate_config::{NodeConfig, Overrides};
 
     #[tokio::test]
     async fn configurations_are_valid_use_distinct_addresses_and_are_removed() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use raftgate_api::{Registration, RegistrationResult, WriteResult};
-use raftgate_base::tls::ClientFiles;
+use raftgate_identity::tls::ClientFiles;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;

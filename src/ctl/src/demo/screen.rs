@@ -5,7 +5,7 @@ use std::io;
 
 use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
-use raftgate_base::observe::Background;
+use raftgate_observe::Background;
 
 /// A non-blocking writer for stdout.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use futures_util::future::join_all;
 use itertools::Itertools as _;
 use raftgate_api::{ConfigItem, Transaction};
-use raftgate_base::tls::{Authority, ClientFiles, Subject};
+use raftgate_identity::tls::{Authority, ClientFiles, Subject};
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::json;

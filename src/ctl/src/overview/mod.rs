@@ -44,7 +44,7 @@ fn share_cell(share: f64, part_of_gateway: Option<f64>) -> String {
 fn milliseconds(seconds: f64) -> String {
     match seconds {
         // A quantile is at most the last bound.
-        _ if raftgate_base::observe::BUCKET_BOUNDS.last() == Some(&seconds) => {
+        _ if raftgate_observe::BUCKET_BOUNDS.last() == Some(&seconds) => {
             format!(">{seconds}s")
         }
         10.0.. => format!("{seconds:.1}s"),

@@ -1,4 +1,4 @@
-//! Redeems an invitation ([`raftgate_base::tls::enrolment`]), and writes the new node's files.
+//! Redeems an invitation ([`raftgate_identity::tls::enrolment`]), and writes the new node's files.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow, bail};
 use futures_util::future::join_all;
-use raftgate_base::tls::enrolment::{self, Admission, Application, ConnectError, Decision};
-use raftgate_base::tls::{NodeKey, Ticket};
+use raftgate_identity::tls::enrolment::{self, Admission, Application, ConnectError, Decision};
+use raftgate_identity::tls::{NodeKey, Ticket};
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Digest, Timestamp};
 use tokio::io::AsyncWriteExt as _;

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use raftgate_base::config::NodeConfig;
+use raftgate_config::NodeConfig;
 
 use super::{quoted, service};
 use crate::arguments::MachineArguments;

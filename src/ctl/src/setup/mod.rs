@@ -14,8 +14,8 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, bail, ensure};
-use raftgate_base::config::NodeConfig;
-use raftgate_base::tls::{Authority, NodeKey, SigningKey, Subject, Ticket};
+use raftgate_config::NodeConfig;
+use raftgate_identity::tls::{Authority, NodeKey, SigningKey, Subject, Ticket};
 use raftgate_model::access::Credential;
 use raftgate_model::upkeep::Invitation;
 use raftgate_model::{StatusChanges, Stored as _, Timestamp, pem};

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use anyhow::{Context as _, ensure};
 use itertools::Itertools as _;
-use raftgate_base::config::NodeConfig;
+use raftgate_config::NodeConfig;
 use serde_json::json;
 
 use super::host;

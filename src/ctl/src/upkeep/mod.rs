@@ -6,7 +6,7 @@ use itertools::Itertools as _;
 use raftgate_api::{
     ClusterStatus, Invitation, Invitations, KeyDismissal, NewInvitation, VoterGoal,
 };
-use raftgate_base::tls::Ticket;
+use raftgate_identity::tls::Ticket;
 use reqwest::Method;
 
 use crate::arguments::{AnyClusterCommand, Connection, InviteArguments};

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use raftgate_base::observe::{Metrics, SchedulingGap};
-use raftgate_base::secrets::{Keyring, SecretLocation};
 use raftgate_controllers::discovery::{Discovery, Options};
+use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::spec::canonical;
 use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
+use raftgate_observe::{Metrics, SchedulingGap};
 use raftgate_raft::store::{self, StoreOptions};
 use raftgate_raft::{Node, NodeOptions, RaftSettings, Transport};
 use raftgate_table::{ListenerFailure, Live, NodeListeners};

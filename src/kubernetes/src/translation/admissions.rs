@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftgate_admission::{self as admission, Sealer};
-use raftgate_base::secrets::SecretLocation;
+use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::ResourceKey;
 use raftgate_model::limits::DOCUMENT_BYTES_MAX;
 use raftgate_model::schema::Protection;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use raftgate_base::secrets::SecretLocation;
+use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::managed::SECRET_LABEL;
 use raftgate_model::spec::{Chain, Secret, check_bundle};
 use raftgate_model::{Kind, Name, ResourceKey};

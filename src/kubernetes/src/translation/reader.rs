@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use itertools::Itertools as _;
 use raftgate_admission::{self as admission, Sealer};
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::limits::DOCUMENT_BYTES_MAX;
 use raftgate_model::managed::{Grants, ManagedBy, Rights, is_offered, resource_name};
 use raftgate_model::spec::{GatewaySettings, IngressSettings, canonical};

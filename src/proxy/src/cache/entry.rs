@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version};
-use raftgate_base::observe::Counter;
 use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::KeySettings;
+use raftgate_observe::Counter;
 use raftgate_table::Snapshot;
 use smol_str::SmolStr;
 

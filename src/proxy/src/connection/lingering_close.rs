@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use http::header::{CONTENT_LENGTH, DATE};
 use http::{HeaderMap, HeaderValue, StatusCode};
-use raftgate_base::observe::AccessEntry;
 use raftgate_base::time;
+use raftgate_observe::AccessEntry;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 

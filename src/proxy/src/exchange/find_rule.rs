@@ -1,7 +1,7 @@
 //! The matching phase of an exchange, which finds the rule.
 
 use http::request;
-use raftgate_base::observe::KnownBug;
+use raftgate_observe::KnownBug;
 use raftgate_table::decision::Facts;
 use raftgate_table::impact::{Cohort, Draw, Observation, Shape, Transport};
 use raftgate_table::{Matched, RequestView, Snapshot};

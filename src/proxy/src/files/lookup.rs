@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
-use raftgate_base::config::LocalConfig;
 use raftgate_base::descriptors;
+use raftgate_config::LocalConfig;
 use raftgate_model::spec::{Fallback, Files};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, openat2};
 use rustix::io::Errno;

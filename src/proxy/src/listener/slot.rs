@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use raftgate_base::observe::Counter;
+use raftgate_observe::Counter;
 use raftgate_table::OpenListener;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};

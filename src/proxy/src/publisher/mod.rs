@@ -22,9 +22,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use raftgate_base::observe::{KnownBug, Metrics, crash_point};
 use raftgate_base::time;
 use raftgate_model::{Endpoints, ResourceKey, State};
+use raftgate_observe::{KnownBug, Metrics, crash_point};
 use raftgate_table::{Live, Snapshot};
 use tokio::sync::{oneshot, watch};
 

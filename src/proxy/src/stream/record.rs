@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{Method, StatusCode};
-use raftgate_base::observe::{AccessEntry, Completed, Counter, Pair};
 use raftgate_base::time;
 use raftgate_model::spec::StreamMode;
 use raftgate_model::trial::{Response, Sender};
 use raftgate_model::{Kind, Name, Revision};
+use raftgate_observe::{AccessEntry, Completed, Counter, Pair};
 use raftgate_table::impact::{Cohort, Observation, Shape};
 use raftgate_table::policy::{Closed, Section};
 use raftgate_table::{CompiledRule, Matched};

@@ -1,7 +1,7 @@
 //! Tests the entries of the access log.
 
-use raftgate_base::observe::{AccessLog, Metrics};
 use raftgate_model::Kind::{Route, Service};
+use raftgate_observe::{AccessLog, Metrics};
 use serde_json::json;
 
 use super::gateway::{Backend, Gateway, OK, block_until, field, service};

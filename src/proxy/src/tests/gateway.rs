@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftgate_base::config::LocalSettings;
 use raftgate_base::membership::MembershipLease;
-use raftgate_base::observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_base::testing::TestClock;
+use raftgate_config::LocalSettings;
 use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
+use raftgate_observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_table::Live;
 use raftgate_table::policy::{IssuerKeys, LogoutQueue, QueuedLogout};
 pub(super) use raftgate_testing::wait::block_until;

@@ -1,7 +1,7 @@
 //! Tests the errors that gRPC clients receive.
 
-use raftgate_base::observe::{AccessLog, Metrics};
 use raftgate_model::Kind::{GrpcRoute, Route, Service};
+use raftgate_observe::{AccessLog, Metrics};
 use serde_json::{Value, json};
 
 use super::gateway::{

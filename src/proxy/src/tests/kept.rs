@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
-use raftgate_base::observe::kept::KeptQuery;
-use raftgate_base::observe::{RequesterFilter, RouteFilter, TailFilter};
 use raftgate_model::Kind::{Route, Service};
 use raftgate_model::Timestamp;
+use raftgate_observe::kept::KeptQuery;
+use raftgate_observe::{RequesterFilter, RouteFilter, TailFilter};
 use serde_json::{Value, json};
 
 use super::gateway::{

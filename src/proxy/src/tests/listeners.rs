@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
 
-use raftgate_base::observe::RequestSinks;
 use raftgate_model::Kind::{Route, Service};
+use raftgate_observe::RequestSinks;
 use raftgate_testing::ports::reserve_port;
 
 use super::clock::pass;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raftgate_base::observe::Metrics;
-use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::Kind::{Certificate, Route, Service};
 use raftgate_model::{Name, Revision, State};
+use raftgate_observe::Metrics;
 use raftgate_table::{Live, Snapshot};
 use serde_json::json;
 use tokio::sync::{oneshot, watch};

@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use raftgate_base::observe::{AccessLog, Metrics};
 use raftgate_model::Kind::{Route, Service};
+use raftgate_observe::{AccessLog, Metrics};
 use serde_json::json;
 
 use super::clock::pass_until;

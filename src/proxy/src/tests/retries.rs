@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use raftgate_base::observe::{AccessLog, Metrics};
 use raftgate_base::time;
 use raftgate_model::Kind::{Route, Service};
+use raftgate_observe::{AccessLog, Metrics};
 use serde_json::{Value, json};
 
 use super::clock::{pass, passing, run_clock};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use raftgate_base::config::{ClientAuth, ListenerTlsConfig};
+use raftgate_config::{ClientAuth, ListenerTlsConfig};
 use raftgate_model::Kind::{Certificate, Route, Service};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use raftgate_base::config::{ClientAuth, ListenerTlsConfig};
+use raftgate_config::{ClientAuth, ListenerTlsConfig};
 use raftgate_model::Kind::{Certificate, Route, Service};
 use rustls::client::{
     ClientSessionMemoryCache, ClientSessionStore, Resumption, Tls12ClientSessionValue,

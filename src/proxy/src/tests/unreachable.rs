@@ -3,8 +3,8 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use raftgate_base::observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_model::Kind::{Route, Service};
+use raftgate_observe::{AccessLog, Metrics, RequestSinks};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 

@@ -10,10 +10,10 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use http::StatusCode;
-use raftgate_base::observe::LogThrottle;
 use raftgate_base::time;
-use raftgate_base::tls::acme::{ALPN_ACME, challenge_config};
+use raftgate_identity::tls::acme::{ALPN_ACME, challenge_config};
 use raftgate_model::spec::StreamMode;
+use raftgate_observe::LogThrottle;
 use raftgate_table::Snapshot;
 use rustls::HandshakeKind;
 use rustls::server::ServerConnection;

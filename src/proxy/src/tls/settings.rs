@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 use std::{fmt, fs, io};
 
-use raftgate_base::config::{ClientAuth, ListenerTlsConfig, TlsVersion};
 use raftgate_base::time;
-use raftgate_base::tls::acme::placeholder;
+use raftgate_config::{ClientAuth, ListenerTlsConfig, TlsVersion};
+use raftgate_identity::tls::acme::placeholder;
 use raftgate_model::pem::{self, PemError};
 use raftgate_model::spec::ListenerRole;
 use raftgate_table::Live;

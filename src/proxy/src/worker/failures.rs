@@ -3,10 +3,10 @@
 use std::fmt::Display;
 use std::net::IpAddr;
 
-use raftgate_base::observe::AccessEntry;
-use raftgate_base::observe::kept::{Fault, KeptRequest};
 use raftgate_base::time;
 use raftgate_model::Timestamp;
+use raftgate_observe::AccessEntry;
+use raftgate_observe::kept::{Fault, KeptRequest};
 
 use super::Worker;
 use crate::listener::Listener;

@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raftgate_base::config::LocalSettings;
 use raftgate_base::membership::MembershipLease;
-use raftgate_base::observe::{AccessLog, Metrics, RequestSinks, Traces};
 use raftgate_base::time;
+use raftgate_config::LocalSettings;
 use raftgate_model::Name;
+use raftgate_observe::{AccessLog, Metrics, RequestSinks, Traces};
 use raftgate_script::{Runner, STACK_BYTES};
 use raftgate_table::policy::{Checks, LogoutQueue};
 use raftgate_table::{Live, OpenListener};
@@ -170,7 +170,7 @@ pub(super) struct Worker {
     cache: RefCell<Option<Arc<Store>>>,
     /// The size of the bodies in memory for the scripts of each team or policy.
     script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
-    pub(super) consumer_uses: RefCell<raftgate_base::observe::PendingUses>,
+    pub(super) consumer_uses: RefCell<raftgate_observe::PendingUses>,
     points: RefCell<Points>,
     random: RefCell<fastrand::Rng>,
     now: Cell<Instant>,

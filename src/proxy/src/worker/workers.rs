@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftgate_base::config::LocalSettings;
 use raftgate_base::limits::Limits;
 use raftgate_base::membership::MembershipLease;
-use raftgate_base::observe::{AccessLog, Metrics, RequestSinks};
+use raftgate_config::LocalSettings;
+use raftgate_observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_table::impact::Shapes;
 use raftgate_table::policy::{Checks, IssuerKeys, LogoutQueue};
 use raftgate_table::{Live, OpenListener, UdpProblem};

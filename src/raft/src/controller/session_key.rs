@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftgate_base::secrets::random_bytes;
+use raftgate_identity::secrets::random_bytes;
 use raftgate_model::State;
 use raftgate_model::limits::EDGE_LEVEL;
 use raftgate_model::spec::SESSION_KEY;

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use raftgate_base::clock;
-use raftgate_base::observe::LogThrottle;
 use raftgate_base::pb::peer as pb;
 use raftgate_model::NodeId;
+use raftgate_observe::LogThrottle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 

@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 
-use raftgate_base::observe::KnownBug;
 use raftgate_model::NodeId;
+use raftgate_observe::KnownBug;
 
 use crate::shared::Shared;
 

@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raftgate_base::observe::KnownBug;
 use raftgate_base::pb::peer as pb;
 use raftgate_base::pb::peer::peer_client::PeerClient;
 use raftgate_model::NodeId;
+use raftgate_observe::KnownBug;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tonic::transport::Channel;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftgate_base::pb::peer as pb;
-use raftgate_base::secrets::ClusterKeys;
+use raftgate_identity::secrets::ClusterKeys;
 use raftgate_model::NodeId;
 
 use crate::health::report::Report;

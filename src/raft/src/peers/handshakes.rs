@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use raftgate_base::observe::Metrics;
-use raftgate_base::tls::PeerTls;
+use raftgate_identity::tls::PeerTls;
+use raftgate_observe::Metrics;
 
 use super::rejected_peers::RejectedPeers;
 use super::tcp;

@@ -17,10 +17,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
-use raftgate_base::observe::{KnownBug, LogThrottle, Metrics};
 use raftgate_base::pb::peer::{Header, VoteState};
-use raftgate_base::tls::ANY_EPHEMERAL;
+use raftgate_identity::tls::ANY_EPHEMERAL;
 use raftgate_model::{EPHEMERAL_IDS, NodeId};
+use raftgate_observe::{KnownBug, LogThrottle, Metrics};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::metadata::MetadataValue;

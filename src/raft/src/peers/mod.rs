@@ -294,8 +294,8 @@ mod tests {
     use super::*;
     use crate::options::RaftSettings;
     use crate::store::DiskWatch;
-    use raftgate_base::observe::Metrics;
     use raftgate_base::pb::peer::HelloRequest;
+    use raftgate_observe::Metrics;
 
     fn peers() -> Peers {
         let timing = Timing::new(RaftSettings::default(), DiskWatch::default());

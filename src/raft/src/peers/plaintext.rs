@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use raftgate_base::observe::Metrics;
+use raftgate_observe::Metrics;
 use tokio::net::TcpStream;
 
 use super::rejected_peers::RejectedPeers;

@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::time::Instant;
 
-use raftgate_base::observe::{CounterVec, LogThrottle, Metrics};
+use raftgate_observe::{CounterVec, LogThrottle, Metrics};
 
 /// A recorder for either incoming or outgoing rejected connections.
 pub(crate) struct RejectedPeers {

@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use raftgate_base::observe::crash_point;
 use raftgate_base::pb::peer as pb;
 use raftgate_model::{NodeId, Outcome};
+use raftgate_observe::crash_point;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 

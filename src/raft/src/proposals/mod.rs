@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::ClientWriteError;
-use raftgate_base::observe::KnownBug;
 use raftgate_model::limits::TRANSACTION_BYTES_MAX;
 use raftgate_model::{Command, CommandBody, Outcome};
+use raftgate_observe::KnownBug;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_stream::StreamExt;

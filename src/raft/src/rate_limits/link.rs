@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use raftgate_base::limits::{Limits, Taken};
-use raftgate_base::observe::KnownBug;
+use raftgate_observe::KnownBug;
 
 use super::KEYS_MAX;
 

@@ -20,10 +20,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use raftgate_base::limits::{Limits, Taken};
-use raftgate_base::observe::KnownBug;
 use raftgate_base::pb::peer as pb;
 use raftgate_model::NodeId;
 use raftgate_model::limits::RATE_LIMIT_LEVEL;
+use raftgate_observe::KnownBug;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};

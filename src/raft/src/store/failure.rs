@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftgate_base::observe::Metrics;
+use raftgate_observe::Metrics;
 use tokio::sync::watch;
 
 /// A shared handle that publishes the first fatal storage error.

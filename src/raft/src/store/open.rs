@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
-use raftgate_base::observe::Metrics;
 use raftgate_model::{NodeId, State};
+use raftgate_observe::Metrics;
 use tokio::sync::watch;
 use tracing::info;
 

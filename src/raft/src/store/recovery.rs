@@ -28,10 +28,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use raftgate_base::observe::Metrics;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::upkeep::Invitation;
 use raftgate_model::{Command, CommandBody, NodeId, Revision, State, StatusChanges, Stored as _};
+use raftgate_observe::Metrics;
 use thiserror::Error;
 
 use super::new_cluster::create_cluster;

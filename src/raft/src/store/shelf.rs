@@ -8,9 +8,9 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use raftgate_base::config::BackupConfig;
-use raftgate_base::secrets::rotation::unreadable;
 use raftgate_base::{durable, sandbox};
+use raftgate_config::BackupConfig;
+use raftgate_identity::secrets::rotation::unreadable;
 use raftgate_model::{NodeId, State};
 
 use super::{Backup, write_backup};
@@ -305,9 +305,9 @@ mod tests {
         let state = &mut State::default();
         update(&shelf, state, "a", 1);
         let file = dir.path().join("key");
-        let id = raftgate_base::secrets::create_key_file(&file).unwrap();
-        let keyring = raftgate_base::secrets::Keyring::load(Some(&file), &[]).unwrap();
-        let location = raftgate_base::secrets::SecretLocation {
+        let id = raftgate_identity::secrets::create_key_file(&file).unwrap();
+        let keyring = raftgate_identity::secrets::Keyring::load(Some(&file), &[]).unwrap();
+        let location = raftgate_identity::secrets::SecretLocation {
             kind: raftgate_model::Kind::Policy,
             name: &raftgate_model::Name::new("a").unwrap(),
             field: "",

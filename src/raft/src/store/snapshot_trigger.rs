@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use raftgate_base::observe::Metrics;
+use raftgate_observe::Metrics;
 use tokio::sync::watch;
 
 use super::snapshot::SnapshotDirectory;

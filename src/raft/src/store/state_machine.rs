@@ -14,8 +14,8 @@ use std::time::Instant;
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use raftgate_base::observe::{KnownBug, Metrics, crash_point};
 use raftgate_model::{Command, CommandBody, State};
+use raftgate_observe::{KnownBug, Metrics, crash_point};
 use tokio::sync::watch;
 use tracing::info;
 

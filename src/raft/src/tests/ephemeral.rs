@@ -1,6 +1,6 @@
 //! Tests of ephemeral nodes: their IDs, their removal and the rights of their certificate.
 
-use raftgate_base::tls::pki::Pki;
+use raftgate_identity::tls::pki::Pki;
 use raftgate_model::EPHEMERAL_IDS;
 
 use super::secured::client_with;
@@ -368,7 +368,7 @@ async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
     }
     // The proxy certificate of another CA is rejected, although no host is checked.
     let stranger = Pki::new();
-    let files = raftgate_base::tls::PeerFiles {
+    let files = raftgate_identity::tls::PeerFiles {
         ca: stranger.path("ca.pem"),
         ..pki.node("test", 1, &["127.0.0.1"])
     };

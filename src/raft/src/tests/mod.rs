@@ -31,15 +31,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftgate_base::observe::{Metrics, SchedulingGap};
 use raftgate_base::pb::peer as pb;
 use raftgate_base::pb::peer::peer_client::PeerClient;
-use raftgate_base::tls::PeerTls;
+use raftgate_identity::tls::PeerTls;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{
     Command, CommandBody, IdempotencyKey, Kind, Name, NodeId, Operation, Outcome, Published,
     ResourceKey, Revision, State, Timestamp, Transaction,
 };
+use raftgate_observe::{Metrics, SchedulingGap};
 use raftgate_testing::ports::reserve_port;
 use raftgate_testing::wait::eventually;
 pub(crate) use raftgate_testing::wait::until;

@@ -1,7 +1,7 @@
 //! Tests of peer connections over TLS.
 
-use raftgate_base::tls::PeerTls;
-use raftgate_base::tls::pki::Pki;
+use raftgate_identity::tls::PeerTls;
+use raftgate_identity::tls::pki::Pki;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftgate_base::pb::peer as pb;
-use raftgate_base::tls::{FileError, Signer, SigningKey};
+use raftgate_identity::tls::{FileError, Signer, SigningKey};
 use raftgate_model::upkeep::{NewAuthority, Rotation, SoleAuthority};
 use raftgate_model::{NodeId, Stored as _};
 
@@ -24,7 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(shared: Arc<Shared>) {
     let work = async {
-        let throttle = raftgate_base::observe::LogThrottle::default();
+        let throttle = raftgate_observe::LogThrottle::default();
         loop {
             if let Err(error) = shared.follow_rotation().await
                 && throttle.note((), std::time::Instant::now()).is_some()

@@ -1,4 +1,4 @@
-//! Serves the machines that redeem an invitation ([`raftgate_base::tls::enrolment`]).
+//! Serves the machines that redeem an invitation ([`raftgate_identity::tls::enrolment`]).
 //!
 //! Any member with the CA's key checks the secret. The leader calls the machine back, and commits the
 //! use with a new ID. Only then does the member sign a short-lived certificate, with which the node
@@ -9,15 +9,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use raftgate_base::clock;
-use raftgate_base::observe::LogThrottle;
 use raftgate_base::pb::peer::ChangeMemberRequest;
 use raftgate_base::pb::peer::change_member_request::Change;
-use raftgate_base::tls::enrolment::{self, Admission, Application, Decision};
-use raftgate_base::tls::{
+use raftgate_identity::tls::enrolment::{self, Admission, Application, Decision};
+use raftgate_identity::tls::{
     Accepted, HandshakeError, HandshakeLimit, HandshakePermit, Subject, Ticket,
 };
 use raftgate_model::upkeep::{Enrolment, Invitation, Rotation};
 use raftgate_model::{Digest, NodeId, State, Stored as _};
+use raftgate_observe::LogThrottle;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::{Arc, LazyLock};
 
 use imbl::OrdMap;
-use raftgate_base::secrets::{Keyring, OpenError, SecretLocation};
+use raftgate_identity::secrets::{Keyring, OpenError, SecretLocation};
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{Challenge, Issued, Order, SealedCopies};
 use raftgate_model::spec::Chain;

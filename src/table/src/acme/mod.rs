@@ -12,7 +12,7 @@ mod wanted;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::acme::{CHALLENGE_PATH, Challenge, is_of_acme, ordered_hosts};
 use raftgate_model::hostname::specificity;
 use raftgate_model::spec::{AcmeRequest, ChallengeKind};

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use itertools::Itertools as _;
-use raftgate_base::observe::RequestMetrics;
 use raftgate_model::refusal::precedes_all;
 use raftgate_model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, RuleOptions, ServiceSpec};
 use raftgate_model::{Kind, Name, ResourceKey, Revision};
+use raftgate_observe::RequestMetrics;
 use smol_str::SmolStr;
 
 use super::key::ANY_HOST;

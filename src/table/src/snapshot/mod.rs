@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use http::Method;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::spec::{RouteSpec, Rule};
 use raftgate_model::trial::TrialId;
 use raftgate_model::web_call;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use fastrand::Rng;
-use raftgate_base::secrets::{Keyring, SecretLocation};
+use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::spec::canonical;
 use raftgate_model::{Kind, Name, Operation, ResourceKey, State};
 use rcgen::{CertificateParams, KeyPair};

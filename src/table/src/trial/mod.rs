@@ -15,10 +15,10 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use raftgate_base::observe::KnownBug;
 use raftgate_base::time;
 use raftgate_model::trial::{Tally, TrialId};
 use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_observe::KnownBug;
 use tokio::sync::watch;
 
 pub use self::compiler::TrialCompiler;

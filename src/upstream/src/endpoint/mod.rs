@@ -32,10 +32,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::Request;
-use raftgate_base::observe::Counter;
 use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::{Protocol, ProxyVersion};
+use raftgate_observe::Counter;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::timeout;

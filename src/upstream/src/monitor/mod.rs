@@ -26,9 +26,9 @@ use std::sync::{Arc, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use raftgate_base::observe::CounterVec;
 use raftgate_base::time;
 use raftgate_model::spec::ServiceOptions;
+use raftgate_observe::CounterVec;
 use raftgate_table::{Certificate, Live, MonitoredServices, Service, Snapshot};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use itertools::Itertools as _;
-use raftgate_base::secrets::random_bytes;
+use raftgate_identity::secrets::random_bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::openid_client::{LoginError, OpenIdClient, Tokens, browser_url};

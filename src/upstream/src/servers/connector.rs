@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use raftgate_base::config::OutboundProxy;
+use raftgate_config::OutboundProxy;
 use raftgate_model::spec::{RegistryServers, ServerAddress, is_public_address};
 use raftgate_table::{Live, ServiceId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

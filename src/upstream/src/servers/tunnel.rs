@@ -2,7 +2,7 @@
 
 use std::io;
 
-use raftgate_base::config::OutboundProxy;
+use raftgate_config::OutboundProxy;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

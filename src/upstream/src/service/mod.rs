@@ -14,11 +14,11 @@ use std::rc::Rc;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-use raftgate_base::observe::CounterVec;
 use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::BalancingPolicy;
 use raftgate_model::trial::TrialId;
+use raftgate_observe::CounterVec;
 use raftgate_table::{Certificate, Service, ServiceId, Snapshot};
 
 pub use self::in_flight::InFlight;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use itertools::Itertools as _;
-use raftgate_base::observe::Metrics;
 use raftgate_base::time;
 use raftgate_model::Revision;
 use raftgate_model::spec::parse_service;
+use raftgate_observe::Metrics;
 use raftgate_table::ServiceId;
 use serde_json::{Value, json};
 

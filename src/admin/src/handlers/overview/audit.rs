@@ -1,7 +1,7 @@
 //! `GET /v1/audit`: the latest audit lines of all members.
 
 use raftgate_api::{AuditGap, AuditLine, AuditLines};
-use raftgate_base::observe::AuditRecord;
+use raftgate_observe::AuditRecord;
 
 use crate::members::Query;
 use crate::protocol::call::Admitted;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raftgate_base::observe::{RequesterFilter, TailFilter};
 use raftgate_model::{Kind, Name, hostname, units};
+use raftgate_observe::{RequesterFilter, TailFilter};
 
 use super::traffic::route_filter;
 use crate::protocol::call::Call;

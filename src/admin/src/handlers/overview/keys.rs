@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use itertools::Itertools as _;
-use raftgate_base::secrets::rotation::{Holder, unreadable};
 use raftgate_checks::{Fact, Finding, codes};
+use raftgate_identity::secrets::rotation::{Holder, unreadable};
 use raftgate_model::Kind;
 use raftgate_table::Snapshot;
 use tokio::time::Instant;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use raftgate_base::config::LocalConfig;
 use raftgate_checks::{Cause, Finding, codes};
+use raftgate_config::LocalConfig;
 use raftgate_model::spec::{Fallback, Files, socket_path};
 use raftgate_model::{Kind, Name};
 use raftgate_table::Snapshot;

@@ -7,9 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use raftgate_api::AuditGap;
-use raftgate_base::observe::Metrics;
 use raftgate_checks::{Finding, codes};
 use raftgate_model::{NodeId, Timestamp};
+use raftgate_observe::Metrics;
 use tokio::time::{Instant, sleep};
 
 use crate::Shared;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use itertools::Itertools as _;
 use raftgate_api as api;
 use raftgate_api::openapi::Right;
-use raftgate_base::observe::{CredentialUses, ErrorExample, ErrorGroup};
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::{Kind, Name, ResourceKey, Timestamp};
+use raftgate_observe::{CredentialUses, ErrorExample, ErrorGroup};
 
 use super::traffic::route_filter;
 use crate::access::Principal;

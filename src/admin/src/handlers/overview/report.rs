@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
 use raftgate_api::{Alert, Process, Stretch};
-use raftgate_base::observe::{ErrorOrigins, Machine, RecentTraffic};
 use raftgate_checks::{Cause, Fact, Finding, codes, listeners_without_certificate, reason_of};
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Kind, NodeId, Revision, Timestamp};
+use raftgate_observe::{ErrorOrigins, Machine, RecentTraffic};
 use raftgate_raft::Node;
 use raftgate_table::{Service, Snapshot, witness};
 use raftgate_upstream::Exclusion;

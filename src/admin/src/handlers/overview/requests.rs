@@ -6,10 +6,10 @@ use std::time::SystemTime;
 
 use itertools::Itertools as _;
 use raftgate_api as api;
-use raftgate_base::observe::kept::{Fault, KEPT_MILLIS, KeptQuery, KeptReport, KeptRequest};
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp, units};
+use raftgate_observe::kept::{Fault, KEPT_MILLIS, KeptQuery, KeptReport, KeptRequest};
 
 use super::filters::{filters, parsed};
 use crate::Shared;

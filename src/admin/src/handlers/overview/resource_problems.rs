@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools as _;
-use raftgate_base::observe::{Counts, FAILING_SHARE, Range};
 use raftgate_checks::judge::harm::Harm;
 use raftgate_checks::{Cause, Fact, Finding, codes};
 use raftgate_model::kinds::columns::joined;
 use raftgate_model::schema::walk::references_in;
 use raftgate_model::trial::{Class, Ended, Running, Symptom, TrialId};
 use raftgate_model::{Kind, Name, NodeId, ResourceKey, Revision, State, Stored as _, Timestamp};
+use raftgate_observe::{Counts, FAILING_SHARE, Range};
 use raftgate_table::{Certificate, Snapshot};
 
 use super::expiry::{CERTIFICATE_WARNING_DAYS, DAY_MILLIS, expiry_phrase, is_near};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use itertools::Itertools as _;
 use raftgate_api as api;
-use raftgate_base::observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
 use raftgate_model::{Kind, Name, NodeId, ResourceKey, Timestamp};
+use raftgate_observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
 use raftgate_table::Snapshot;
 
 use super::report::NodeReport;

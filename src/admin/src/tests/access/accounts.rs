@@ -138,7 +138,7 @@ async fn wrong_expired_and_mistyped_tokens_are_refused() {
             "not known",
         );
     }
-    let new = raftgate_base::secrets::new_token().unwrap();
+    let new = raftgate_identity::secrets::new_token().unwrap();
     let path = format!("PUT /v1/accounts/admin/tokens/{}", new.id);
     let hash = sha256(&new.text).to_string();
     for (body, part) in [
@@ -262,7 +262,7 @@ async fn an_admin_cannot_lock_everybody_out() {
 async fn a_flood_of_invented_tokens_does_not_silence_the_audit_log() {
     let teams = Teams::new().await;
     for _ in 0..300 {
-        let token = raftgate_base::secrets::new_token().unwrap().text;
+        let token = raftgate_identity::secrets::new_token().unwrap().text;
         teams.call(&token, "GET /v1/routes", &json!({})).await;
     }
     teams.put("services/last", &service(1)).await;

@@ -25,7 +25,7 @@ impl Teams {
     pub(super) async fn new() -> Teams {
         let api = Api::with_keys(&[1]);
         raise(&api, FEATURE_LEVEL_MAX);
-        let token = raftgate_base::secrets::new_token().unwrap();
+        let token = raftgate_identity::secrets::new_token().unwrap();
         let hash = sha256(&token.text).to_string();
         let first = json!({"account": "admin", "tokenId": token.id, "sha256": hash});
         let response = api.send("POST /v1/access", &[], first.to_string()).await;
@@ -56,7 +56,7 @@ impl Teams {
     /// Creates an account, and returns a token for it.
     pub(super) async fn account(&self, name: &str, spec: &Value) -> String {
         self.put(&format!("accounts/{name}"), spec).await;
-        let NewToken { id, text } = raftgate_base::secrets::new_token().unwrap();
+        let NewToken { id, text } = raftgate_identity::secrets::new_token().unwrap();
         let hash = json!({"sha256": sha256(&text).to_string()});
         self.put(&format!("accounts/{name}/tokens/{id}"), &hash)
             .await;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::header::InvalidHeaderValue;
 use http::{HeaderValue, Request};
 use itertools::Itertools as _;
-use raftgate_base::tls::acme::hmac_sha256;
+use raftgate_identity::tls::acme::hmac_sha256;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response};
 use http_body_util::Full;
-use raftgate_base::config::{AwsIdentity, Route53Identity};
+use raftgate_config::{AwsIdentity, Route53Identity};
 use raftgate_model::acme::api_url;
 use raftgate_model::spec::ServerAddress;
 use roxmltree::Document;

@@ -23,7 +23,7 @@ use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http_body_util::Full;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use raftgate_base::config::ProviderCredentials;
+use raftgate_config::ProviderCredentials;
 use raftgate_model::acme::{Challenge, DnsSettings, RecordWriter};
 use raftgate_model::spec::{ChallengeKind, DnsKey, DnsProvider, Webhook};
 use raftgate_upstream::dns::{RecordResolver, RecordSource as _, signed};

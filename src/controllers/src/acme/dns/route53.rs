@@ -7,7 +7,7 @@ use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use itertools::Itertools as _;
 use raftgate_base::backoff::Backoff;
-use raftgate_base::config::AcmeConfig;
+use raftgate_config::AcmeConfig;
 use raftgate_model::acme::{AccessKey, Credentials, Hosted};
 use roxmltree::{Document, Node};
 use tokio::time::{Instant, sleep};

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use itertools::Itertools as _;
-use raftgate_base::config::{AcmeConfig, AwsIdentity, Route53Identity};
+use raftgate_config::{AcmeConfig, AwsIdentity, Route53Identity};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 

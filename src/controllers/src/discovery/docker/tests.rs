@@ -205,7 +205,7 @@ async fn an_event_names_a_stopped_container() {
         }
     };
     let stopped = std::cell::RefCell::new(String::new());
-    let socket = raftgate_base::config::DockerSocket::Unix(path);
+    let socket = raftgate_config::DockerSocket::Unix(path);
     let (result, ()) = tokio::join!(
         super::engine::watch(&socket, |id| stopped.borrow_mut().extend(id)),
         engine

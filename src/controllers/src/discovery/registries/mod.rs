@@ -18,7 +18,7 @@ use std::time::Duration;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use raftgate_base::backoff::{Backoff, jittered};
-use raftgate_base::secrets::SecretLocation;
+use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::spec::{
     DiscoverySpec, DropGuard, EurekaSpec, Instance, Registry, RegistryServers, RouteTemplate,
     Secret, ServerAddress, parse_discovery, parse_eureka,

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
 use itertools::Itertools as _;
-use raftgate_base::secrets::Keyring;
+use raftgate_identity::secrets::Keyring;
 use raftgate_model::hostname::taking;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::managed::SECRET_LABEL;

@@ -11,9 +11,9 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
-use raftgate_base::observe::KnownBug;
 use raftgate_base::time;
 use raftgate_model::spec::KeySettings;
+use raftgate_observe::KnownBug;
 use raftgate_table::Matched;
 use raftgate_table::policy::Audience;
 use raftgate_upstream::RequestBody;

@@ -18,7 +18,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Body as _;
-use raftgate_base::observe::{AccessOptions, Counter};
+use raftgate_observe::{AccessOptions, Counter};
 use raftgate_table::Matched;
 use raftgate_table::policy::cache_bypass;
 use raftgate_upstream::RequestBody;

@@ -10,8 +10,8 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
-use raftgate_base::observe::{CountedRoutes, Metrics, OTHER_ROUTES, RequestMetrics, RouteSeries};
 use raftgate_model::{Name, known_method};
+use raftgate_observe::{CountedRoutes, Metrics, OTHER_ROUTES, RequestMetrics, RouteSeries};
 
 /// The maximum number of handles in each of a worker's maps. A full map is cleared, because the
 /// working set would not fit in it anyway.
@@ -150,7 +150,7 @@ pub(crate) fn method_label(method: &Method) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftgate_base::observe::COUNTED_ROUTES_MAX;
+    use raftgate_observe::COUNTED_ROUTES_MAX;
 
     fn name(number: usize) -> Name {
         Name::new(&format!("r-{number}")).unwrap()

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use raftgate_base::observe::{AccessEntry, AccessOptions, Requester, Span, Tailed};
 use raftgate_base::time;
 use raftgate_model::{Name, client_info};
+use raftgate_observe::{AccessEntry, AccessOptions, Requester, Span, Tailed};
 use raftgate_table::Service;
 
 use super::{ExchangeRecord, LogFields};

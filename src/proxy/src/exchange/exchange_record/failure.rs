@@ -7,10 +7,10 @@ use std::time::Instant;
 
 use http::header::HOST;
 use http::{HeaderMap, request};
-use raftgate_base::observe::ErrorKind;
-use raftgate_base::observe::kept::{Fault, KeptAttempt, KeptRequest};
 use raftgate_base::time;
 use raftgate_model::{Name, Timestamp, hostname};
+use raftgate_observe::ErrorKind;
+use raftgate_observe::kept::{Fault, KeptAttempt, KeptRequest};
 
 use super::{ExchangeRecord, cut};
 use crate::message::grpc::GRPC_STATUS;

@@ -1,8 +1,8 @@
 //! Passes the facts about a sampled or tried request on to its shape and its outcome.
 
-use raftgate_base::observe::kept::Fault;
 use raftgate_model::trial::{Response, Sender};
 use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_observe::kept::Fault;
 use raftgate_table::AttachedPolicy;
 
 use super::ExchangeRecord;

@@ -17,10 +17,10 @@ use std::time::Instant;
 
 use http::header::{REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
-use raftgate_base::observe::{AccessOptions, Completed, Trace};
 use raftgate_base::time;
 use raftgate_model::Revision;
 use raftgate_model::trial::TrialId;
+use raftgate_observe::{AccessOptions, Completed, Trace};
 use raftgate_table::{CompiledRule, Matched, Service, UsualCounter};
 use raftgate_upstream::{Admission, ClientBody, InFlight};
 

@@ -2,9 +2,9 @@
 
 use http::StatusCode;
 use itertools::Itertools as _;
-use raftgate_base::observe::AccessOptions;
 use raftgate_model::Name;
 use raftgate_model::spec::AccessRule;
+use raftgate_observe::AccessOptions;
 use raftgate_table::AttachedPolicy;
 use raftgate_table::policy::{Caller, Refusal, Section};
 

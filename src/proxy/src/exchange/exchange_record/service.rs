@@ -5,9 +5,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use http::{HeaderMap, StatusCode};
-use raftgate_base::observe::LogThrottle;
 use raftgate_base::time;
 use raftgate_model::Name;
+use raftgate_observe::LogThrottle;
 use raftgate_table::Service;
 use raftgate_upstream::{Admission, Endpoint};
 

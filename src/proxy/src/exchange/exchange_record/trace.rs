@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue};
 use itertools::Itertools as _;
 use opentelemetry::trace::{SpanId, TraceId};
-use raftgate_base::observe::{Trace, Traces};
+use raftgate_observe::{Trace, Traces};
 
 use crate::worker::Worker;
 

@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 
 use quinn::Endpoint;
-use raftgate_base::config::ClientAuth;
+use raftgate_config::ClientAuth;
 use raftgate_model::Kind::Certificate;
 use raftgate_testing::wait::{eventually, until};
 use rustls::pki_types::CertificateDer;

@@ -12,10 +12,10 @@ mod repeated;
 use std::cell::Cell;
 use std::net::SocketAddr;
 
-use raftgate_base::config::ListenerTlsConfig;
-use raftgate_base::observe::RequestSinks;
+use raftgate_config::ListenerTlsConfig;
 use raftgate_model::Kind::{Certificate, Route, Service};
 use raftgate_model::spec::ListenerRole;
+use raftgate_observe::RequestSinks;
 use raftgate_table::OpenListener;
 
 pub(super) use self::relay::relay;

@@ -7,9 +7,9 @@ use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
 use itertools::Itertools as _;
-use raftgate_base::observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_model::Kind::{self, Policy, Service};
 use raftgate_model::spec::StreamMode;
+use raftgate_observe::{AccessLog, Metrics, RequestSinks};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Client, Gateway, block_until, refusing, service};

@@ -4,9 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::net::Shutdown;
 use std::sync::Arc;
 
-use raftgate_base::observe::RequestSinks;
 use raftgate_model::Kind::{self, Certificate, Route, Service};
 use raftgate_model::spec::StreamMode::{self, Passthrough, Terminate};
+use raftgate_observe::RequestSinks;
 use rustls::ClientConnection;
 use serde_json::json;
 

@@ -12,7 +12,7 @@ use http::{Request, StatusCode, Version};
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use raftgate_base::config::{ListenerTlsConfig, TlsVersion};
+use raftgate_config::{ListenerTlsConfig, TlsVersion};
 use raftgate_model::Kind::{Certificate, Route, Service};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use raftgate_base::observe::{Metrics, crash_point};
+use raftgate_observe::{Metrics, crash_point};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
@@ -130,7 +130,7 @@ impl LogShared {
         let Some(states) = self
             .early
             .get()
-            .filter(|_| raftgate_base::observe::KnownBug::PublishOnAppend.is_on())
+            .filter(|_| raftgate_observe::KnownBug::PublishOnAppend.is_on())
         else {
             return;
         };

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use raftgate_base::observe::{KnownBug, delay_sync};
+use raftgate_observe::{KnownBug, delay_sync};
 use sled::Db;
 
 use super::file::{Batch, Key, LogFile, Pairs};

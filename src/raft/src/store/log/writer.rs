@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use raftgate_base::observe::crash_point;
+use raftgate_observe::crash_point;
 use tokio::time::Instant;
 use tracing::{debug, error, info, warn};
 

@@ -10,7 +10,7 @@ use std::marker::PhantomData;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use raftgate_base::observe::KnownBug;
+use raftgate_observe::KnownBug;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use raftgate_base::observe::crash_point;
 use raftgate_model::State;
+use raftgate_observe::crash_point;
 use tracing::warn;
 
 pub use file::SnapshotFile;

@@ -19,8 +19,8 @@ use openraft::storage::{
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, StorageError};
-use raftgate_base::observe::Metrics;
 use raftgate_model::{Command, CommandBody, State, Timestamp};
+use raftgate_observe::Metrics;
 use tempfile::TempDir;
 
 use super::*;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::HeaderMap;
-use raftgate_base::observe::Counter;
 use raftgate_model::Name;
 use raftgate_model::spec::Protocol;
+use raftgate_observe::Counter;
 
 use super::framing::{Content, Piece};
 use super::incoming::Incoming;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
 use raftgate_admission::at;
 use raftgate_api::{self as api, field_names};
-use raftgate_base::config::LocalConfig;
+use raftgate_config::LocalConfig;
 use raftgate_model::client_info::{self, ClientInfo};
 use raftgate_model::path::{
     EscapedSlashes, PathError, escaped_for_clients, is_whole_server, normalize,

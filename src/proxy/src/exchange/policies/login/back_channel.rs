@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use http::header::ORIGIN;
 use http::{StatusCode, request};
-use raftgate_base::observe::LogThrottle;
 use raftgate_base::time;
 use raftgate_model::login::ProviderLogout;
+use raftgate_observe::LogThrottle;
 use raftgate_table::policy::{Purpose, login_cookies, unverified_claims};
 use raftgate_upstream::wire::Trailers;
 use raftgate_upstream::{ClientBody, RequestBody};

@@ -20,12 +20,12 @@ use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use percent_encoding::percent_decode_str;
 use raftgate_base::clock;
-use raftgate_base::observe::LogThrottle;
 use raftgate_base::time;
 use raftgate_model::login::{CALLBACK_PATH, SUBJECT_CLAIMS};
 use raftgate_model::redirect::ClientOrigin;
 use raftgate_model::spec::{Login, Secret};
 use raftgate_model::{Name, Timestamp};
+use raftgate_observe::LogThrottle;
 use raftgate_table::policy::{
     Checks, LOGIN_COOKIE_PREFIX, Session, SessionError, SessionTokens, Sessions, User,
     cookie_values, login_cookie, login_cookies, parameter_value, unverified_claims,

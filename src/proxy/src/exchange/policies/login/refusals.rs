@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use http::header::{ACCEPT, UPGRADE_INSECURE_REQUESTS};
 use http::{Method, StatusCode, request};
-use raftgate_base::observe::LogThrottle;
 use raftgate_base::time;
 use raftgate_model::Name;
+use raftgate_observe::LogThrottle;
 use raftgate_table::AttachedPolicy;
 use raftgate_table::policy::{NO_CREDENTIAL, Reason, Refusal, Session, Sessions};
 

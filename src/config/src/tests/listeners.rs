@@ -1,0 +1,167 @@
+//! Compares `[[listener]]` with the kind `Listener`, and tests the keys that they share.
+
+use raftgate_model::Kind;
+use raftgate_model::schema::Type;
+use raftgate_model::spec::parse_listener;
+use serde_json::json;
+
+use crate::{NodeConfig, Overrides, source};
+
+const RESOURCES: &str =
+    "[listener_resources]\naddress = '127.0.0.1'\nallowed_ports = [80, ' 5000 - 5999']\n";
+
+fn load(text: &str) -> Result<NodeConfig, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let start = "cluster.peer_address = '127.0.0.1:1'\nadmin.address = '127.0.0.1:2'\n";
+    std::fs::write(&file, [start, text].concat()).unwrap();
+    source::load(Some(file.path()), Default::default(), Overrides::default())
+        .map_err(|it| it.to_string())
+}
+
+fn listener(keys: &str) -> Result<NodeConfig, String> {
+    load(&format!(
+        "{RESOURCES}[[listener]]\naddress = '127.0.0.1:80'\n{keys}"
+    ))
+}
+
+#[test]
+fn the_kind_and_the_file_have_the_same_keys() {
+    let compare = |ty: &Type, table: &str, only_kind: &[&str]| {
+        let fields = ty.fields().filter(|it| !only_kind.contains(&it.name));
+        let mut count = 0;
+        for field in fields {
+            let words = field.name.replace("CA", "Ca");
+            let key: String = words
+                .chars()
+                .flat_map(|it| {
+                    it.is_uppercase()
+                        .then_some('_')
+                        .into_iter()
+                        .chain(it.to_lowercase())
+                })
+                .collect();
+            let error = listener(&format!("{table}{key} = [[1]]")).unwrap_err();
+            assert!(
+                error.contains(&key) && !error.contains("unknown"),
+                "{error}"
+            );
+            count += 1;
+        }
+        count
+    };
+    let spec = Kind::LISTENER.info().spec();
+    let shared = compare(spec, "", &["port", "bindPort", "managedBy"]);
+    compare(&spec.field("tls").unwrap().ty, "tls.", &["certificateRefs"]);
+    // Only the file has `name` and `address`.
+    let keys = format!("{:#?}", crate::file::ListenerFile::default());
+    assert_eq!(keys.matches(": ").count(), shared + 2, "{keys}");
+}
+
+#[test]
+fn the_kind_and_the_file_have_the_same_defaults() {
+    for protocol in ["HTTP", "HTTPS", "TLS", "TCP"] {
+        let node = listener(&format!("protocol = '{protocol}'")).unwrap();
+        let mut spec = parse_listener(&json!({"port": 80, "protocol": protocol}))
+            .unwrap()
+            .spec;
+        spec.role.port = None;
+        assert_eq!(
+            node.listeners,
+            [node.listener_resources.unwrap().listener("default", &spec)]
+        );
+    }
+}
+
+#[test]
+fn a_node_with_resources_needs_no_listener() {
+    let section = load(RESOURCES).unwrap().listener_resources.unwrap();
+    assert_eq!(
+        [80, 81, 5999, 6000].map(|it| section.allows(it)),
+        [true, false, true, false]
+    );
+}
+
+#[test]
+fn mistakes_name_their_key() {
+    let second = "[[listener]]\nname = 'b'\naddress = '127.0.0.1:80'\n";
+    for (result, expected) in [
+        (load(&RESOURCES.replace("5999", "1")), "allowed_ports"),
+        (
+            load(&RESOURCES.replace("0.1'", "0.1:80'")),
+            "without a port",
+        ),
+        (
+            listener("protocol = 'udp'"),
+            "is not one of http, https, tls, tcp",
+        ),
+        (
+            listener("protocol = 'tcp'\ntls = true"),
+            "contradicts `protocol`",
+        ),
+        (
+            listener("protocol = 'tls'\nhttp2 = true"),
+            "http2`: does not apply",
+        ),
+        (listener("tls.mode = 'passthrough'"), "needs `protocol"),
+        (
+            listener(&format!("protocol = 'tcp'\n{second}")),
+            "cannot share",
+        ),
+    ] {
+        let error = result.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    listener(&format!("protocol = 'tls'\n{second}tls = true")).unwrap();
+}
+
+#[test]
+fn http3_needs_tls_1_3_and_the_same_handshake_for_the_whole_port() {
+    let old_suite = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+    for (keys, fields, expected) in [
+        (String::new(), json!({}), "only to HTTPS"),
+        (
+            "tls = true\nproxy_protocol = true".to_owned(),
+            json!({"tls": {}, "proxyProtocol": true}),
+            "PROXY protocol",
+        ),
+        (
+            format!("tls.cipher_suites = ['{old_suite}']"),
+            json!({"tls": {"cipherSuites": [old_suite]}}),
+            "TLS 1.3",
+        ),
+        (
+            "protocol = 'tls'".to_owned(),
+            json!({"protocol": "TLS"}),
+            "remove it",
+        ),
+    ] {
+        let error = listener(&format!("http3 = true\n{keys}")).unwrap_err();
+        assert!(
+            error.contains("listener[0].http3") && error.contains(expected),
+            "{error}"
+        );
+        let mut spec = fields;
+        (spec["port"], spec["http3"]) = (json!(443), json!(true));
+        let errors = parse_listener(&spec).unwrap_err();
+        assert!(
+            errors[0].path == "/http3" && errors[0].message.contains(expected),
+            "{errors:?}"
+        );
+    }
+    let shared = |keys: &str| {
+        let second = "[[listener]]\nname = 'b'\nhostname = 'b.test'\naddress = '127.0.0.1:80'";
+        listener(&format!("http3 = true\ntls = true\n{second}\n{keys}"))
+    };
+    assert!(
+        shared("tls = true")
+            .unwrap_err()
+            .contains("listener[1].http3`: must be the same")
+    );
+    assert!(
+        shared("http3 = true\ntls.client_ca = 'ca.pem'")
+            .unwrap_err()
+            .contains("both use `http3`")
+    );
+    shared("http3 = true\ntls = true").unwrap();
+    shared("protocol = 'tls'").unwrap();
+}

@@ -1,0 +1,136 @@
+//! The facts that are kept about one request. They include no query, header or body.
+
+use std::net::IpAddr;
+
+use raftgate_model::Timestamp;
+use raftgate_model::trial::TrialId;
+use serde::Serialize;
+
+use crate::{AccessEntry, Completed, Requester};
+
+/// The reason why a request is kept.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
+pub enum Fault<'a> {
+    /// The gateway has refused it or broken it off, with this type of error.
+    Gateway(&'a str),
+    /// A policy, a script, a directory or the cache has sent an error status.
+    #[default]
+    Status,
+    /// An endpoint has sent an error status.
+    Backend,
+    /// An endpoint has ended a gRPC call with this status.
+    Grpc(u8),
+    /// The client has left before the response.
+    ClientLeft,
+    /// The response has begun unusually late.
+    Slow,
+}
+
+/// An attempt to get a response from an endpoint.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct KeptAttempt {
+    /// The service's name.
+    pub service: String,
+    /// The endpoint's address.
+    pub endpoint: String,
+    /// The seconds from the request's headers to the attempt's start.
+    pub start: f64,
+    /// The seconds until the response's headers, or the failure.
+    pub seconds: f64,
+    /// The status or the failure, in words.
+    pub result: String,
+}
+
+/// A request, or a connection without one. A text is empty if it does not apply.
+#[derive(Debug, Clone, Default, Serialize)]
+#[expect(missing_docs, reason = "`AccessEntry` describes the other fields")]
+pub struct KeptRequest<'a> {
+    /// The end, in milliseconds since 1970.
+    pub millis: u64,
+    pub id: &'a str,
+    pub client: Option<IpAddr>,
+    pub peer: Option<IpAddr>,
+    pub listener: &'a str,
+    pub scheme: &'a str,
+    pub protocol: &'a str,
+    pub method: &'a str,
+    pub host: &'a str,
+    pub path: &'a str,
+    pub revision: u64,
+    pub trial: Option<TrialId>,
+    pub kind: &'a str,
+    pub route: &'a str,
+    /// The rule's index and name.
+    pub rule: Option<(u32, &'a str)>,
+    /// The policies that apply.
+    pub policies: Vec<&'a str>,
+    pub service: &'a str,
+    pub endpoint: &'a str,
+    pub consumer: &'a str,
+    pub status: u16,
+    pub fault: Fault<'a>,
+    /// The gateway's description of its error.
+    pub detail: &'a str,
+    pub policy: &'a str,
+    pub refusal: &'a str,
+    pub attempts: &'a [KeptAttempt],
+    pub bytes: u64,
+    pub seconds: f64,
+}
+
+impl<'a> KeptRequest<'a> {
+    /// Describes a connection that has failed without a valid request.
+    pub fn of_connection(entry: &'a AccessEntry, end: Timestamp) -> KeptRequest<'a> {
+        let text = |field: &'a Option<String>| field.as_deref().unwrap_or_default();
+        KeptRequest {
+            millis: end.0,
+            id: &entry.request_id,
+            client: entry.client.parse().ok(),
+            peer: entry.peer.parse().ok(),
+            protocol: entry.protocol,
+            host: &entry.host,
+            revision: entry.revision,
+            kind: entry.kind,
+            route: &entry.route,
+            service: &entry.service,
+            endpoint: &entry.endpoint,
+            status: entry.status,
+            fault: Fault::Gateway(text(&entry.error)),
+            detail: text(&entry.error_detail),
+            policy: text(&entry.policy),
+            refusal: text(&entry.refusal),
+            bytes: entry.bytes,
+            seconds: entry.duration,
+            ..KeptRequest::default()
+        }
+    }
+
+    /// Returns the facts that filters use.
+    pub fn filtered(&self) -> (Completed<'a>, Requester<'a>) {
+        let KeptRequest {
+            route,
+            service,
+            host,
+            status,
+            seconds,
+            id,
+            client,
+            consumer,
+            ..
+        } = *self;
+        (
+            Completed {
+                route,
+                service,
+                host,
+                status,
+                seconds,
+            },
+            Requester {
+                id,
+                client,
+                consumer,
+            },
+        )
+    }
+}
