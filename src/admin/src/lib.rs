@@ -161,7 +161,7 @@ struct Shared {
     /// The lock that keeps calls of `status` from blocking one thread each during a long check of the guards.
     guard_turn: Arc<tokio::sync::Mutex<()>>,
     losses: Losses,
-    watch: std::sync::Mutex<raftgate_checks::judge::watch::Watch>,
+    watch: parking_lot::Mutex<raftgate_checks::judge::watch::Watch>,
     trials: trials::controller::Figures,
     arrival: handlers::health::Arrival,
     key_check: handlers::overview::keys::StartCheck,

@@ -3,12 +3,13 @@
 //! A report is JSON whose type only the caller knows, so this module depends on none of its users.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use itertools::Itertools as _;
+use parking_lot::Mutex;
 use raftgate_api::MissingNode;
 use raftgate_model::trial::TrialId;
 use raftgate_model::{NodeId, Revision};
@@ -183,7 +184,7 @@ impl Members {
         // The states of listeners must not predate the listeners that they are shown with.
         let revision = matches!(query, Query::Ports).then(|| self.cluster.state().revision());
         let round = {
-            let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut rounds = self.rounds.lock();
             rounds.retain(|_, (sent_at, _)| sent_at.elapsed() < SHARING_TIME);
             let entry = rounds.entry(text(&(query, skipped, revision)));
             Arc::clone(&entry.or_insert_with(|| (Instant::now(), Arc::default())).1)

@@ -1,8 +1,10 @@
 //! The period in which an ephemeral node knows that it is a member. A write that waits for all members
 //! does not wait for one that the leader has removed, which may still be serving.
 
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+
+use parking_lot::RwLock;
 
 use crate::time;
 
@@ -27,7 +29,7 @@ impl MembershipLease {
             until: sent + timeout,
         };
         let period = self.0.get_or_init(|| RwLock::new(new(sent)));
-        let mut period = period.write().unwrap_or_else(PoisonError::into_inner);
+        let mut period = period.write();
         let is_same = period.id == id && sent < period.until;
         *period = new(if is_same { period.since } else { sent });
     }
@@ -35,7 +37,7 @@ impl MembershipLease {
     /// Returns true if a wait for all members may have left out this node since `time`.
     pub fn may_have_been_removed(&self, time: Instant) -> bool {
         self.0.get().is_some_and(|period| {
-            let period = period.read().unwrap_or_else(PoisonError::into_inner);
+            let period = period.read();
             time < period.since || time::now() >= period.until
         })
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::arguments::{CheckArguments, GatewayArgument};
 use super::documents::{ItemReceiver as _, read_files};
 use super::print::{check_strict, out, warning};
-use super::reading::{Reading, lock};
+use super::reading::Reading;
 
 /// Passes all resources in `paths` to a single `validate` call, which returns warnings or errors.
 ///
@@ -60,7 +60,7 @@ pub(super) fn validate_files(
             }))
         })?;
     let files = reading.files();
-    let files = lock(&files);
+    let files = files.lock();
     files.warnings().for_each(|text| warning(&text));
     match result {
         Ok(warnings) => {

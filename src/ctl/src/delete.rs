@@ -13,7 +13,7 @@ use super::documents::{Item, ItemReceiver as _, read_files};
 use super::impact::{Checked, Confirms};
 use super::print::{GOOD, out, styled, warning};
 use super::prompt::is_redirected;
-use super::reading::{Reading, lock};
+use super::reading::Reading;
 
 /// Deletes the resources that are named on the command line or defined in files.
 pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow::Result<()> {
@@ -106,7 +106,9 @@ async fn keys_in_files(arguments: &DeleteArguments) -> anyhow::Result<Vec<(Strin
              deleted; split them, or run `apply --prune` with the resources to keep"
         );
     }
-    lock(&reading.files())
+    reading
+        .files()
+        .lock()
         .warnings()
         .for_each(|text| warning(&text));
     ensure!(!keys.is_empty(), "the files contain no resources to delete");

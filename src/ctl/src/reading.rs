@@ -4,9 +4,10 @@
 //! grow with the size of the files. It stops when the receiver is dropped.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{mem, thread};
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::arguments::GatewayArgument;
@@ -90,11 +91,6 @@ impl Reading {
     }
 }
 
-/// Locks state shared with the reader thread, even if that thread panicked.
-pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The reader thread's side of the channel.
 pub(super) struct Batches {
     files: Arc<Mutex<Files>>,
@@ -114,7 +110,7 @@ impl Batches {
 
 impl ItemReceiver for Batches {
     fn with_files<T>(&mut self, work: impl FnOnce(&mut Files) -> T) -> T {
-        work(&mut lock(&self.files))
+        work(&mut self.files.lock())
     }
 
     fn take(&mut self, item: Item) -> bool {

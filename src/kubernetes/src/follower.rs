@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::PoisonError;
 use std::time::{Duration, SystemTime};
 
 use raftgate_controllers::discovery::{Following, Work};
@@ -247,11 +246,7 @@ impl Follower {
                 .with_label_values(&[name])
                 .set(at.cast_signed());
         }
-        *self
-            .following
-            .status
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = status;
+        *self.following.status.lock() = status;
     }
 }
 

@@ -1,9 +1,9 @@
 //! The requests of each consumer since the node started, by credential.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 use itertools::Itertools as _;
+use parking_lot::Mutex;
 use raftgate_model::{Name, Timestamp};
 
 use super::Metrics;
@@ -51,10 +51,7 @@ impl PendingUses {
         if self.0.is_empty() {
             return;
         }
-        let mut all = metrics
-            .consumer_uses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = metrics.consumer_uses.lock();
         if all.len() >= CONSUMERS_MAX {
             let last_use = |uses: &CredentialUses| uses.iter().map(|(.., last)| *last).max();
             let median = all
@@ -78,10 +75,7 @@ impl Metrics {
     /// Returns the use of a consumer's credentials.
     #[doc(hidden)]
     pub fn uses_of(&self, consumer: &Name) -> CredentialUses {
-        let all = self
-            .consumer_uses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let all = self.consumer_uses.lock();
         all.get(consumer).cloned().unwrap_or_default()
     }
 }

@@ -6,9 +6,10 @@
 //! label.
 
 use std::collections::HashSet;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use foldhash::fast::RandomState;
+use parking_lot::RwLock;
 
 /// The maximum number of routes that are counted by name.
 pub const COUNTED_ROUTES_MAX: usize = 10_000;
@@ -50,10 +51,10 @@ impl CountedRoutes {
             true => Some(name),
             false => (names.len() >= self.0.max).then_some(OTHER_ROUTES),
         };
-        if let Some(label) = find(&self.read()) {
+        if let Some(label) = find(&self.0.names.read()) {
             return label;
         }
-        let mut names = self.write();
+        let mut names = self.0.names.write();
         find(&names).unwrap_or_else(|| {
             names.insert(Box::from(name));
             name
@@ -62,23 +63,15 @@ impl CountedRoutes {
 
     /// Returns the names that have a label.
     pub(super) fn names(&self) -> Vec<Box<str>> {
-        self.read().iter().cloned().collect()
+        self.0.names.read().iter().cloned().collect()
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.read().len() >= self.0.max
+        self.0.names.read().len() >= self.0.max
     }
 
     /// Frees the label of `name` for another route. Returns false if `name` had no label.
     pub(super) fn release(&self, name: &str) -> bool {
-        self.write().remove(name)
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Names> {
-        self.0.names.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Names> {
-        self.0.names.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.names.write().remove(name)
     }
 }

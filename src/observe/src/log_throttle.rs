@@ -6,9 +6,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tracing::callsite::Identifier;
 use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber};
@@ -43,7 +43,7 @@ impl<K> Default for LogThrottle<K> {
 
 impl<K: Eq + Hash> LogThrottle<K> {
     fn tracked(&self) -> MutexGuard<'_, HashMap<K, LastLogged>> {
-        self.tracked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tracked.lock()
     }
 
     /// Records that the event `key` occurred at `now`. If the event should be logged, returns the

@@ -1,9 +1,9 @@
 //! The CPU time, memory and disk that this process uses.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The shortest time over which the use of the CPU is averaged.
@@ -44,7 +44,7 @@ impl Machine {
 
     /// Returns the average number of busy cores since an earlier call.
     pub fn cores(&self) -> f64 {
-        let mut readings = self.readings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readings = self.readings.lock();
         let (now, used) = cpu_reading();
         if now - readings[1].0 >= CPU_PERIOD {
             *readings = [readings[1], (now, used)];

@@ -3,8 +3,9 @@
 //! Names start with `raftgate_` and end with their base unit (`_seconds`, `_bytes`). Counters end
 //! in `_total`. Label values come from the configuration or from closed sets, never from a client.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus::process_collector::ProcessCollector;
 use prometheus::{
     Encoder, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
@@ -59,7 +60,8 @@ macro_rules! families {
             /// The consumers that have their own label in `policy_refusals`.
             pub counted_consumers: CountedRoutes,
             pub(super) named_routes: Arc<NamedRoutes>,
-            pub(super) traffic: Arc<Mutex<Traffic>>,
+            /// The standard lock, because released methods return its guard.
+            pub(super) traffic: Arc<std::sync::Mutex<Traffic>>,
             /// The clients that follow this node's requests.
             pub tails: Arc<Tails>,
             pub(super) kept: Arc<super::kept::KeptRequests>,
@@ -345,7 +347,7 @@ impl Metrics {
     /// Calls `sample` to set the gauges that are computed per scrape, then renders all families.
     pub fn render_sampled(&self, sample: impl FnOnce(&Metrics)) -> String {
         // Without the lock, one scrape could reset the gauges while another renders them.
-        let _one_at_a_time = self.sampling.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.sampling.lock();
         for family in [
             &self.acme_certificate_expiry,
             &self.endpoint_excluded,

@@ -1,9 +1,10 @@
 //! Reports the failures of scripts and logins in the log, the metrics and `status`.
 
 use std::collections::BTreeMap;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::{Name, Revision};
 
@@ -18,12 +19,12 @@ pub(super) struct FailingPolicies(Mutex<BTreeMap<Name, (Instant, String)>>);
 
 impl FailingPolicies {
     fn note(&self, policy: &Name, cause: String) {
-        let mut failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failing = self.0.lock();
         failing.insert(policy.clone(), (time::now(), cause));
     }
 
     fn recent(&self) -> Vec<(Name, String)> {
-        let mut failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failing = self.0.lock();
         failing.retain(|_, (at, _)| time::since(*at) < RECENT);
         let recent = failing.iter();
         recent

@@ -1,9 +1,9 @@
 //! The 4xx and 5xx responses of the last 40 to 80 seconds, with their origin and some examples.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::{Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -113,10 +113,7 @@ pub(super) type RecentErrors = Mutex<Periods>;
 
 impl Metrics {
     fn error_periods(&self, now: Instant) -> MutexGuard<'_, Periods> {
-        let mut periods = self
-            .recent_errors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut periods = self.recent_errors.lock();
         let started = *periods.started.get_or_insert(now);
         if now >= started + 2 * PERIOD {
             *periods = Periods {

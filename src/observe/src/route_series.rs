@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prometheus::core::Collector as _;
 
 use super::traffic::{Buckets, Counts, Pair};
@@ -55,10 +56,7 @@ impl Lease {
     /// Records a request for a handle whose series were freed.
     #[cold]
     pub(super) fn record_after_revocation(&self, duration: f64) {
-        let mut successor = self
-            .successor
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut successor = self.successor.lock();
         successor.take_if(|handle| handle.is_freed());
         let create = || {
             self.series
@@ -96,7 +94,7 @@ impl RouteSeries {
         [kind, route, service, method, code]: [&str; 5],
     ) -> RequestMetrics {
         // The lock keeps a sweep from freeing the label before the series is registered.
-        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named = self.named.lock();
         let is_shared = |route: &str| route.is_empty() || route == OTHER_ROUTES;
         let route = if is_shared(route) {
             route
@@ -161,7 +159,7 @@ pub const NOT_STORED: &str = "not stored: ";
 impl Metrics {
     /// Returns the requests of each pair since the previous call.
     pub(super) fn take_increases(&self) -> Vec<(Pair, Counts)> {
-        let mut named = (self.named_routes.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut named = self.named_routes.lock();
         let mut increases = Vec::new();
         for (name, route) in named.iter_mut() {
             let mut pairs: BTreeMap<(&str, &str), Counts> = BTreeMap::new();
@@ -202,10 +200,7 @@ impl Metrics {
         // sweep.
         for name in self.counted_routes.names() {
             let is_deleted = !exists(&name);
-            let mut named = self
-                .named_routes
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut named = self.named_routes.lock();
             let route = named.entry(name.clone()).or_default();
             let is_idle = route.idle_time(now) >= IDLE_TIMEOUT;
             let frees_all = is_deleted || (is_idle && lacks_counters);

@@ -4,10 +4,11 @@
 //! the request. A tail gains room only when it is polled, so a client that stops reading uses no more
 //! memory. A tail that is no longer polled expires.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -138,7 +139,7 @@ impl Tail {
     pub fn push_with(&self, mut entry: Tailed, options: AccessOptions) {
         entry.entry.user_agent = None;
         entry.entry.referer = None;
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         entries.push(WithOptions { entry, options });
     }
 
@@ -159,11 +160,11 @@ impl Tail {
     }
 
     fn take(&self, now: Instant) -> (Vec<WithOptions<Tailed>>, u64) {
-        let mut polled_at = (self.polled_at.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut polled_at = self.polled_at.lock();
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut polled_at, now));
         let earned = (elapsed.as_secs_f64() * LINES_PER_SECOND as f64) as u64;
         let more = |room: u64| Some(room.saturating_add(earned).min(LINES_PER_SECOND));
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         // The update never fails.
         let _ = (self.room).fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
         let skipped = self.skipped.swap(0, Ordering::Relaxed);
@@ -171,7 +172,7 @@ impl Tail {
     }
 
     fn is_expired(&self, now: Instant) -> bool {
-        let polled_at = (self.polled_at.lock()).unwrap_or_else(PoisonError::into_inner);
+        let polled_at = self.polled_at.lock();
         now.saturating_duration_since(*polled_at) > POLL_TIMEOUT
     }
 }
@@ -197,7 +198,7 @@ impl Tails {
 
     /// Counts a request whose details were not collected as skipped by the tails that want it.
     pub fn skip(&self, request: &Completed<'_>) {
-        let tails = self.tails.read().unwrap_or_else(PoisonError::into_inner);
+        let tails = self.tails.read();
         for tail in tails
             .iter()
             .filter(|tail| tail.requester.is_all() && tail.filter.matches(request))
@@ -221,7 +222,7 @@ impl Tails {
         if !self.is_active() {
             return Vec::new();
         }
-        let tails = self.tails.read().unwrap_or_else(PoisonError::into_inner);
+        let tails = self.tails.read();
         let wanting = tails
             .iter()
             .filter(|tail| tail.requester.matches(requester) && tail.filter.matches(request));
@@ -287,7 +288,7 @@ impl Tails {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Vec<Arc<Tail>>) -> T) -> T {
-        let mut tails = self.tails.write().unwrap_or_else(PoisonError::into_inner);
+        let mut tails = self.tails.write();
         let result = change(&mut tails);
         self.is_active.store(!tails.is_empty(), Ordering::Relaxed);
         let needs_details = tails.iter().any(|tail| tail.needs_details());

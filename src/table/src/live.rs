@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::{Endpoints, Published, Revision, State};
@@ -179,23 +180,17 @@ impl Live {
     /// Records that a table differed from the state that it was built from. The alarm stays set
     /// until the process exits, because wrong responses may already have been sent.
     pub fn raise_divergence(&self, difference: &str) {
-        *self.diverged.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::from(difference));
+        *self.diverged.lock() = Some(Arc::from(difference));
     }
 
     /// Returns the most recently recorded divergence, if any.
     pub fn divergence(&self) -> Option<Arc<str>> {
-        self.diverged
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.diverged.lock().clone()
     }
 
     /// Returns up to `count` recorded publications, starting at revision `from`, oldest first.
     pub fn publications(&self, from: Revision, count: usize) -> Vec<Publication> {
-        let publications = self
-            .publications
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let publications = self.publications.lock();
         let first = publications.partition_point(|publication| publication.revision < from);
         publications
             .iter()
@@ -209,10 +204,7 @@ impl Live {
         let now = clock_gettime(ClockId::Monotonic);
         let monotonic_nanos =
             now.tv_sec.unsigned_abs() * 1_000_000_000 + now.tv_nsec.unsigned_abs();
-        let mut publications = self
-            .publications
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut publications = self.publications.lock();
         // An ephemeral node's revision goes back when it follows a restored cluster.
         if publications
             .back()

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use imbl::OrdMap;
+use parking_lot::Mutex;
 use raftgate_model::Name;
 use raftgate_model::spec::{AllowedHosts, KeySource};
 
@@ -86,23 +87,19 @@ pub enum IssuerProblem {
 pub struct IssuerResults(Mutex<BTreeMap<KeySource, Option<IssuerProblem>>>);
 
 impl IssuerResults {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<KeySource, Option<IssuerProblem>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the result of a fetch of an issuer's keys.
     pub fn note(&self, source: &KeySource, problem: Option<IssuerProblem>) {
-        self.all().insert(source.clone(), problem);
+        self.0.lock().insert(source.clone(), problem);
     }
 
     /// Forgets the issuers that are no longer fetched.
     pub fn retain(&self, is_wanted: impl Fn(&KeySource) -> bool) {
-        self.all().retain(|source, _| is_wanted(source));
+        self.0.lock().retain(|source, _| is_wanted(source));
     }
 
     /// Returns a problem for each policy of `table` that has limited hosts, and cannot use an issuer.
     pub fn by_policy(&self, table: &Snapshot) -> BTreeMap<Name, IssuerProblem> {
-        let all = self.all();
+        let all = self.0.lock();
         let fetched = table.limited_issuers().filter(|it| it.0.url().is_some());
         let problems = fetched.filter_map(|(source, policy, _)| {
             let problem = all

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::time;
 use raftgate_model::Name;
 
@@ -38,7 +38,7 @@ pub struct Troubles {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 fn is_private(address: IpAddr) -> bool {
@@ -84,7 +84,7 @@ impl Troubles {
     pub fn note_claim(&self, peer: IpAddr, headers: &HeaderMap) {
         if is_private(peer)
             && let Some(client) = client_address(headers, &[]).filter(|client| !is_private(*client))
-            && let Ok(mut claims) = self.claims.try_lock()
+            && let Some(mut claims) = self.claims.try_lock()
             && (claims.len() < CLAIMS_MAX || claims.contains_key(&peer))
         {
             claims.insert(peer, (client, time::now()));

@@ -5,11 +5,12 @@
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::Request;
 use axum::response::Response;
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_api::AuditGap;
 use raftgate_model::access::AccessChange;
 use raftgate_model::secret_text::masked;
@@ -144,12 +145,12 @@ impl Audit {
 
     /// Returns up to `limit` of the latest lines, newest first.
     pub(crate) fn latest(&self, limit: usize) -> Vec<AuditRecord> {
-        self.kept().lines.iter().take(limit).cloned().collect()
+        self.kept.lock().lines.iter().take(limit).cloned().collect()
     }
 
     /// Returns the period whose lines are no longer in memory.
     pub(crate) fn gap(&self) -> Option<AuditGap> {
-        self.kept().gap.clone()
+        self.kept.lock().gap.clone()
     }
 
     /// Waits until the file has the lines so far, so that a crash loses none of an acknowledged write.
@@ -161,10 +162,6 @@ impl Audit {
         }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn keep(&self, mut record: AuditRecord) {
         let entry = &mut record.entry;
         let omitted = entry.resources.len().saturating_sub(KEPT_RESOURCES_MAX);
@@ -174,7 +171,7 @@ impl Audit {
             entry.created.retain(|it| entry.resources.contains(it));
             entry.deleted.retain(|it| entry.resources.contains(it));
         }
-        let mut kept = self.kept();
+        let mut kept = self.kept.lock();
         kept.lines.push_front(record);
         if kept.lines.len() > KEPT_LINES_MAX
             && let Some(oldest) = kept.lines.pop_back()
@@ -223,7 +220,7 @@ impl Audit {
 
 impl Trail {
     fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the authenticated client.

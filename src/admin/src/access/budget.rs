@@ -4,7 +4,9 @@
 //! while it has fewer places than are free.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::Principal;
 
@@ -41,7 +43,7 @@ impl Budget {
     }
 
     fn take_for(self: &Arc<Budget>, team: Option<Arc<str>>) -> Option<Place> {
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock();
         if used.all >= self.max {
             return None;
         }
@@ -61,11 +63,7 @@ impl Budget {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut used = self
-            .budget
-            .used
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.budget.used.lock();
         used.all -= 1;
         if let Some(team) = self.team.take() {
             used.by_teams -= 1;

@@ -10,10 +10,11 @@
 //! `localhost` nor an IP address.
 
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use parking_lot::RwLock;
 use raftgate_config::{AdminConfig, AdminToken};
 use raftgate_identity::tls::CallerName;
 use raftgate_model::access::{Account, AccountDocument, Role, sha256, token_id};
@@ -108,7 +109,12 @@ impl Callers {
     /// Restricts the token called `name` so that it can only register endpoints for `services`.
     #[must_use]
     pub fn restrict(self, name: &str, services: Vec<Name>) -> Callers {
-        for owner in self.tokens_mut().iter_mut().filter(|it| *it.name == *name) {
+        for owner in self
+            .tokens
+            .write()
+            .iter_mut()
+            .filter(|it| *it.name == *name)
+        {
             owner.role = Role::Endpoints;
             owner.services = Some(services.clone());
         }
@@ -134,14 +140,14 @@ impl Callers {
             services: token.endpoints_of.clone(),
             ..Principal::admin(Arc::from(&*token.name), Proof::FileToken(token.hash()))
         };
-        *self.tokens_mut() = tokens.iter().map(owner).collect();
+        *self.tokens.write() = tokens.iter().map(owner).collect();
     }
 
     /// Returns true if replacing the tokens with `tokens` would remove the last credential that the
     /// node accepts without an account.
     pub fn would_lose_all(&self, tokens: &[AdminToken]) -> bool {
         let has_certificates = self.by_certificate && !self.certificates_need_account;
-        tokens.is_empty() && !self.tokens().is_empty() && !has_certificates
+        tokens.is_empty() && !self.tokens.read().is_empty() && !has_certificates
     }
 
     /// Returns the source of the OpenID provider's keys, which the node has to fetch.
@@ -160,21 +166,21 @@ impl Callers {
 
     /// Returns true if the node's file has an admin's token with this [fingerprint](Proof::fingerprint).
     pub(crate) fn has_admin_token(&self, fingerprint: Digest) -> bool {
-        self.tokens().iter().any(|owner| {
+        self.tokens.read().iter().any(|owner| {
             owner.role == Role::Admin && owner.proof.fingerprint() == Some(fingerprint)
         })
     }
 
     /// Returns true if the node itself requires no credentials.
     pub(super) fn is_open(&self) -> bool {
-        self.tokens().is_empty() && !self.by_certificate
+        self.tokens.read().is_empty() && !self.by_certificate
     }
 
     /// Returns false if a reload has taken away the rights with which a client was admitted.
     pub(super) fn still_accepts(&self, principal: &Principal) -> bool {
         match principal.proof {
             Proof::None => self.is_open(),
-            Proof::FileToken(_) => self.tokens().contains(principal),
+            Proof::FileToken(_) => self.tokens.read().contains(principal),
             Proof::Certificate(_) | Proof::Token(_) | Proof::Oidc(_) => true,
         }
     }
@@ -194,7 +200,7 @@ impl Callers {
                  an admin API on loopback accepts no other name unless `admin.tokens` is set",
             ));
         }
-        let has_tokens = !self.tokens().is_empty();
+        let has_tokens = !self.tokens.read().is_empty();
         let certificate = certificate.filter(|_| self.by_certificate);
         if let Some(given) = headers.get(header::AUTHORIZATION) {
             match self.identify_token(headers, given) {
@@ -271,20 +277,12 @@ impl Callers {
             let pairs = known.0.iter().zip(given.0);
             pairs.fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
         };
-        let tokens = self.tokens();
+        let tokens = self.tokens.read();
         let found = tokens.iter().fold(None, |found, owner| match &owner.proof {
             Proof::FileToken(known) if is_equal(known) => Some(owner),
             _ => found,
         });
         found.cloned()
-    }
-
-    fn tokens(&self) -> RwLockReadGuard<'_, Vec<Principal>> {
-        self.tokens.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn tokens_mut(&self) -> RwLockWriteGuard<'_, Vec<Principal>> {
-        self.tokens.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

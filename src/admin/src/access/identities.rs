@@ -1,9 +1,9 @@
 //! Chooses the account of an OpenID user or a certificate that several accounts list.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 use http::HeaderMap;
+use parking_lot::Mutex;
 use raftgate_model::access::{Access, Account, AccountDocument};
 
 use super::{Principal, Proof};
@@ -76,7 +76,7 @@ impl Overlaps {
             client.name,
             client.other_accounts.join(", ")
         );
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.lock();
         if seen.0 != access.version() {
             *seen = (access.version(), BTreeSet::new());
         }
@@ -87,7 +87,7 @@ impl Overlaps {
 
     /// Returns a warning for each client.
     pub(crate) fn warnings(&self, access: &Access) -> Vec<String> {
-        let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.0.lock();
         let current = seen.1.iter().filter(|_| seen.0 == access.version());
         current.cloned().collect()
     }

@@ -6,10 +6,11 @@ pub(crate) mod report;
 pub(crate) mod verdict;
 
 use std::collections::BTreeSet;
-use std::sync::{MutexGuard, PoisonError, Weak};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
+use parking_lot::MutexGuard;
 use raftgate_api::MissingNode;
 use raftgate_checks::judge::evidence::Cases;
 use raftgate_checks::judge::harm::Harm;
@@ -29,7 +30,7 @@ const EVENT_MILLIS: u64 = 300_000;
 
 /// Returns this node's watch with all observations so far, or `None` if it records none.
 pub(crate) fn watch(shared: &Shared) -> Option<MutexGuard<'_, Watch>> {
-    let mut watch = shared.watch.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut watch = shared.watch.lock();
     let Some(observations) = shared.admin.shapes.take_observations() else {
         *watch = Watch::default();
         return None;

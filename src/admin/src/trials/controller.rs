@@ -1,10 +1,11 @@
 //! Runs the trials while this node leads.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::trial::{Cause, Progress, Running, TrialId, Verdict};
 use raftgate_model::{NodeId, State, Stored as _, UploadId};
 use raftgate_raft::controller::{self, Controller, Leadership};
@@ -36,7 +37,7 @@ pub(crate) struct Figures(Mutex<HashMap<TrialId, Progress>>);
 
 impl Figures {
     fn all(&self) -> MutexGuard<'_, HashMap<TrialId, Progress>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn of(&self, id: TrialId) -> Option<Progress> {
@@ -107,7 +108,7 @@ impl Trials {
     }
 
     fn follow_all(&self, shared: &Arc<Shared>, state: &State, term: u64) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         tasks.retain(|_, task| !task.is_finished());
         shared.trials.all().retain(|id, _| tasks.contains_key(id));
         for id in running_ids(state) {

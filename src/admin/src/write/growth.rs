@@ -5,9 +5,10 @@
 //! knows nothing of it, so stored data, replays and restores are never refused.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use memchr::memmem;
+use parking_lot::Mutex;
 use raftgate_model::access::ScopeLimits;
 use raftgate_model::{Command, CommandBody, Resource, Selection, State};
 use raftgate_table::{RouteOutline, Snapshot};
@@ -33,7 +34,7 @@ pub(crate) struct Turns(Mutex<HashMap<Arc<str>, Arc<tokio::sync::Mutex<()>>>>);
 
 impl Turns {
     fn of(&self, account: &Arc<str>) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(Arc::clone(account)).or_default())
     }

@@ -2,10 +2,11 @@
 
 use std::cell::{Cell, OnceCell};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::sync::mpsc;
 
@@ -93,7 +94,7 @@ impl TestClock {
     }
 
     fn step(&self, millis: u64) {
-        let mut runtimes = (self.0.runtimes.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut runtimes = self.0.runtimes.lock();
         self.0.elapsed_millis.fetch_add(millis, Ordering::SeqCst);
         let (pending, confirmed) = std::sync::mpsc::channel();
         let step = (Duration::from_millis(millis), pending);
@@ -124,7 +125,7 @@ impl TestClock {
                 }
             }
         });
-        let mut runtimes = (self.0.runtimes.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut runtimes = self.0.runtimes.lock();
         runtime.block_on(async {
             let lag = self.now() - tokio::time::Instant::now().into_std();
             // Timers count whole milliseconds from the runtime's start.

@@ -1,8 +1,9 @@
 //! A registry that another crate implements. It writes and removes its own endpoints.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raftgate_model::Resource;
 use raftgate_raft::RegistryStatus;
 use raftgate_raft::controller::Leadership;

@@ -3,10 +3,11 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raftgate_model::limits::DEPLOY_OPTIONS_LEVEL;
 use raftgate_model::spec::{Instance, RouteTemplate};
 use raftgate_model::{EndpointChange, EndpointSource, Name, Revision, State};
@@ -194,10 +195,7 @@ impl Source {
                     .discovery_last_success
                     .with_label_values(&labels)
                     .set(i64::try_from(now).unwrap_or(0));
-                self.status
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .answered_at = Some(now);
+                self.status.lock().answered_at = Some(now);
                 if let Some(names) = self.known.get_mut(NAMES) {
                     names.is_changed |= self
                         .spec
@@ -361,7 +359,7 @@ impl Source {
             .filter(|more| *more > 0);
         problems.truncate(PROBLEMS_MAX);
         problems.extend(more.map(|more| format!("{more} more services")));
-        let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut status = self.status.lock();
         status.services = services().count();
         status.failed_services = self
             .known

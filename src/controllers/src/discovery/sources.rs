@@ -1,9 +1,10 @@
 //! Runs one [`Source`] per registry, and removes the instances that no service uses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raftgate_model::spec::{parse_service, route_template_of};
 use raftgate_model::{
     EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
@@ -107,13 +108,7 @@ impl Sources {
             self.remove_unused(&state).await;
         }
         self.last_state = state;
-        let status = |running: &Running| {
-            running
-                .status
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone()
-        };
+        let status = |running: &Running| running.status.lock().clone();
         self.target
             .report(self.sources.values().map(status).collect());
     }

@@ -6,10 +6,9 @@
 //! - Every `--gateway` must be referenced by a route. Otherwise a misspelt name combined with
 //!   `--prune` would delete routes.
 
-use std::sync::Mutex;
-
 use anyhow::bail;
 use humantime::format_rfc3339_seconds;
+use parking_lot::Mutex;
 use raftgate_api::Table;
 use raftgate_model::Kind;
 
@@ -17,7 +16,6 @@ use crate::client::{CallError, Client};
 use crate::documents::Files;
 use crate::kubernetes::{Conflict, Created};
 use crate::print::{check_strict, warning};
-use crate::reading::lock;
 use crate::stored::find;
 
 /// Rejects changes that would route requests differently than the files specify, and warns about
@@ -29,7 +27,7 @@ pub(super) async fn check(
     files: &Mutex<Files>,
 ) -> anyhow::Result<()> {
     let (unused_gateways, gateways, everywhere, (mut conflicts, is_truncated)) = {
-        let files = lock(files);
+        let files = files.lock();
         let kubernetes = files.kubernetes();
         let everywhere = kubernetes.gateway_everywhere();
         (
@@ -44,7 +42,7 @@ pub(super) async fn check(
         (one.first.at, one.first.origin()).cmp(&(other.first.at, other.first.origin()))
     });
     // These warnings are only counted here, because the caller prints them.
-    let mut warning_count = lock(files).warnings().count();
+    let mut warning_count = files.lock().warnings().count();
     let mut warning = |text: &str| {
         warning_count += 1;
         warning(text);

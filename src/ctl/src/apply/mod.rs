@@ -10,12 +10,13 @@ mod output;
 pub(super) mod tests;
 
 use std::mem;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
+use parking_lot::Mutex;
 use raftgate_api::{FieldError, WriteOutcome, WriteResult};
 use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use reqwest::Method;
@@ -34,7 +35,7 @@ use super::impact::{Checked, Confirms};
 use super::node_warning::reworded;
 use super::print::{out, warning};
 use super::prompt::{confirm_warnings, should_prompt};
-use super::reading::{Reading, lock};
+use super::reading::Reading;
 use crate::findings::messages;
 use crate::findings::print_findings;
 use crate::older_nodes::is_risk;
@@ -121,7 +122,9 @@ async fn send(
             "the files contain no resources, so --prune would delete everything; nothing was \
              applied"
         );
-        lock(&reading.files())
+        reading
+            .files()
+            .lock()
             .warnings()
             .for_each(|text| warning(&text));
         check(client, arguments.prune, arguments.strict, &reading.files())
@@ -219,9 +222,9 @@ async fn transact(
     let response = client
         .write_text(method, &path_of(path, arguments), body, extra_time)
         .await;
-    let response = response.map_err(|error| located(error, &lock(files), items))?;
+    let response = response.map_err(|error| located(error, &files.lock(), items))?;
     Ok(reworded(response, |text| {
-        lock(files).locate_warning(text, items)
+        files.lock().locate_warning(text, items)
     }))
 }
 
@@ -258,14 +261,14 @@ async fn upload(
     let response = client
         .upload(&server, &path_of("/v1/config", arguments), body.chunks())
         .await;
-    lock(&files).warnings().for_each(|text| warning(&text));
-    if let Some(error) = lock(&failure).take() {
+    files.lock().warnings().for_each(|text| warning(&text));
+    if let Some(error) = failure.lock().take() {
         anyhow::bail!("{error}\n  {UPLOAD_ABORTED}");
     }
     let response =
-        response.map_err(|error| with_retry_advice(located(error, &lock(&files), &[])))?;
+        response.map_err(|error| with_retry_advice(located(error, &files.lock(), &[])))?;
     Ok(reworded(response, |text| {
-        lock(&files).locate_warning(text, &[])
+        files.lock().locate_warning(text, &[])
     }))
 }
 
@@ -310,7 +313,7 @@ impl Upload {
             }
             Err(error) => {
                 self.is_finished = true;
-                *lock(&self.failure) = Some(error);
+                *self.failure.lock() = Some(error);
                 return Some(None);
             }
         }

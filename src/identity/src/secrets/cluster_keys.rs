@@ -8,11 +8,12 @@ use std::cmp::Reverse;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use raftgate_base::durable;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
@@ -139,18 +140,13 @@ impl ClusterKeys {
     }
 
     fn current(&self) -> Arc<Keys> {
-        Arc::clone(&self.keys.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Acquires the lock that must be held while changing the keys.
-    fn begin_change(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::clone(&self.keys.lock())
     }
 
     /// Writes `keys` to disk, and then replaces the cached keys.
     fn replace(&self, keys: Keys) -> io::Result<()> {
         self.write(&keys)?;
-        *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
+        *self.keys.lock() = Arc::new(keys);
         Ok(())
     }
 
@@ -237,7 +233,7 @@ impl ClusterKeys {
         );
         let key = Key::derive(&bytes).map_err(|_| invalid("a cryptographic operation failed"))?;
         let id = key.id.clone();
-        let _change = self.begin_change();
+        let _change = self.writing.lock();
         let mut keys = Keys::clone(&self.current());
         if keys.iter().any(|(known, _)| known.id == id) {
             return Ok(id);
@@ -269,7 +265,7 @@ impl ClusterKeys {
     ///
     /// Returns an error if the key file cannot be written.
     pub fn confirm(&self, id: &str) -> io::Result<()> {
-        let _change = self.begin_change();
+        let _change = self.writing.lock();
         let mut keys = Keys::clone(&self.current());
         let Some((key, stored)) = keys
             .iter_mut()

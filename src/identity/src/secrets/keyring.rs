@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::rand::SystemRandom;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::RwLock;
 use raftgate_model::spec::SealedSecret;
 use raftgate_model::{Kind, Name};
 use thiserror::Error;
@@ -159,18 +160,10 @@ impl Keyring {
     pub fn key_ids(&self) -> impl Iterator<Item = String> {
         self.keys
             .iter()
-            .chain(&self.cluster().active)
+            .chain(&self.cluster.read().active)
             .map(|key| key.id.clone())
             .collect::<Vec<_>>()
             .into_iter()
-    }
-
-    fn cluster(&self) -> RwLockReadGuard<'_, KeysOfCluster> {
-        self.cluster.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn cluster_mut(&self) -> RwLockWriteGuard<'_, KeysOfCluster> {
-        self.cluster.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns true if any key was loaded from a configured file.
@@ -180,13 +173,13 @@ impl Keyring {
 
     /// Adds a cluster key, which remains pending until it is activated.
     pub(super) fn add(&self, key: Key) {
-        self.cluster_mut().pending.push(Arc::new(key));
+        self.cluster.write().pending.push(Arc::new(key));
         self.added.send_replace(());
     }
 
     /// Selects the cluster key to seal with if no key file is configured.
     pub(super) fn seal_with(&self, id: Option<&str>) {
-        self.cluster_mut().sealing = id.map(str::to_owned);
+        self.cluster.write().sealing = id.map(str::to_owned);
         self.added.send_replace(());
     }
 
@@ -198,7 +191,7 @@ impl Keyring {
     /// Activates all pending keys so that they can open secrets. Returns true if any keys were
     /// pending, in which case previously compiled tables may be incomplete.
     pub fn activate(&self) -> bool {
-        let mut cluster = self.cluster_mut();
+        let mut cluster = self.cluster.write();
         let pending = std::mem::take(&mut cluster.pending);
         let has_new = !pending.is_empty();
         cluster.active.extend(pending);
@@ -207,7 +200,7 @@ impl Keyring {
 
     /// Returns the keys that this node would seal with, best first.
     fn candidates(&self) -> Vec<Arc<Key>> {
-        let cluster = self.cluster();
+        let cluster = self.cluster.read();
         let shared = cluster
             .active
             .iter()
@@ -219,7 +212,7 @@ impl Keyring {
     /// Returns the key used for sealing.
     fn sealing(&self) -> Option<Arc<Key>> {
         let candidates = self.candidates();
-        let cluster = self.cluster();
+        let cluster = self.cluster.read();
         candidates.into_iter().find(|key| {
             cluster
                 .allowed
@@ -244,7 +237,7 @@ impl Keyring {
     #[doc(hidden)]
     pub fn allow_sealing_with(&self, ids: Vec<String>) {
         let before = self.sealing_id();
-        self.cluster_mut().allowed = Some(ids);
+        self.cluster.write().allowed = Some(ids);
         if self.sealing_id() != before {
             self.added.send_replace(());
         }
@@ -305,7 +298,7 @@ impl Keyring {
         let key = self
             .keys
             .iter()
-            .chain(&self.cluster().active)
+            .chain(&self.cluster.read().active)
             .find(|key| key.id == sealed.key_id)
             .cloned();
         let key = key.ok_or_else(|| OpenError::UnknownKey { key_id: key_id() })?;

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::files::FileError;
@@ -65,7 +66,7 @@ impl<T> Renewing<T> {
     /// old value is kept and the next change triggers another attempt. This matters because a
     /// certificate and its key briefly do not match while they are being replaced.
     pub(super) fn renew(&self) -> Result<bool, FileError> {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let found = stamps(&self.paths);
         if *seen == found {
             return Ok(false);

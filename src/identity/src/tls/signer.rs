@@ -14,12 +14,13 @@ use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use itertools::Itertools as _;
+use parking_lot::Mutex;
 use raftgate_base::durable::{self, PRIVATE, PUBLIC};
 use raftgate_base::sandbox;
 use raftgate_config::{NodeConfig, RenewalConfig};
@@ -202,7 +203,7 @@ impl Signer {
     /// Replaces the node's key and certificate if `is_forced`, at half their life, or after a change of the CA.
     /// Blocks on the disk. A failure becomes the [problem](Signer::problem).
     pub fn refresh(&self, now: SystemTime, is_forced: bool) {
-        let _writing = self.lock();
+        let _writing = self.writing.lock();
         // During a restart in place, two processes sign. Some network file systems cannot lock.
         let directory = File::open(self.files.cert.with_file_name("."));
         let _ = directory.as_ref().map(File::lock);
@@ -287,7 +288,7 @@ impl Signer {
 
     /// Stores the key of a possible next CA without using it, and returns the CA's hash.
     pub fn stage(&self, text: &str) -> Result<Digest, FileError> {
-        let _writing = self.lock();
+        let _writing = self.writing.lock();
         let id = self.parse(text)?.id;
         fs::create_dir_all(self.staging_dir()).map_err(unsuitable(&self.key_file()))?;
         write(&self.staged_file(id), text, PRIVATE)?;
@@ -301,7 +302,7 @@ impl Signer {
 
     /// Signs with the key in `text` from now on, unless that would be a step back.
     pub fn adopt(&self, text: &str) -> Result<(), FileError> {
-        let _writing = self.lock();
+        let _writing = self.writing.lock();
         let new = self.parse(text)?;
         if self.read_key()?.is_none_or(|own| new.succeeds(&own)) {
             write(&self.key_file(), text, PRIVATE)?;
@@ -311,7 +312,7 @@ impl Signer {
 
     /// Distrusts all CAs but the one with the hash `id`, if this node signs with it.
     pub fn finish(&self, id: Digest) -> Result<(), FileError> {
-        let _writing = self.lock();
+        let _writing = self.writing.lock();
         let Some(key) = self.read_key()?.filter(|key| key.id == id) else {
             return Ok(());
         };
@@ -339,10 +340,6 @@ impl Signer {
     fn parse(&self, text: &str) -> Result<SigningKey, FileError> {
         SigningKey::parse(text, &self.ca_file().certificates()?)
             .map_err(unsuitable(&self.key_file()))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn ca_file(&self) -> Reader {

@@ -11,10 +11,11 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, LinkedList};
 use std::hash::BuildHasher as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use itertools::Itertools as _;
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -161,7 +162,7 @@ pub struct KeptRequests(Mutex<Store>);
 
 impl KeptRequests {
     fn lock(&self) -> MutexGuard<'_, Store> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sets the memory in bytes. With 0, all requests are forgotten.

@@ -13,9 +13,10 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use raftgate_base::descriptors;
 use raftgate_base::time;
 use raftgate_model::hostname;
@@ -114,7 +115,7 @@ impl Listener {
         roles: &Arc<[OpenListener]>,
     ) -> Listener {
         self.is_replaced.set(true);
-        let mut removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut removed = self.removed.lock();
         removed.retain(|_, since| {
             time::since(*since) < self.options.drain_timeout + Duration::from_secs(10)
         });
@@ -147,13 +148,7 @@ impl Listener {
 
     /// Returns the time at which the address or the listener `name` began to drain, if it has.
     pub(super) fn drained_since(&self, name: Option<&str>) -> Option<Instant> {
-        let removed = || {
-            self.removed
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .get(name?)
-                .copied()
-        };
+        let removed = || self.removed.lock().get(name?).copied();
         self.drained.get().copied().or_else(removed)
     }
 

@@ -1,11 +1,11 @@
 //! Offers HTTP/3 to the clients of an address with `Alt-Svc` (RFC 7838), and notices if no browser follows.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::header::HOST;
 use http::{HeaderValue, Request};
+use parking_lot::Mutex;
 use raftgate_base::time;
 
 /// The number of browsers' connections without a QUIC handshake from which UDP counts as blocked.
@@ -61,18 +61,12 @@ impl Offer {
 
     pub(crate) fn note_handshake(&self) {
         self.browsers.store(0, Relaxed);
-        *self
-            .handshake_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(time::now());
+        *self.handshake_at.lock() = Some(time::now());
     }
 
     /// Returns true if many browsers were offered HTTP/3, but no client has used it lately.
     pub(crate) fn is_unused(&self) -> bool {
-        let handshake_at = *self
-            .handshake_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let handshake_at = *self.handshake_at.lock();
         self.browsers.load(Relaxed) >= BROWSERS_MIN
             && handshake_at.is_none_or(|it| time::since(it) > PROOF_LIFETIME)
     }

@@ -4,7 +4,9 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The length of the IPv6 prefix that identifies a site. The site's owner can choose the remaining
 /// bits freely.
@@ -26,7 +28,7 @@ impl PerAddressLimit {
     /// `connections_max` connections.
     pub(crate) fn admit(&self, address: IpAddr, connections_max: usize) -> Option<Permit> {
         let site = site_of(address);
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let count = counts.get(&site).copied().unwrap_or(0);
         if count >= connections_max {
             return None;
@@ -41,11 +43,7 @@ impl PerAddressLimit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self
-            .addresses
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.addresses.0.lock();
         if let Entry::Occupied(mut entry) = counts.entry(self.site) {
             *entry.get_mut() -= 1;
             if *entry.get() == 0 {
@@ -90,6 +88,6 @@ mod tests {
         held.extend(addresses.admit("192.0.2.1".parse().unwrap(), 2));
         assert!(addresses.admit("192.0.2.1".parse().unwrap(), 2).is_none());
         held.clear();
-        assert!(addresses.0.lock().unwrap().is_empty());
+        assert!(addresses.0.lock().is_empty());
     }
 }

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{io, iter};
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_table::{OpenListener, UdpProblem, UdpState};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::mpsc;
@@ -51,7 +52,7 @@ impl Drop for Usage {
 
 impl Binding {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn workers(&self) -> usize {

@@ -5,9 +5,9 @@
 //! A new leader resets every endpoint's lease to its full TTL.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::spec::parse_registration;
 use raftgate_model::{
     EndpointChange, EndpointKey, EndpointSource, Endpoints, Kind, ResourceKey, State,
@@ -60,7 +60,7 @@ impl Default for Leases {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Leases {

@@ -2,7 +2,8 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 type ByName = BTreeMap<&'static str, Box<dyn Any + Send>>;
 
@@ -14,19 +15,15 @@ pub struct Reports(Mutex<ByName>);
 impl Reports {
     /// Replaces the report of `controller`.
     pub(crate) fn set(&self, controller: &'static str, report: impl Any + Send) {
-        self.lock().insert(controller, Box::new(report));
+        self.0.lock().insert(controller, Box::new(report));
     }
 
     /// Returns the report of `controller`, or `None` if it has no report of type `T`.
     pub(crate) fn get<T: Any + Clone>(&self, controller: &str) -> Option<T> {
-        self.lock().get(controller)?.downcast_ref().cloned()
+        self.0.lock().get(controller)?.downcast_ref().cloned()
     }
 
     pub(super) fn remove(&self, controller: &str) {
-        self.lock().remove(controller);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ByName> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().remove(controller);
     }
 }

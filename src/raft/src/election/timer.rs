@@ -1,8 +1,9 @@
 //! Tracks the silence of the leader, and says when this node may vote or campaign.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::timing::Timing;
@@ -49,25 +50,20 @@ impl ElectionTimer {
         }
     }
 
-    fn contact(&self) -> MutexGuard<'_, Contact> {
-        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn suspect(&self) -> MutexGuard<'_, Option<(Vote, Instant)>> {
-        self.suspect.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that this node campaigns against its leader, or grants a pre-vote.
     pub(super) fn suspect_leader(&self) {
-        let contact = *self.contact();
+        let contact = *self.contact.lock();
         if let Some(leader) = contact.leader {
-            *self.suspect() = Some((leader, contact.append_at));
+            *self.suspect.lock() = Some((leader, contact.append_at));
         }
     }
 
     /// Records an append of a current or deposed leader, which refutes a suspicion of that leader.
     pub(crate) fn note_alive(&self, leader: Vote) {
-        let refuted = self.suspect().take_if(|(suspect, _)| *suspect == leader);
+        let refuted = self
+            .suspect
+            .lock()
+            .take_if(|(suspect, _)| *suspect == leader);
         if let Some((_, append_at)) = refuted {
             self.timing.note_false_alarm(append_at.elapsed());
         }
@@ -76,7 +72,7 @@ impl ElectionTimer {
     /// Records an append of a current leader.
     pub(crate) fn note_append(&self, leader: Vote, allowance: Duration, lacks_quorum: bool) {
         self.timing.note_leader(allowance);
-        let mut contact = self.contact();
+        let mut contact = self.contact.lock();
         contact.append_at = Instant::now();
         // A new leader cannot have its acknowledgements yet.
         if !lacks_quorum || contact.leader != Some(leader) {
@@ -86,17 +82,17 @@ impl ElectionTimer {
 
     /// Records that an election is in progress.
     pub(crate) fn note_election(&self) {
-        *self.contact() = Contact::now(None);
+        *self.contact.lock() = Contact::now(None);
     }
 
     /// Records that a candidate with a shorter log is waiting for this node to campaign.
     pub(super) fn note_awaited(&self) {
-        self.contact().is_awaited = true;
+        self.contact.lock().is_awaited = true;
     }
 
     /// Returns true while other nodes should not campaign.
     pub(super) fn is_leased(&self) -> bool {
-        let contact = *self.contact();
+        let contact = *self.contact.lock();
         let lease = match contact.leader {
             Some(_) => self.timing.lease_of_leader(),
             None => self.timing.election_time(),
@@ -106,7 +102,7 @@ impl ElectionTimer {
 
     /// Returns the time of this node's campaign, which is `share` of a lease after the lease's end.
     pub(super) fn due(&self, share: f64) -> Instant {
-        let contact = *self.contact();
+        let contact = *self.contact.lock();
         let lease = match contact.leader {
             _ if contact.is_awaited => Duration::ZERO,
             Some(_) => self.timing.silence_max(),

@@ -13,11 +13,12 @@
 //! A node that is cut off receives no responses and wins no pre-vote, so it stretches nothing.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::type_config::alias::InstantOf;
+use parking_lot::Mutex;
 use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::time::Instant;
 
@@ -119,18 +120,14 @@ impl Timing {
         }
     }
 
-    fn delays(&self) -> MutexGuard<'_, Delays> {
-        self.delays.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stretches the timeouts until the result is dropped. Congestion begins faster than it is measured.
     pub(crate) fn expect_congestion(&self) -> impl Sized + use<> {
-        Arc::clone(&self.delays().transfers)
+        Arc::clone(&self.delays.lock().transfers)
     }
 
     /// Sets the other members, which are sorted, and the voters among them.
     pub(crate) fn follow(&self, others: &[NodeId], voters: Vec<NodeId>) {
-        let mut delays = self.delays();
+        let mut delays = self.delays.lock();
         delays.other_voters = voters;
         delays
             .links
@@ -149,7 +146,7 @@ impl Timing {
         let sent = Instant::now();
         let result = call.await;
         let now = Instant::now();
-        if let Some(link) = self.delays().links.get_mut(&id) {
+        if let Some(link) = self.delays.lock().links.get_mut(&id) {
             link.working_since = result.is_ok().then(|| link.working_since.unwrap_or(now));
             link.last_call = result.is_ok().then(|| now - sent);
             // An earlier call has waited for the end of an outage.
@@ -162,12 +159,12 @@ impl Timing {
 
     /// Returns the round trip to the nearest majority of the voters.
     pub(crate) fn round_trip(&self) -> Duration {
-        self.delays().network(Instant::now())
+        self.delays.lock().network(Instant::now())
     }
 
     /// Records the [`Timing::round_trip`] of learner `id`.
     pub(crate) fn note_learner(&self, id: NodeId, round_trip: Duration) {
-        if let Some(link) = self.delays().links.get_mut(&id) {
+        if let Some(link) = self.delays.lock().links.get_mut(&id) {
             link.reported = Peak::new(round_trip.min(ROUND_TRIP_MAX), Instant::now());
         }
     }
@@ -175,7 +172,12 @@ impl Timing {
     /// Stretches the timeout of a ping to node `id`. A link that becomes slow loses its connections
     /// once, and its failed call then lets the next ones last long enough to measure it.
     pub(crate) fn for_ping(&self, id: NodeId, timeout: Duration) -> Duration {
-        let last_call = self.delays().links.get(&id).and_then(|link| link.last_call);
+        let last_call = self
+            .delays
+            .lock()
+            .links
+            .get(&id)
+            .and_then(|link| link.last_call);
         let needed = self.for_call_to(id, last_call.unwrap_or_default() * MARGIN);
         if last_call.is_some() && needed <= timeout {
             timeout
@@ -186,13 +188,13 @@ impl Timing {
 
     /// Records that a timer has fired which was set for `due`.
     pub(super) fn note_wake_up(&self, due: Instant) {
-        self.delays().scheduler.note(due, Instant::now());
+        self.delays.lock().scheduler.note(due, Instant::now());
     }
 
     /// Records the leader's [`Timing::own_allowance`].
     pub(super) fn note_leader(&self, allowance: Duration) {
         let allowance = self.capped_at(STRETCH_MAX, allowance);
-        self.delays().leader_allowance = Peak::new(allowance, Instant::now());
+        self.delays.lock().leader_allowance = Peak::new(allowance, Instant::now());
     }
 
     /// Records that a suspected leader has sent an append after this `silence`. Measurements count
@@ -200,13 +202,13 @@ impl Timing {
     pub(super) fn note_false_alarm(&self, silence: Duration) {
         if (self.settings.election_timeout_max..=DELAY_MAX).contains(&silence) {
             let allowance = self.capped(self.lease_of_leader().saturating_mul(2));
-            self.delays().false_alarm_allowance = Peak::new(allowance, Instant::now());
+            self.delays.lock().false_alarm_allowance = Peak::new(allowance, Instant::now());
         }
     }
 
     pub(super) fn note_failed_election(&self) {
         let allowance = self.capped(self.election_time().saturating_mul(2));
-        self.delays().election_allowance = Peak::new(allowance, Instant::now());
+        self.delays.lock().election_allowance = Peak::new(allowance, Instant::now());
     }
 
     fn capped(&self, allowance: Duration) -> Duration {
@@ -220,7 +222,7 @@ impl Timing {
     /// Returns the lease that this node's own measurements require.
     pub(crate) fn own_allowance(&self) -> Duration {
         let now = Instant::now();
-        let delays = self.delays();
+        let delays = self.delays.lock();
         let of_network = self.capped_at(STRETCH_MAX, delays.network(now) * MARGIN);
         let of_pauses = self.capped(delays.scheduler.at(now) * MARGIN);
         let of_false_alarms = delays.false_alarm_allowance.at(now);
@@ -229,7 +231,7 @@ impl Timing {
 
     /// Stretches the timeout of a call that needs no disk.
     pub(crate) fn for_call(&self, timeout: Duration) -> Duration {
-        let of_leader = self.delays().of_leader(Instant::now());
+        let of_leader = self.delays.lock().of_leader(Instant::now());
         timeout.max(of_leader).max(self.own_allowance())
     }
 
@@ -253,7 +255,7 @@ impl Timing {
 
     fn longest_round_trip(&self) -> Duration {
         let now = Instant::now();
-        let longest = (self.delays().links.range(..EPHEMERAL_IDS.start))
+        let longest = (self.delays.lock().links.range(..EPHEMERAL_IDS.start))
             .filter(|(_, link)| link.working_since.is_some())
             .map(|(_, link)| link.round_trip(now))
             .max();
@@ -278,7 +280,7 @@ impl Timing {
     }
 
     fn round_trip_to(&self, id: NodeId) -> Duration {
-        let delays = self.delays();
+        let delays = self.delays.lock();
         let link = delays.links.get(&id);
         link.map_or(Duration::ZERO, |link| link.round_trip(Instant::now()))
     }
@@ -286,7 +288,7 @@ impl Timing {
     fn allowance_with_disk(&self) -> Duration {
         let now = Instant::now();
         let of_disk = self.capped(self.disk.delay(now) * MARGIN);
-        let of_elections = self.delays().election_allowance.at(now);
+        let of_elections = self.delays.lock().election_allowance.at(now);
         self.for_call(of_disk.max(of_elections))
     }
 
@@ -298,7 +300,7 @@ impl Timing {
     /// Returns true if the lease of a heartbeat still runs. A later stretch does not revive it.
     pub(crate) fn is_leased(&self, sent: InstantOf<TypeConfig>) -> bool {
         let has_expired = sent.elapsed() >= self.lease();
-        let expired = &mut self.delays().expired;
+        let expired = &mut self.delays.lock().expired;
         *expired = (*expired).max(has_expired.then_some(sent));
         Some(sent) > *expired
     }
@@ -306,13 +308,13 @@ impl Timing {
     /// Returns the time for which this node waits for a heartbeat. Its links to other followers
     /// say nothing about that.
     pub(super) fn silence_max(&self) -> Duration {
-        let of_pauses = self.delays().scheduler.at(Instant::now()) * MARGIN;
+        let of_pauses = self.delays.lock().scheduler.at(Instant::now()) * MARGIN;
         self.capped(of_pauses).max(self.lease_of_leader())
     }
 
     /// Returns the lease without this node's own delays, which must not slow another candidate.
     pub(super) fn lease_of_leader(&self) -> Duration {
-        let of_leader = self.delays().of_leader(Instant::now());
+        let of_leader = self.delays.lock().of_leader(Instant::now());
         of_leader.max(self.settings.election_timeout_max)
     }
 
@@ -332,7 +334,7 @@ impl Timing {
     pub(crate) fn stretch(&self) -> Option<Stretch> {
         let factor = (self.factor() * 10.0).round() / 10.0;
         let now = Instant::now();
-        let delays = self.delays();
+        let delays = self.delays.lock();
         // Pauses also lengthen round trips, and both also lengthen the leader's figure. The weights
         // prefer the root cause.
         let causes = [

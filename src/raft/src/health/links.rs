@@ -1,9 +1,9 @@
 //! Finds the broken links between running voters. Writes work without them, until the leader fails.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::NodeId;
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ pub(crate) struct BrokenLinks(Mutex<BTreeMap<BrokenLink, Instant>>);
 
 impl BrokenLinks {
     fn known(&self) -> MutexGuard<'_, BTreeMap<BrokenLink, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

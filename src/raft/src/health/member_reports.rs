@@ -1,9 +1,10 @@
 //! The latest reports of the other members, and their silence.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::pb::peer as pb;
 use raftgate_model::{EPHEMERAL_IDS, NodeId, Revision};
 use tokio::time::Instant;
@@ -37,7 +38,7 @@ struct Known {
 
 impl MemberReports {
     fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, Known>> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock()
     }
 
     fn change(&self, id: NodeId, change: impl FnOnce(&mut Known)) {
@@ -109,11 +110,11 @@ impl MemberReports {
 
     /// Returns the voter that this learner exchanges its status with.
     pub(crate) fn voter(&self) -> Option<NodeId> {
-        *self.voter.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.voter.lock()
     }
 
     pub(super) fn set_voter(&self, voter: Option<NodeId>) {
-        *self.voter.lock().unwrap_or_else(PoisonError::into_inner) = voter;
+        *self.voter.lock() = voter;
     }
 }
 

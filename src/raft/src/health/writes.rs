@@ -4,9 +4,9 @@
 //! nothing. The problem therefore lasts exactly as long as writes do not work. A fault may spare
 //! that command, for example by dropping only large packets, so other writes are also watched alone.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
@@ -40,13 +40,9 @@ struct Unfinished {
 }
 
 impl WriteWatch {
-    fn streaks(&self) -> MutexGuard<'_, Streaks> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a write that is pending, or has failed with `error`, and counts from `since`.
     pub(crate) fn note_attempt(&self, since: Instant, error: Option<String>) {
-        let mut streaks = self.streaks();
+        let mut streaks = self.0.lock();
         let unfinished = streaks.all.get_or_insert(Unfinished {
             since,
             last_error: None,
@@ -57,7 +53,7 @@ impl WriteWatch {
     /// Records the end of a write that began at `started`.
     pub(crate) fn note_end(&self, started: Instant, is_probe: bool, error: Option<&ProposeError>) {
         let Some(error) = error else {
-            let mut streaks = self.streaks();
+            let mut streaks = self.0.lock();
             streaks.all = None;
             streaks.lost.take_if(|_| !is_probe);
             return;
@@ -65,7 +61,7 @@ impl WriteWatch {
         let last_error = Some(error.to_string());
         self.note_attempt(Instant::now(), last_error.clone());
         if !is_probe && matches!(error, ProposeError::Unknown { .. }) {
-            let lost = &mut self.streaks().lost;
+            let lost = &mut self.0.lock().lost;
             let earlier = lost.take().filter(|(_, end)| started < *end + FAILING_MAX);
             let since = earlier.map_or(started, |(writes, _)| writes.since);
             *lost = Some((Unfinished { since, last_error }, Instant::now()));
@@ -73,7 +69,8 @@ impl WriteWatch {
     }
 
     fn age(&self) -> Duration {
-        self.streaks()
+        self.0
+            .lock()
             .all
             .as_ref()
             .map_or(Duration::ZERO, |writes| writes.since.elapsed())
@@ -81,7 +78,7 @@ impl WriteWatch {
 
     /// Returns the writes that have been without an outcome for too long.
     fn overdue(&self, limit: Duration) -> Option<Unfinished> {
-        let streaks = self.streaks();
+        let streaks = self.0.lock();
         let all = streaks
             .all
             .as_ref()

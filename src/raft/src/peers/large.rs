@@ -5,9 +5,9 @@
 //! receiver closes a connection on which nothing arrives, the sender checks on the control
 //! connection that the receiver is alive, and a generous deadline covers the rest.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::pb::peer::HelloRequest;
 use raftgate_base::pb::peer::peer_client::PeerClient;
 use tokio::time::{Instant, sleep, timeout};
@@ -30,7 +30,7 @@ pub(super) struct Spare(Mutex<Option<(PeerClient<Channel>, Instant)>>);
 
 impl Spare {
     fn slot(&self) -> MutexGuard<'_, Option<(PeerClient<Channel>, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -29,9 +29,10 @@ pub(super) mod wire_outcome;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raftgate_base::pb::peer::peer_client::PeerClient;
 use raftgate_model::NodeId;
 use thiserror::Error;
@@ -193,7 +194,7 @@ impl Peers {
         address: &str,
         is_relaxed: bool,
     ) -> Result<Arc<Peer>, CallError> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(peer) = known
             .get(&id)
             .filter(|peer| peer.address == address && peer.has_suitable_pings(id, is_relaxed))
@@ -208,7 +209,7 @@ impl Peers {
 
     /// Drops the connections to nodes that are no longer members.
     pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known.retain(|id, _| is_member(*id));
     }
 

@@ -1,9 +1,9 @@
 //! Records how the leader's transfers of entries and snapshots fare, for [`crate::health::stalls`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::NodeId;
 use tokio::time::Instant;
 
@@ -64,7 +64,7 @@ impl Drop for InFlight<'_> {
 
 impl Progress {
     pub(crate) fn records(&self) -> MutexGuard<'_, Records> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Awaits a transfer to `target`, and records it.

@@ -16,10 +16,11 @@
 //! followers.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message as _;
 use raftgate_base::pb::peer as pb;
 use raftgate_model::{NodeId, Outcome};
@@ -61,13 +62,7 @@ pub(crate) struct Lanes {
 
 impl Lanes {
     fn lane(&self, leader: NodeId) -> Arc<Lane> {
-        Arc::clone(
-            self.lanes
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .entry(leader)
-                .or_default(),
-        )
+        Arc::clone(self.lanes.lock().entry(leader).or_default())
     }
 }
 
@@ -99,10 +94,6 @@ struct Waiting {
 }
 
 impl Lane {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a proposal. Returns its number, and whether the caller must start the sending task.
     fn push(
         &self,
@@ -111,7 +102,7 @@ impl Lane {
         sender: oneshot::Sender<ProposalResult>,
         admitted: Admitted,
     ) -> (u64, bool) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         let number = queue.next_number;
         queue.next_number += 1;
         queue.waiting.push_back(Waiting {
@@ -133,7 +124,7 @@ impl Lane {
     async fn gather(&self, sent: usize) {
         let gathered = self.gathered.notified();
         {
-            let mut queue = self.queue();
+            let mut queue = self.queue.lock();
             let clients = sent + queue.waiting.len();
             queue.goal = clients * 7 / 8;
             if clients < GATHER_COUNT_MIN || queue.waiting.len() >= queue.goal {
@@ -146,7 +137,7 @@ impl Lane {
 
     /// Removes a proposal from the queue. Returns false if it is already part of a batch.
     fn withdraw(&self, number: u64) -> bool {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         let position = queue
             .waiting
             .binary_search_by_key(&number, |waiting| waiting.number);
@@ -156,14 +147,14 @@ impl Lane {
     /// Returns true if proposals are queued. Otherwise marks the lane as idle, in which case the
     /// sending task must exit.
     fn has_more(&self) -> bool {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         queue.is_busy = !queue.waiting.is_empty();
         queue.is_busy
     }
 
     /// Removes and returns the next batch, which is empty if all queued proposals were abandoned.
     fn take(&self) -> Vec<Waiting> {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(next) = queue.waiting.front() {

@@ -16,9 +16,10 @@
 mod link;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::limits::{Limits, Taken};
 use raftgate_base::pb::peer as pb;
 use raftgate_model::NodeId;
@@ -67,7 +68,7 @@ impl CountSharing {
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock()
     }
 
     /// Applies the counts or levels that member `sender` sent, and queues them for the members that

@@ -7,8 +7,9 @@
 //! rates. A sample describes a past state, so later changes do not invalidate it.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::{Digest, Revision};
 
 use super::state_machine::AppliedState;
@@ -66,7 +67,7 @@ struct Kept {
 
 impl Samples {
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     /// Returns the sample at `log_id`, if it is still kept.

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher as _;
 use std::ops::AddAssign;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
+use parking_lot::Mutex;
 use raftgate_model::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -94,13 +94,9 @@ struct Rare {
 }
 
 impl Shapes {
-    fn inner(&self) -> MutexGuard<'_, Option<Inner>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts recording, or stops it and forgets all shapes.
     pub fn set_enabled(&self, is_enabled: bool, now: Instant) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         let new = || Inner {
             started: now,
             periods: BTreeMap::new(),
@@ -119,7 +115,7 @@ impl Shapes {
 
     /// Records a request. `team` owns its route.
     pub fn record(&self, shape: Box<Shape>, draw: Draw, team: Option<Name>, now: Instant) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         let Some(inner) = &mut *inner else { return };
         let minute = inner.minute(now);
         if draw.is_rare {
@@ -144,7 +140,7 @@ impl Shapes {
 
     /// Merges the minutes that are over an hour old, and forgets what is over a day old.
     pub fn expire(&self, now: Instant) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         let Some(inner) = &mut *inner else { return };
         let minute = inner.minute(now);
         let is_old = |first: &u64, _: &mut Period| {
@@ -177,7 +173,8 @@ impl Shapes {
             OBSERVATIONS_MAX
         };
         if let Some(inner) = self
-            .inner()
+            .inner
+            .lock()
             .as_mut()
             .filter(|inner| inner.observations.len() < room)
         {
@@ -187,7 +184,9 @@ impl Shapes {
 
     /// Removes and returns the observations, or `None` if nothing is recorded.
     pub fn take_observations(&self) -> Option<Vec<Observation>> {
-        Some(std::mem::take(&mut self.inner().as_mut()?.observations))
+        Some(std::mem::take(
+            &mut self.inner.lock().as_mut()?.observations,
+        ))
     }
 
     /// Returns up to `count_max` shapes of the last `period` that are wanted, including rare ones.
@@ -199,7 +198,7 @@ impl Shapes {
         is_wanted: impl Fn(&Shape) -> bool,
         now: Instant,
     ) -> Option<Samples> {
-        let guard = self.inner();
+        let guard = self.inner.lock();
         let inner = guard.as_ref()?;
         let amounts = inner
             .amounts(period, now)
@@ -242,7 +241,8 @@ impl Shapes {
 
     /// Returns the memory that the shapes use.
     pub fn byte_count(&self) -> usize {
-        self.inner()
+        self.inner
+            .lock()
             .as_ref()
             .map_or(0, |inner| inner.sample_bytes() + inner.rare_bytes)
     }

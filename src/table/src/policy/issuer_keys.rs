@@ -1,10 +1,11 @@
 //! A cache of token issuers' keys, shared by all workers of a node. Fetching is done elsewhere.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use jsonwebtoken::{Algorithm, DecodingKey};
+use parking_lot::{Mutex, RwLock};
 use raftgate_base::time;
 use raftgate_model::Digest;
 use raftgate_model::spec::{Jwk, KeyMaterial, KeySource};
@@ -151,12 +152,7 @@ fn issuer_key(document: &Value) -> Option<IssuerKey> {
 impl IssuerKeys {
     /// Returns the keys of a source, unless they have expired.
     pub fn get(&self, source: &KeySource) -> Option<Arc<KeySet>> {
-        let present = self
-            .sets
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(source)
-            .cloned();
+        let present = self.sets.read().get(source).cloned();
         if let (None, KeySource::Inline(text)) = (&present, source) {
             // Inline keys were validated when the policy was written.
             let set = KeySet::parse(text.as_bytes(), time::wall()).ok()?;
@@ -188,35 +184,28 @@ impl IssuerKeys {
 
     /// Stores fetched keys and wakes the requests that are waiting for them.
     pub fn set(&self, source: KeySource, set: KeySet) {
-        self.sets
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(source, Arc::new(set));
+        self.sets.write().insert(source, Arc::new(set));
         self.changes.send_replace(());
     }
 
     /// Removes the keys of sources that are no longer in use.
     pub fn retain(&self, is_wanted: impl Fn(&KeySource) -> bool) {
-        self.sets
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|source, _| is_wanted(source));
+        self.sets.write().retain(|source, _| is_wanted(source));
         self.requested_at
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .retain(|(source, _), _| is_wanted(source));
     }
 
     /// Adds a source whose keys are needed although no policy names it. Call this before fetching
     /// starts.
     pub fn pin(&self, source: KeySource) {
-        let mut pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pinned = self.pinned.lock();
         pinned.push(source);
     }
 
     /// Returns the sources that were passed to [`IssuerKeys::pin`].
     pub fn pinned(&self) -> Vec<KeySource> {
-        let pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        let pinned = self.pinned.lock();
         pinned.clone()
     }
 
@@ -227,23 +216,12 @@ impl IssuerKeys {
 
     /// Returns the sources that requests have needed since the last call.
     pub fn take_asked(&self) -> BTreeSet<KeySource> {
-        std::mem::take(
-            &mut *self
-                .requested
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        std::mem::take(&mut *self.requested.lock())
     }
 
     fn request_fetch(&self, reason: (KeySource, bool)) {
-        self.requested
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(reason.0.clone());
-        self.requested_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(reason, time::now());
+        self.requested.lock().insert(reason.0.clone());
+        self.requested_at.lock().insert(reason, time::now());
         self.asking.send_replace(());
     }
 
@@ -261,7 +239,6 @@ impl IssuerKeys {
         let last = self
             .requested_at
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .get(&reason)
             .copied()
             .map(time::since);

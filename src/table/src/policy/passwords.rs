@@ -8,9 +8,10 @@ use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::time;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
@@ -213,7 +214,7 @@ async fn finished(mut outcome: Outcome) -> Result<bool, PasswordError> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Starts the threads. They exit when the returned sender is dropped.

@@ -4,7 +4,7 @@
 //! it uses aws-lc-rs for cryptography. A valid token is cached until it expires, or until the
 //! method or keys used to verify it change.
 
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::{Duration, UNIX_EPOCH};
 
 use aws_lc_rs::{hmac, signature as crypto};
@@ -16,6 +16,7 @@ use jsonwebtoken::signature::{self, Verifier};
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind, Header, Validation, decode, decode_header,
 };
+use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::spec::{AccessRule, ClaimRule, JwtMethod, SharedSecret, SignatureAlgorithm};
 use serde_json::{Map, Value};
@@ -160,7 +161,7 @@ impl Tokens {
     }
 
     fn recall(&self, token: &str, method: &Arc<JwtMethod>, keys: &KeySet) -> Option<Claims> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         let found = known.get(token)?;
         let is_same =
             Arc::ptr_eq(&found.method, method) && found.keys == keys.digest && found.until > now();
@@ -178,10 +179,7 @@ impl Tokens {
             until,
             claims: claims.clone(),
         };
-        self.known
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(token, known, now());
+        self.known.lock().insert(token, known, now());
     }
 }
 

@@ -9,11 +9,12 @@ mod tests;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use imbl::OrdMap;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use raftgate_model::limits::MODELS_LEVEL;
 use raftgate_model::spec::{Cost, Quota, QuotaSettings};
 use raftgate_model::usage::{Amount, Callers, Period, ReportId, Totals, counts_for, split_label};
@@ -115,7 +116,7 @@ impl Drop for Ticket {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Account {
@@ -318,18 +319,11 @@ impl Meters {
     }
 
     fn find(&self, id: &str) -> Option<SharedAccount> {
-        self.accounts
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(id)
-            .cloned()
+        self.accounts.read().get(id).cloned()
     }
 
     fn open(&self, id: &str) -> SharedAccount {
-        let mut all = self
-            .accounts
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.accounts.write();
         self.wake.notify_one();
         Arc::clone(all.entry(id.into()).or_insert_with_key(|id| {
             Arc::new(Mutex::new(Account {
@@ -340,9 +334,6 @@ impl Meters {
     }
 
     fn len(&self) -> usize {
-        self.accounts
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .len()
+        self.accounts.read().len()
     }
 }

@@ -1,7 +1,7 @@
 //! Turns a node's open amounts into reports.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 
 use raftgate_model::usage::{ENTRY_ACCOUNTS_MAX, Report, ReportId, Totals};
 use raftgate_model::{Status, Stored as _};
@@ -52,12 +52,7 @@ impl Meters {
     }
 
     fn all(&self) -> Vec<SharedAccount> {
-        self.accounts
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .cloned()
-            .collect()
+        self.accounts.read().values().cloned().collect()
     }
 
     /// Moves the urgent amounts, or all, into the reports that follow `last`.
@@ -107,10 +102,7 @@ impl Meters {
         let unused = Vec::from_iter(self.all().iter().filter_map(is_unused));
         // Requests must not wait for the whole sweep.
         for id in unused {
-            let mut all = self
-                .accounts
-                .write()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.accounts.write();
             if all.get(&id).is_some_and(|shared| {
                 Arc::strong_count(shared) == 1 && lock(shared).unlogged.is_empty()
             }) {

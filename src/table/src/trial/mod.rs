@@ -11,10 +11,11 @@
 mod compiler;
 mod reach;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::time;
 use raftgate_model::trial::{Tally, TrialId};
 use raftgate_model::{Kind, Name, ResourceKey};
@@ -128,7 +129,7 @@ struct Facts {
 
 impl Trial {
     fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.facts.lock()
     }
 
     fn micros(&self, time: Instant) -> u64 {

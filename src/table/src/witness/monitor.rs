@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use itertools::Itertools as _;
+use parking_lot::Mutex;
 use raftgate_model::spec::Guard;
 use raftgate_model::{Revision, State};
 
@@ -48,11 +49,7 @@ impl Live {
         state: &State,
         listeners: Option<Vec<FileListener>>,
     ) -> Arc<Findings> {
-        let mut examined = self
-            .guard_monitor
-            .examined
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut examined = self.guard_monitor.examined.lock();
         let (previous, known) = &mut *examined;
         let table = self.load();
         let mut findings = Findings::clone(&self.guard_findings());

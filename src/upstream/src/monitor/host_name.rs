@@ -7,8 +7,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use crate::dns::LookupError;
@@ -86,7 +87,7 @@ impl HostNames {
 
     /// Returns the shared entry for `host`. This takes a lock, so do not call it per request.
     pub(crate) fn name(&self, host: &str) -> Arc<HostName> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(name) = known.get(host).and_then(Weak::upgrade) {
             return name;
         }

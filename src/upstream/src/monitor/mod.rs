@@ -22,7 +22,7 @@ pub(super) mod registry;
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::rc::Rc;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -76,11 +76,7 @@ impl EndpointMonitor {
         clients: Arc<TlsClients>,
         connects: CounterVec,
     ) -> io::Result<EndpointMonitor> {
-        let new_names = registry
-            .new_names
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let new_names = registry.new_names.lock().take();
         let new_names =
             new_names.ok_or_else(|| io::Error::other("the registry already has a monitor"))?;
         let resolver = Resolver::from_system();

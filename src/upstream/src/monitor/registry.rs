@@ -1,9 +1,10 @@
 //! The state of endpoints, shared by the proxy's workers, the admin API and the monitor.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Instant, SystemTime};
 
+use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_table::{Service, ServiceId, Snapshot};
@@ -78,21 +79,17 @@ impl EndpointRegistry {
     pub fn awaits_first_checks(&self) -> bool {
         self.first_round
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .is_some_and(|deadline| time::now() < deadline)
     }
 
     pub(super) fn set_first_round(&self, deadline: Option<Instant>) {
-        *self
-            .first_round
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = deadline;
+        *self.first_round.lock() = deadline;
     }
 
     /// Returns the health of the endpoint `id` of a service. This takes a lock, so do not call it
     /// per request.
     pub(crate) fn health(&self, service: &Service, id: &EndpointId) -> Arc<EndpointHealth> {
-        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut services = self.services.lock();
         let endpoints = services.entry(service.id.clone()).or_default();
         if let Some(known) = endpoints.get(id).and_then(Weak::upgrade) {
             return known;
@@ -120,7 +117,7 @@ impl EndpointRegistry {
         service: &ServiceId,
         endpoints: impl Iterator<Item = &'a EndpointHealth>,
     ) {
-        let services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let services = self.services.lock();
         let known = services.get(service).into_iter().flat_map(HashMap::values);
         let was_in_use = known.filter_map(Weak::upgrade).any(|it| it.is_used());
         endpoints.for_each(|health| health.note_used(was_in_use));
@@ -130,7 +127,7 @@ impl EndpointRegistry {
     #[cfg(any(test, feature = "testing"))]
     #[doc(hidden)]
     pub fn requests_in_flight(&self) -> u32 {
-        let services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let services = self.services.lock();
         let all = services
             .values()
             .flat_map(HashMap::values)
@@ -142,7 +139,7 @@ impl EndpointRegistry {
     /// call it per request.
     pub(crate) fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
         let policy = service.spec.overload.as_ref()?;
-        let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loads = self.loads.lock();
         let load = loads
             .get(&service.id)
             .and_then(Weak::upgrade)
@@ -163,7 +160,7 @@ impl EndpointRegistry {
 
     /// Returns the services whose breaker is open, each with the time until which it stays open.
     pub fn open_breakers(&self) -> Vec<(Name, SystemTime)> {
-        let loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
+        let loads = self.loads.lock();
         let open = |(id, load): (&ServiceId, &Weak<ServiceLoad>)| {
             Some((id.name.clone(), system_time(load.upgrade()?.open_until()?)))
         };
@@ -174,7 +171,7 @@ impl EndpointRegistry {
 
     /// Returns the health of an endpoint if a record exists.
     fn known_health(&self, service: &ServiceId, id: &EndpointId) -> Option<Arc<EndpointHealth>> {
-        let services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let services = self.services.lock();
         services.get(service)?.get(id)?.upgrade()
     }
 
@@ -265,7 +262,7 @@ impl EndpointRegistry {
 
     /// Forgets a service if none of its endpoints is in use.
     pub(crate) fn forget(&self, service: &ServiceId) {
-        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut services = self.services.lock();
         if services
             .get(service)
             .is_some_and(|endpoints| endpoints.values().all(|health| health.strong_count() == 0))
@@ -331,6 +328,6 @@ mod tests {
         drop((one, other));
         assert!(registry.known_health(&service(1).id, &first).is_none());
         registry.forget(&service(1).id);
-        assert_eq!(registry.services.lock().unwrap().len(), 1);
+        assert_eq!(registry.services.lock().len(), 1);
     }
 }

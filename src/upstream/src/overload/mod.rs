@@ -18,10 +18,11 @@ mod retry_budget;
 mod slots;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::{OverloadPolicy, ServiceSpec};
@@ -119,7 +120,7 @@ impl ServiceLoad {
     }
 
     fn load_of(&self, guest: &Name) -> GuestLoad {
-        let mut guests = self.guests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guests = self.guests.lock();
         let new = || GuestLoad {
             requests: Arc::default(),
             retries: Arc::new(Mutex::new(RetryBudget::of_guest())),
@@ -144,7 +145,7 @@ impl ServiceLoad {
             ),
         };
         if let Some(policy) = &policy.breaker {
-            let mut breaker = self.breaker.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut breaker = self.breaker.lock();
             let now = time::now();
             if !breaker.admits(policy, now) {
                 return Err(Refused::Breaker(
@@ -155,10 +156,7 @@ impl ServiceLoad {
             }
         }
         if policy.limits.retry_budget_percent.is_some() {
-            retries
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .note_request(time::now());
+            retries.lock().note_request(time::now());
         }
         Ok(Admission {
             load: Arc::clone(self),
@@ -172,10 +170,7 @@ impl ServiceLoad {
 
     /// Returns the time at which requests resume, if the breaker is open.
     pub fn open_until(&self) -> Option<Instant> {
-        self.breaker
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .open_until()
+        self.breaker.lock().open_until()
     }
 
     /// Sets the maximum number of connections.
@@ -208,11 +203,7 @@ impl Admission {
             .breaker
             .as_ref()
             .filter(|_| std::mem::take(&mut self.owes_outcome))?;
-        let mut breaker = self
-            .load
-            .breaker
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut breaker = self.load.breaker.lock();
         let now = time::now();
         let was_open = breaker.open_until().is_some();
         breaker.note_outcome(policy, is_failure, now);
@@ -226,22 +217,14 @@ impl Admission {
     /// service's health.
     pub fn excuse(&mut self) {
         if std::mem::take(&mut self.owes_outcome) {
-            self.load
-                .breaker
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .forget();
+            self.load.breaker.lock().forget();
         }
     }
 
     /// Notes that a response has begun, although its outcome will not be known until it ends.
     pub fn note_headers(&self) {
         if self.owes_outcome {
-            self.load
-                .breaker
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .note_headers();
+            self.load.breaker.lock().note_headers();
         }
     }
 
@@ -249,11 +232,7 @@ impl Admission {
     pub fn may_retry(&self) -> bool {
         match self.policy.limits.retry_budget_percent {
             None => true,
-            Some(percent) => self
-                .retries
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take_retry(percent, time::now()),
+            Some(percent) => self.retries.lock().take_retry(percent, time::now()),
         }
     }
 }

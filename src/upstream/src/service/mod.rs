@@ -11,7 +11,7 @@ mod zones;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use raftgate_base::time;
@@ -240,11 +240,7 @@ impl Upstreams {
         else {
             return;
         };
-        let _one_at_a_time = self
-            .registry
-            .ejecting
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.registry.ejecting.lock();
         let mut all = 0_usize;
         let mut ejected = 1_usize;
         let mut others = 0_usize;

@@ -1,8 +1,9 @@
 //! The TLS clients that are in use, shared by all workers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use raftgate_model::spec::ServiceTls;
 use raftgate_table::{Certificate, Live, Service, ServiceId};
 use rustls::crypto::CryptoProvider;
@@ -80,7 +81,7 @@ impl TlsClients {
             tls: Arc::clone(tls),
             certificate: certificate.cloned(),
         };
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let clients = known.by_service.entry(service.id.clone()).or_default();
         clients.retain(|client| client.strong_count() > 0);
         let found = clients
@@ -105,11 +106,7 @@ impl TlsClients {
 impl TlsClients {
     /// Returns the number of cached services.
     pub(super) fn service_count(&self) -> usize {
-        self.known
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .by_service
-            .len()
+        self.known.lock().by_service.len()
     }
 }
 

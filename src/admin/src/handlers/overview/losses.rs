@@ -3,9 +3,10 @@
 //! The counters and the state have no times, so this module samples them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_api::AuditGap;
 use raftgate_checks::{Finding, codes};
 use raftgate_model::{NodeId, Timestamp};
@@ -97,11 +98,7 @@ pub(crate) async fn run(weak: Weak<Shared>) {
 }
 
 fn sample(shared: &Shared) -> MutexGuard<'_, Noticed> {
-    let mut noticed = shared
-        .losses
-        .0
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut noticed = shared.losses.0.lock();
     for (loss, known) in LOSSES.iter().zip(&mut noticed.counts) {
         let count = (loss.count)(&shared.admin.metrics);
         if count > known.map_or(0, |(count, _)| count) {

@@ -1,9 +1,9 @@
 //! `GET /v1/status`: the members, the number of resources, and all current problems.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 
 use itertools::Itertools as _;
+use parking_lot::Mutex;
 use raftgate_api::{self as api, Alert};
 use raftgate_checks::judge::harm::Harm;
 use raftgate_checks::{Finding, Rendered, codes, merged};
@@ -38,7 +38,7 @@ pub(crate) struct CountCache(Mutex<(Revision, HashMap<String, KindCounts>)>);
 
 impl CountCache {
     fn counts(&self, state: &State, selection: &Selection) -> KindCounts {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         if cache.0 != state.revision() {
             *cache = (state.revision(), HashMap::new());
         }

@@ -1,7 +1,6 @@
 //! Carries out the [plan](super::plan), and drops the reports of silent nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use itertools::Itertools as _;
@@ -38,13 +37,7 @@ pub(in crate::discovery) async fn follow(
     spec: DockerSpec,
     services: watch::Receiver<BTreeSet<String>>,
 ) {
-    let refuse = |problem: String| {
-        following
-            .status
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .problems = vec![problem]
-    };
+    let refuse = |problem: String| following.status.lock().problems = vec![problem];
     let Target::Cluster(leadership) = &following.target else {
         return refuse("containers are not followed without a leader".to_owned());
     };
@@ -335,11 +328,7 @@ impl Leader<'_> {
         }
 
         let metrics = &self.following.options.metrics;
-        let mut status = self
-            .following
-            .status
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut status = self.following.status.lock();
         show_counts(metrics, &status.name, self.counts);
         if is_read {
             let now = clock::now().seconds();

@@ -6,11 +6,11 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RData, RecordType, TSigVerifier};
+use parking_lot::Mutex;
 use raftgate_model::spec::{Dns, DnsKey, RegistryServers, ServerAddress};
 use raftgate_upstream::dns::signed::{self, read_response};
 use raftgate_upstream::dns::{LookupError, RecordSource, Records};
@@ -84,10 +84,7 @@ impl SecuredResolver {
             .send(server, &request.to_vec().map_err(io::Error::other)?)
             .await?;
         let response = read_response(&request, &bytes, verifier).map_err(io::Error::other)?;
-        self.idle
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push((server.clone(), connection));
+        self.idle.lock().push((server.clone(), connection));
         Ok(response)
     }
 
@@ -107,11 +104,7 @@ impl SecuredResolver {
         server: &ServerAddress,
         request: &[u8],
     ) -> io::Result<(ServerConnection, Vec<u8>)> {
-        let idle = self
-            .idle
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .pop();
+        let idle = self.idle.lock().pop();
         // The server may have closed the idle connection in the meantime.
         if let Some((_, mut connection)) = idle.filter(|(other, _)| other == server)
             && let Ok(response) = exchange(&mut connection, request).await

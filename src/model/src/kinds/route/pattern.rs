@@ -7,8 +7,9 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
+use parking_lot::Mutex;
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Hir, HirKind, Look};
@@ -293,7 +294,7 @@ impl RegexCache {
 /// Returns the regex for `text` from the cache, or compiles it. Compiling takes milliseconds, so it
 /// happens outside the lock.
 fn compiled(cache: &Mutex<RegexCache>, text: &str) -> Result<Arc<Regex>, String> {
-    let lock = || cache.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || cache.lock();
     if let Some(regex) = lock().get(text) {
         return Ok(regex);
     }
@@ -445,7 +446,7 @@ mod tests {
             compiled(&cache, &format!("let go of {number}")).unwrap();
         }
         assert!(Arc::ptr_eq(&held[3], &compiled(&cache, "held 3").unwrap()));
-        let mut cache = cache.into_inner().unwrap();
+        let mut cache = cache.into_inner();
         assert!(
             cache.by_text.len() <= 2 * SWEEP_MIN,
             "{}",

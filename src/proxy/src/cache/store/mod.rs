@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use super::entry::{Entry, Key};
 pub(crate) use super::eviction::Owner;
@@ -29,7 +31,7 @@ pub(crate) struct SharedStore(Mutex<Option<Arc<Store>>>);
 impl SharedStore {
     /// Returns the store. If `bytes` has changed, it is a new and empty one.
     pub(crate) fn get(&self, bytes: u64) -> Arc<Store> {
-        let mut store = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut store = self.0.lock();
         store.take_if(|it| it.bytes != bytes);
         Arc::clone(store.get_or_insert_with(|| Arc::new(Store::new(bytes))))
     }
@@ -138,7 +140,7 @@ impl Store {
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 
     fn shard(&self, hash: u64) -> &RwLock<Shard> {
@@ -146,9 +148,7 @@ impl Store {
     }
 
     fn write(&self, hash: u64) -> RwLockWriteGuard<'_, Shard> {
-        self.shard(hash)
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shard(hash).write()
     }
 
     fn url_hash(&self, key: &Key) -> u64 {
@@ -158,10 +158,7 @@ impl Store {
     /// Returns the entries for a key, and counts that as a use.
     pub(crate) fn get(&self, key: &Key) -> Option<Variants> {
         let hash = self.hasher.hash_one(key);
-        let shard = self
-            .shard(hash)
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let shard = self.shard(hash).read();
         let (slot, variants) = shard.get(&hash).filter(|it| it.0.key == *key)?;
         slot.note_use();
         Some(Arc::clone(variants))

@@ -148,5 +148,5 @@ fn the_books_agree_after_random_changes() {
         store.remove_url(&key(owner, number));
     }
     assert!(store.used_bytes() == 0 && store.ledger().of_urls.is_empty());
-    assert!(store.shards.iter().all(|it| it.read().unwrap().is_empty()));
+    assert!(store.shards.iter().all(|it| it.read().is_empty()));
 }

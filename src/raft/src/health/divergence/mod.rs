@@ -20,10 +20,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::{Digest, NodeId, Revision, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -254,7 +255,7 @@ pub(crate) struct DivergenceReport {
 
 impl Divergence {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Returns the reason why this node has isolated itself, if it has.

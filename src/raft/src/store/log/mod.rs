@@ -18,10 +18,11 @@ pub(crate) mod writer;
 
 use std::any::Any;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_observe::{Metrics, crash_point};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
@@ -91,7 +92,7 @@ impl LogShared {
     }
 
     fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tail.lock()
     }
 
     fn fail(&self, reason: &str) {
@@ -99,15 +100,12 @@ impl LogShared {
     }
 
     fn database(&self) -> io::Result<Arc<Database>> {
-        let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let database = self.database.lock();
         database.clone().ok_or_else(|| self.stopped())
     }
 
     fn forget_database(&self) {
-        self.database
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        self.database.lock().take();
     }
 
     /// Returns the error for work submitted after the log has closed or failed.

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft::storage::IOFlushed;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -99,7 +99,7 @@ pub(crate) enum Taken {
 impl Queue {
     /// Adds a job, or returns it as the error if the queue is closed.
     pub(crate) fn push(&self, job: Job) -> Result<(), Job> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.closed {
             return Err(job);
         }
@@ -114,13 +114,13 @@ impl Queue {
 
     /// Rejects further jobs. Jobs that are already queued are still delivered.
     pub(crate) fn close(&self) {
-        self.state().closed = true;
+        self.state.lock().closed = true;
         self.wake.notify_one();
     }
 
     /// Removes and returns all queued jobs. If there are none, waits for one until `deadline`.
     pub(crate) async fn take(&self, deadline: Option<Instant>) -> Taken {
-        self.state().next_look = deadline;
+        self.state.lock().next_look = deadline;
         loop {
             if let Some(taken) = self.take_now() {
                 return taken;
@@ -141,15 +141,11 @@ impl Queue {
 
     /// Removes all queued jobs without waiting. Returns `None` if the queue is open and empty.
     fn take_now(&self) -> Option<Taken> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match (state.jobs.is_empty(), state.closed) {
             (false, _) => Some(Taken::Jobs(std::mem::take(&mut state.jobs))),
             (true, true) => Some(Taken::Closed),
             (true, false) => None,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

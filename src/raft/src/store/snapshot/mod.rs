@@ -11,9 +11,10 @@ mod incoming;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use raftgate_model::State;
 use raftgate_observe::crash_point;
 use tracing::warn;
@@ -183,11 +184,8 @@ impl SnapshotDirectory {
             .join(format!("{number}.{TEMPORARY_SUFFIX}"))
     }
 
-    fn kept(&self) -> std::sync::MutexGuard<'_, Vec<SnapshotFile>> {
-        self.shared
-            .kept
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn kept(&self) -> parking_lot::MutexGuard<'_, Vec<SnapshotFile>> {
+        self.shared.kept.lock()
     }
 }
 

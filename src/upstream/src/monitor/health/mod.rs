@@ -21,9 +21,10 @@ mod recent;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::backoff::Backoff;
 use raftgate_base::time;
 use raftgate_model::spec::{ActiveCheck, PassiveCheck};
@@ -112,7 +113,7 @@ pub(super) struct ExcludedEndpoints(Mutex<HashMap<usize, Weak<EndpointHealth>>>)
 
 impl ExcludedEndpoints {
     fn lock(&self) -> MutexGuard<'_, HashMap<usize, Weak<EndpointHealth>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns all excluded endpoints, in no particular order.
@@ -241,7 +242,7 @@ impl EndpointHealth {
     }
 
     fn lock(&self) -> MutexGuard<'_, Details> {
-        self.details.lock().unwrap_or_else(PoisonError::into_inner)
+        self.details.lock()
     }
 
     /// Updates the atomics from `details`.
