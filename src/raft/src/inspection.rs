@@ -23,7 +23,7 @@ pub trait Inspector: fmt::Debug + Send + Sync {
 impl Node {
     /// Passes the queries of other members to `inspector`. Later calls have no effect.
     pub fn serve_inspections(&self, inspector: Box<dyn Inspector>) {
-        let _ = self.shared().inspector.set(inspector);
+        let _ = self.shared().attached.inspector.set(inspector);
     }
 
     /// Sends `query` to another member, and returns its report.
@@ -44,14 +44,14 @@ impl Node {
             error => error.to_string(),
         };
         let request = pb::InspectRequest {
-            header: Some(self.shared().identity.header(id)),
+            header: Some(self.shared().core.identity.header(id)),
             query,
             is_for_proxy: false,
         };
-        let mut client = self.shared().member(id).map_err(describe)?.bulk();
+        let mut client = self.shared().core.member(id).map_err(describe)?.bulk();
         let shared = self.shared();
-        let limit = if shared.is_reachable(id) {
-            shared.timing.for_call_to(id, limit)
+        let limit = if shared.core.is_reachable(id) {
+            shared.core.timing.for_call_to(id, limit)
         } else {
             limit
         };
@@ -62,22 +62,23 @@ impl Node {
     /// Passes the messages of other members' proxies to `inbox`. Later calls have no effect.
     #[doc(hidden)]
     pub fn serve_proxy_messages(&self, inbox: Box<dyn Inspector>) {
-        let _ = self.shared().proxy_inbox.set(inbox);
+        let _ = self.shared().attached.proxy_inbox.set(inbox);
     }
 
     /// Returns the response of another member's proxy. The wait ends early if that member falls silent.
     #[doc(hidden)]
     pub async fn send_to_proxy(&self, id: NodeId, query: Bytes, limit: Duration) -> Option<Bytes> {
         let shared = self.shared();
+        let core = &shared.core;
         let request = pb::InspectRequest {
-            header: Some(shared.identity.header(id)),
+            header: Some(core.identity.header(id)),
             query,
             is_for_proxy: true,
         };
-        let mut client = shared.member(id).ok()?.bulk();
+        let mut client = core.member(id).ok()?.bulk();
         let silence = async {
-            while !shared.is_silent(id) {
-                tokio::time::sleep(shared.settings.heartbeat).await;
+            while !core.is_silent(id) {
+                tokio::time::sleep(core.settings.heartbeat).await;
             }
         };
         tokio::select! {
@@ -90,17 +91,23 @@ impl Node {
     /// Returns the IDs of the voters.
     #[doc(hidden)]
     pub fn voter_ids(&self) -> Vec<NodeId> {
-        self.shared().tiers.voters()
+        self.shared().core.tiers.voters()
     }
 
     /// Returns the IDs of all other members.
     #[doc(hidden)]
     pub fn other_ids(&self) -> Vec<NodeId> {
-        self.shared().other_members()
+        self.shared().core.other_members()
     }
 
     /// Returns the time since another member last responded, or since it was first polled.
     pub fn silence_of(&self, id: NodeId) -> Option<Duration> {
-        Some(self.shared().member_reports.silent_since(id)?.elapsed())
+        Some(
+            self.shared()
+                .core
+                .member_reports
+                .silent_since(id)?
+                .elapsed(),
+        )
     }
 }

@@ -8,7 +8,8 @@
 //!                                    +-> peers (gRPC, proto/peer.proto)
 //! ```
 //!
-//! [`Node`] is the handle. Its state is in one `Shared` value, and its tasks end when it stops.
+//! [`Node`] is the handle. `shared` lists its parts, which all build on `node_core`. Its tasks end
+//! when it stops.
 //!
 //! | folder | purpose |
 //! |---|---|
@@ -28,6 +29,7 @@
 //!
 //! [`store`] is the data directory.
 
+mod attached;
 pub mod controller;
 mod election;
 mod ephemeral;
@@ -36,6 +38,7 @@ mod health;
 mod inspection;
 mod membership;
 mod node;
+mod node_core;
 mod options;
 mod peers;
 mod proposals;
@@ -64,8 +67,7 @@ pub use health::troubles::{Trouble, TroubleKind};
 pub use inspection::Inspector;
 pub use node::Node;
 pub use options::{NodeOptions, RaftSettings};
-pub use reports::DISCOVERY_CONTROLLER;
-pub use reports::RegistryStatus;
+pub use reports::{DISCOVERY_CONTROLLER, RegistryStatus};
 pub use status::{ClusterStatus, MemberLive, MemberStatus, Role};
 pub use upkeep::{Event, Host, RotationProgress, RotationStep};
 

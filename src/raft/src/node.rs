@@ -18,7 +18,6 @@ use super::health::writes;
 use super::membership::MemberChange;
 use super::membership::cluster_keys::KeySharing;
 use super::options::NodeOptions;
-use super::proposals::reads;
 use super::proposals::wait_live::Awaited;
 use super::rate_limits::{self, CountSharing};
 use super::replica;
@@ -28,7 +27,11 @@ use super::start::{Kind, start};
 use super::status::{ClusterStatus, MemberLive};
 use super::upkeep::{authority, rotation, voters};
 use crate::controller::Reports;
+use crate::health::{exchange, troubles};
+use crate::membership::{feature_level, join, leader_transfer, requests};
+use crate::proposals::wait_live;
 use crate::store::AppliedState;
+use crate::{ephemeral, proposals, reports, status};
 
 /// A running node. Clones are cheap and refer to the same node.
 ///
@@ -52,14 +55,15 @@ impl Node {
     /// core cannot use its storage.
     pub async fn start(options: NodeOptions) -> Result<Node, StartError> {
         let shared = Box::pin(start(options, Kind::Numbered)).await?;
+        let core = &shared.core;
         let node = Node::of(&shared, None);
-        shared.spawn(replica::run_leases(node.clone()));
-        shared.spawn(voters::run(node.clone()));
-        if shared.signer().is_some() {
-            shared.spawn(authority::run(Arc::clone(&shared)));
-            shared.spawn(rotation::run(node.clone()));
+        core.spawn(replica::run_leases(node.clone()));
+        core.spawn(voters::run(node.clone()));
+        if shared.ca.signer().is_some() {
+            core.spawn(authority::run(Arc::clone(&shared)));
+            core.spawn(rotation::run(node.clone()));
         }
-        shared.spawn(writes::run(node.clone()));
+        core.spawn(writes::run(node.clone()));
         Ok(node)
     }
 
@@ -82,8 +86,8 @@ impl Node {
             current: watch::Sender::new(Arc::clone(shared)),
             states: ephemeral
                 .as_ref()
-                .map_or_else(|| shared.states.clone(), |it| it.states()),
-            reports: Arc::clone(&shared.reports),
+                .map_or_else(|| shared.core.states.clone(), |it| it.states()),
+            reports: Arc::clone(&shared.attached.reports),
             ephemeral,
         }
     }
@@ -100,7 +104,7 @@ impl Node {
     /// Returns this node's knowledge that it is still a member.
     #[doc(hidden)]
     pub fn membership_lease(&self) -> raftgate_base::membership::MembershipLease {
-        self.shared().membership_lease.clone()
+        self.shared().attached.membership_lease.clone()
     }
 
     /// Sets the silence after which this node removes an ephemeral node, if it is the leader.
@@ -110,7 +114,7 @@ impl Node {
 
     /// Fetches the details of all members for [`Node::status`], if this node is a learner.
     pub async fn refresh_status(&self) {
-        self.shared().refresh_reports().await;
+        exchange::refresh_reports(&self.shared()).await;
     }
 
     /// Starts sharing `keys` with the other members. `is_encrypted` indicates whether all peer
@@ -119,15 +123,23 @@ impl Node {
         // Later calls have no effect.
         let _ = self
             .shared()
-            .key_sharing
+            .attached
+            .keys
+            .sharing
             .set(KeySharing { keys, is_encrypted });
-        self.shared().choose_sealing_key();
+        self.shared()
+            .attached
+            .keys
+            .choose_sealing_key(&self.shared().core);
     }
 
     /// Returns true if nothing prevents the members from sharing a key.
     #[doc(hidden)]
     pub fn can_share_keys(&self) -> bool {
-        self.shared().can_share_keys()
+        self.shared()
+            .attached
+            .keys
+            .can_share_keys(&self.shared().core)
     }
 
     /// Starts sharing the rate limit counts in `limits` with the other members.
@@ -136,13 +148,14 @@ impl Node {
         // Later calls have no effect.
         if self
             .shared()
+            .attached
             .count_sharing
             .set(Arc::clone(&sharing))
             .is_ok()
         {
-            self.shared().tasks.spawn_on(
+            self.shared().core.tasks.spawn_on(
                 rate_limits::run(self.shared(), sharing),
-                &self.shared().runtime,
+                &self.shared().core.runtime,
             );
         }
     }
@@ -150,7 +163,7 @@ impl Node {
     /// Loads the rate limit counts of this learner's voter, if that voter responds.
     #[doc(hidden)]
     pub async fn load_limits(&self) {
-        self.shared().load_levels().await;
+        rate_limits::load_levels(&self.shared().core, &self.shared().attached).await;
     }
 
     /// Renews the lease of a registered endpoint. Returns the time since a leader last acknowledged
@@ -161,24 +174,27 @@ impl Node {
 
     /// Returns the current term if this node is the leader and has a quorum.
     pub fn leading_term(&self) -> Option<u64> {
-        self.shared().leading_term()
+        self.shared().core.leading_term()
     }
 
     /// Returns true if this node knows of a leader that has a quorum.
     pub fn has_leader(&self) -> bool {
-        self.shared().leader_with_quorum().is_some()
+        self.shared().core.leader_with_quorum().is_some()
     }
 
     /// Publishes the status of the service registries that this node watches, so that the other
     /// nodes can read it.
     pub fn report_registries(&self, reports: Vec<RegistryStatus>) {
-        self.shared().reports.set(DISCOVERY_CONTROLLER, reports);
+        self.shared()
+            .attached
+            .reports
+            .set(DISCOVERY_CONTROLLER, reports);
     }
 
     /// Returns the node that watches the service registries, together with its latest status
     /// reports. The watching node is the leader, or this node if there is no leader.
     pub fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)> {
-        self.shared().registries()
+        reports::registries(&self.shared().core, &self.shared().attached)
     }
 
     /// Proposes a command and waits for its outcome until `deadline`. A follower forwards the
@@ -193,7 +209,7 @@ impl Node {
         command: Command,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        self.shared().propose(command, deadline).await
+        proposals::propose(&self.shared(), command, deadline).await
     }
 
     /// Returns a state that includes every write acknowledged before this call (ReadIndex, Raft
@@ -204,19 +220,20 @@ impl Node {
     /// Fails if no leader with a quorum confirms the read before `deadline`.
     pub async fn read(&self, deadline: Instant) -> Result<State, ReadError> {
         let shared = self.shared();
+        let core = &shared.core;
         let started = Instant::now();
         let mut reason = None;
         loop {
-            if let Some(failure) = shared.storage_failure() {
+            if let Some(failure) = core.storage_failure() {
                 return Err(ReadError::StorageFailed(failure));
             }
-            if shared.stopping.is_cancelled() {
+            if core.stopping.is_cancelled() {
                 return Err(ReadError::Stopping);
             }
             if let Some(cause) = shared.divergence.isolation_reason() {
                 return Err(ReadError::Diverged(cause));
             }
-            if let Some(reason) = shared.removed.borrow().clone() {
+            if let Some(reason) = core.removed.borrow().clone() {
                 return Err(ReadError::Unavailable(reason));
             }
             if KnownBug::StaleRead.is_on() {
@@ -227,7 +244,7 @@ impl Node {
                 Ok(Ok(state)) if state.feature_level() == 0 => {
                     // Dry runs and trials check their command against the level of this state.
                     let half_time = started + deadline.saturating_duration_since(started) / 2;
-                    shared.wait_for_first_level(half_time).await;
+                    proposals::wait_for_first_level(core, &shared.formation, half_time).await;
                     let later = self.state();
                     return Ok(if later.feature_level() > 0 {
                         later
@@ -238,13 +255,14 @@ impl Node {
                 Ok(Ok(state)) => return Ok(state),
                 Ok(Err(cause)) => reason = Some(cause),
             }
-            if !shared.pause(deadline).await {
+            if !core.pause(deadline).await {
                 break;
             }
         }
         // Many writes begin with a read. A missing leader is already a problem.
-        if shared.leader_with_quorum().is_some() {
+        if core.leader_with_quorum().is_some() {
             shared
+                .proposals
                 .writes
                 .note_attempt(started, Some("a read has timed out".to_owned()));
             reason.get_or_insert_with(|| {
@@ -258,12 +276,10 @@ impl Node {
 
     async fn read_once(&self) -> Result<State, String> {
         let shared = self.shared();
-        let read = match shared.leader() {
-            None => return Err("no leader".to_owned()),
-            Some(id) if id == shared.node_id() => shared.leader_rounds.join().await?,
-            Some(_) => shared.follower_rounds.join().await?,
-        };
-        let state = reads::wait_applied(shared.applied.clone(), read).await;
+        if shared.core.leader().is_none() {
+            return Err("no leader".to_owned());
+        }
+        let state = shared.reads.latest_state(&shared.core).await?;
         if shared.divergence.isolation_reason().is_some() {
             return Err(
                 "this node has isolated itself because its data differs from the majority"
@@ -274,7 +290,7 @@ impl Node {
             // `Node::state` must not lag behind a read.
             ephemeral.offer_from(&shared);
         }
-        state.ok_or_else(|| "this node is stopping".to_owned())
+        Ok(state)
     }
 
     /// Returns this node's current state, which may be stale.
@@ -289,66 +305,75 @@ impl Node {
 
     /// Subscribes to this node's state together with its log ID and membership.
     pub fn applied(&self) -> watch::Receiver<AppliedState> {
-        self.shared().applied.clone()
+        self.shared().core.applied.clone()
     }
 
     /// Returns this node's ID.
     pub fn node_id(&self) -> NodeId {
-        self.shared().node_id()
+        self.shared().core.node_id()
     }
 
     /// Returns the cluster ID as a UUID, or `None` if this node does not belong to a cluster yet.
     pub fn cluster_id(&self) -> Option<Arc<str>> {
         let shared = self.shared();
-        let former = || shared.former_cluster.map(|id| Arc::from(id.to_string()));
-        shared.identity.cluster_text().or_else(former)
+        let former = || {
+            shared
+                .formation
+                .former_cluster
+                .map(|id| Arc::from(id.to_string()))
+        };
+        shared.core.identity.cluster_text().or_else(former)
     }
 
     /// Returns this node's view of the cluster.
     pub fn status(&self) -> ClusterStatus {
-        self.shared().status()
+        status::status(&self.shared())
     }
 
     /// Returns the problems of the members that [`Node::status`] does not show.
     #[doc(hidden)]
     pub fn troubles(&self) -> Vec<Trouble> {
-        self.shared().troubles()
+        troubles::troubles(&self.shared())
     }
 
     /// Returns the reasons why this node's control plane is not ready, beyond [`Node::status`].
     #[doc(hidden)]
     pub fn obstacles(&self) -> Vec<String> {
-        self.shared().obstacles()
+        troubles::obstacles(&self.shared())
     }
 
     /// Returns this node's longer timeouts, unless the configured ones apply.
     #[doc(hidden)]
     pub fn stretch(&self) -> Option<Stretch> {
-        self.shared().timing.stretch()
+        self.shared().core.timing.stretch()
     }
 
     /// Stretches the timeout of an election or a commit to fit the measured delays.
     #[doc(hidden)]
     pub fn stretched(&self, timeout: Duration) -> Duration {
-        self.shared().timing.for_commit(timeout)
+        self.shared().core.timing.for_commit(timeout)
     }
 
     /// Returns the time that a client's call may need, at most 100 s, if a member is very distant.
     #[doc(hidden)]
     pub fn slow_call_time(&self) -> Option<Duration> {
-        self.shared().timing.for_slow_call()
+        self.shared().core.timing.for_slow_call()
     }
 
     /// Returns true if the voters confirm the time of [`raftgate_base::clock::now`].
     #[doc(hidden)]
     pub fn is_clock_confirmed(&self) -> bool {
-        raftgate_base::clock::is_agreed() || self.shared().is_clock_undisputed()
+        raftgate_base::clock::is_agreed()
+            || self
+                .shared()
+                .wall_clock
+                .is_clock_undisputed(&self.shared().core)
     }
 
     /// Returns true once a leader has reached this process, and it has applied that leader's log.
     #[doc(hidden)]
     pub fn has_caught_up(&self) -> bool {
-        self.is_ephemeral() || self.shared().has_caught_up()
+        self.is_ephemeral() || self.shared().reception.has_caught_up(&self.shared().core)
     }
 
     /// Subscribes to storage errors. After a storage error, this process no longer participates in
@@ -356,20 +381,20 @@ impl Node {
     pub fn storage_failed(&self) -> watch::Receiver<Option<String>> {
         match &self.ephemeral {
             Some(ephemeral) => ephemeral.storage_failed.subscribe(),
-            None => self.shared().storage_failed.clone(),
+            None => self.shared().core.storage_failed.clone(),
         }
     }
 
     /// Subscribes to the error that permanently prevents this node from forming or joining a
     /// cluster.
     pub fn bootstrap_failed(&self) -> watch::Receiver<Option<String>> {
-        self.shared().bootstrap_failed.subscribe()
+        self.shared().formation.failed.subscribe()
     }
 
     /// Returns the table that counts as live on this node.
     #[doc(hidden)]
     pub fn published(&self) -> watch::Receiver<raftgate_model::Published> {
-        self.shared().published.clone()
+        self.shared().core.published.clone()
     }
 
     /// Waits until every member has published `revision` or has been unresponsive for a second, or
@@ -379,7 +404,7 @@ impl Node {
             revision,
             ..Awaited::default()
         };
-        self.shared().wait_live(awaited, deadline).await
+        wait_live::wait_live(&self.shared(), awaited, deadline).await
     }
 
     /// Like [`Node::wait_live`], but waits until every member serves the given `version` of the
@@ -389,7 +414,7 @@ impl Node {
             endpoints_version: version,
             ..Awaited::default()
         };
-        self.shared().wait_live(awaited, deadline).await
+        wait_live::wait_live(&self.shared(), awaited, deadline).await
     }
 
     /// Like [`Node::wait_live`], but waits until every member serves the given `version` of the status
@@ -400,14 +425,14 @@ impl Node {
             status_version: version,
             ..Awaited::default()
         };
-        self.shared().wait_live(awaited, deadline).await
+        wait_live::wait_live(&self.shared(), awaited, deadline).await
     }
 
     /// Transfers leadership to a responsive voter that is caught up, and waits until `deadline` for
     /// a new leader. Returns true if another node has become the leader. On a follower, this does
     /// nothing and returns true.
     pub async fn hand_over(&self, deadline: Instant) -> bool {
-        self.shared().hand_over(None, deadline).await
+        leader_transfer::hand_over(&self.shared(), None, deadline).await
     }
 
     /// Invites the node at `peer_address` to join this cluster, and returns the node's ID once it
@@ -422,9 +447,7 @@ impl Node {
         node_id: Option<NodeId>,
         deadline: Instant,
     ) -> Result<NodeId, MemberError> {
-        self.shared()
-            .add_member(peer_address, node_id, deadline)
-            .await
+        join::add_member(&self.shared(), peer_address, node_id, deadline).await
     }
 
     /// Changes one member and waits until this node's status reflects the change. A follower
@@ -438,7 +461,7 @@ impl Node {
         change: MemberChange,
         deadline: Instant,
     ) -> Result<(), MemberError> {
-        self.shared().change_member(change, deadline).await
+        requests::change_member(&self.shared(), change, deadline).await
     }
 
     /// Changes a member's peer address, once only the new address responds.
@@ -453,7 +476,7 @@ impl Node {
         peer_address: String,
         deadline: Instant,
     ) -> Result<(), MemberError> {
-        self.shared().move_member(id, peer_address, deadline).await
+        requests::move_member(&self.shared(), id, peer_address, deadline).await
     }
 
     /// Raises the feature level to `level` if every member supports it.
@@ -466,13 +489,13 @@ impl Node {
         level: u32,
         deadline: Instant,
     ) -> Result<(), MemberError> {
-        self.shared().raise_feature_level(level, deadline).await
+        feature_level::raise_feature_level(&self.shared(), level, deadline).await
     }
 
     /// Returns the Raft core.
     #[cfg(test)]
-    pub(super) fn core(&self) -> super::shared::Raft {
-        self.shared().raft().unwrap()
+    pub(super) fn core(&self) -> super::node_core::Raft {
+        self.shared().core.raft().unwrap()
     }
 
     /// Stops the Raft core without notifying the node, to simulate a crash of the core.
@@ -486,8 +509,8 @@ impl Node {
     pub async fn shutdown(&self) {
         if let Some(ephemeral) = &self.ephemeral {
             ephemeral.stop().await;
-            self.shared().leave().await;
+            ephemeral::leave(&self.shared().core).await;
         }
-        self.shared().shutdown().await;
+        self.shared().core.shutdown().await;
     }
 }

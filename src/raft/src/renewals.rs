@@ -10,6 +10,8 @@ use tokio::time::MissedTickBehavior;
 
 use super::peers::call;
 use super::shared::Shared;
+use crate::controller::leases::Leases;
+use crate::node_core::Core;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,52 +25,50 @@ pub(super) async fn run(shared: Arc<Shared>) {
     loop {
         tokio::select! {
             biased;
-            () = shared.stopping.cancelled() => return,
-            _ = ticks.tick() => shared.forward_renewals().await,
+            () = shared.core.stopping.cancelled() => return,
+            _ = ticks.tick() => forward_renewals(&shared.core, &shared.leases).await,
         }
     }
 }
 
-impl Shared {
-    async fn forward_renewals(&self) {
-        let renewed = self.leases.take_pending();
-        let is_acknowledged = match self.reported_leader() {
-            _ if renewed.is_empty() => true,
-            Some(id) if id == self.node_id() => {
-                self.leases.extend(renewed.iter().cloned());
-                true
-            }
-            Some(id) => self.send_renewals(id, &renewed).await,
-            None => false,
-        };
-        if is_acknowledged {
-            self.leases.acknowledge();
-        } else {
-            self.leases.requeue(renewed);
+async fn forward_renewals(core: &Core, leases: &Leases) {
+    let renewed = leases.take_pending();
+    let is_acknowledged = match core.reported_leader() {
+        _ if renewed.is_empty() => true,
+        Some(id) if id == core.node_id() => {
+            leases.extend(renewed.iter().cloned());
+            true
         }
+        Some(id) => send_renewals(core, id, &renewed).await,
+        None => false,
+    };
+    if is_acknowledged {
+        leases.acknowledge();
+    } else {
+        leases.requeue(renewed);
     }
+}
 
-    /// Sends `renewed` to `leader`. Returns true if the leader acknowledged all of them.
-    async fn send_renewals(&self, leader: NodeId, renewed: &HashSet<EndpointKey>) -> bool {
-        let mut is_acknowledged = true;
-        for part in renewed.iter().collect::<Vec<_>>().chunks(RENEWALS_MAX) {
-            let request = pb::RenewEndpointsRequest {
-                header: Some(self.identity.header(leader)),
-                renewed: part.iter().filter_map(|key| renewal(key)).collect(),
-            };
-            let Ok(peer) = self.member(leader) else {
-                return false;
-            };
-            let mut client = peer.control();
-            is_acknowledged &= call(
-                self.timing.for_call_to(leader, CALL_TIMEOUT),
-                client.renew_endpoints(request),
-            )
-            .await
-            .is_ok();
-        }
-        is_acknowledged
+/// Sends `renewed` to `leader`. Returns true if the leader acknowledged all of them.
+async fn send_renewals(core: &Core, leader: NodeId, renewed: &HashSet<EndpointKey>) -> bool {
+    let mut is_acknowledged = true;
+    for part in renewed.iter().collect::<Vec<_>>().chunks(RENEWALS_MAX) {
+        let request = pb::RenewEndpointsRequest {
+            header: Some(core.identity.header(leader)),
+            renewed: part.iter().filter_map(|key| renewal(key)).collect(),
+        };
+        let Ok(peer) = core.member(leader) else {
+            return false;
+        };
+        let mut client = peer.control();
+        is_acknowledged &= call(
+            core.timing.for_call_to(leader, CALL_TIMEOUT),
+            client.renew_endpoints(request),
+        )
+        .await
+        .is_ok();
     }
+    is_acknowledged
 }
 
 fn renewal((source, id): &EndpointKey) -> Option<pb::RenewedEndpoint> {

@@ -14,16 +14,16 @@ use crate::controller::{self, ProposalFailure, Replica, Reports, Role};
 pub(super) async fn run_leases(node: Node) {
     let shared = node.shared();
     let runner = controller::run(node, &shared.leases);
-    shared.stopping.run_until_cancelled(runner).await;
+    shared.core.stopping.run_until_cancelled(runner).await;
 }
 
 impl Replica for Node {
     fn role(&self) -> Role {
-        *self.shared().role.borrow()
+        *self.shared().attached.role.borrow()
     }
 
     fn role_changed(&self, role: Role) -> BoxFuture<'_, ()> {
-        let mut roles = self.shared().role.subscribe();
+        let mut roles = self.shared().attached.role.subscribe();
         // The wait cannot fail, because `self` keeps the sender alive.
         Box::pin(async move { drop(roles.wait_for(|new| *new != role).await) })
     }
@@ -31,6 +31,7 @@ impl Replica for Node {
     fn term(&self) -> Option<u64> {
         Some(
             self.shared()
+                .core
                 .raft()?
                 .metrics()
                 .borrow_watched()

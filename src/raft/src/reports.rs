@@ -7,7 +7,8 @@
 use raftgate_base::pb::peer as pb;
 use raftgate_model::NodeId;
 
-use super::shared::Shared;
+use crate::attached::Attached;
+use crate::node_core::Core;
 
 /// The name of the controller whose report is a `Vec<RegistryStatus>`.
 pub const DISCOVERY_CONTROLLER: &str = "discovery";
@@ -39,25 +40,29 @@ pub struct RegistryStatus {
     pub problems: Vec<String>,
 }
 
-impl Shared {
-    /// Returns the status of the registries that this node watches.
-    pub(super) fn own_registries(&self) -> Vec<RegistryStatus> {
-        self.reports.get(DISCOVERY_CONTROLLER).unwrap_or_default()
-    }
+/// Returns the status of the registries that this node watches.
+pub(super) fn own_registries(attached: &Attached) -> Vec<RegistryStatus> {
+    attached
+        .reports
+        .get(DISCOVERY_CONTROLLER)
+        .unwrap_or_default()
+}
 
-    /// Returns the node that watches the registries and its reports, or `None` if no node does.
-    pub(super) fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)> {
-        let own = self.own_registries();
-        let Some(leader) = self.leader_with_quorum() else {
-            return (!own.is_empty()).then(|| (self.node_id(), own));
-        };
-        let reports = if leader == self.node_id() {
-            own
-        } else {
-            self.member_reports.report(leader)?.registries.clone()
-        };
-        Some((leader, reports))
-    }
+/// Returns the node that watches the registries and its reports, or `None` if no node does.
+pub(super) fn registries(
+    core: &Core,
+    attached: &Attached,
+) -> Option<(NodeId, Vec<RegistryStatus>)> {
+    let own = own_registries(attached);
+    let Some(leader) = core.leader_with_quorum() else {
+        return (!own.is_empty()).then(|| (core.node_id(), own));
+    };
+    let reports = if leader == core.node_id() {
+        own
+    } else {
+        core.member_reports.report(leader)?.registries.clone()
+    };
+    Some((leader, reports))
 }
 
 pub(super) fn message(status: RegistryStatus) -> pb::RegistryStatus {

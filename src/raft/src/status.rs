@@ -133,89 +133,88 @@ impl MemberLive {
     }
 }
 
-impl Shared {
-    pub(super) fn status(&self) -> ClusterStatus {
-        let applied = self.applied.borrow().clone();
-        let leader = self.leader_with_quorum();
-        let mut diverged = self.diverged();
-        let mut status = ClusterStatus {
-            cluster_id: self.identity.cluster_text(),
-            cluster_name: Arc::clone(&self.cluster_name),
-            node_id: self.node_id(),
-            leader,
-            quorum: leader.is_some(),
-            storage_failed: self.storage_failure(),
-            bootstrap_failed: self.bootstrap_failed.borrow().clone(),
-            removed: self.removed.borrow().clone(),
-            diverged: diverged.summary,
-            applied_index: applied.log_id.map_or(0, |id| id.index),
-            ..ClusterStatus::default()
+pub(super) fn status(shared: &Shared) -> ClusterStatus {
+    let core = &shared.core;
+    let applied = core.applied.borrow().clone();
+    let leader = core.leader_with_quorum();
+    let mut diverged = shared.divergence.diverged(core);
+    let mut status = ClusterStatus {
+        cluster_id: core.identity.cluster_text(),
+        cluster_name: Arc::clone(&core.identity.cluster_name),
+        node_id: core.node_id(),
+        leader,
+        quorum: leader.is_some(),
+        storage_failed: core.storage_failure(),
+        bootstrap_failed: shared.formation.failed.borrow().clone(),
+        removed: core.removed.borrow().clone(),
+        diverged: diverged.summary,
+        applied_index: applied.log_id.map_or(0, |id| id.index),
+        ..ClusterStatus::default()
+    };
+    let Some(raft) = core.raft() else {
+        return status;
+    };
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    status.term = metrics.current_term;
+    status.last_log_index = metrics.last_log_index.unwrap_or(0);
+    let committed = metrics
+        .cluster_committed
+        .max(metrics.local_committed)
+        .map_or(0, |id| id.index);
+    status.committed_index = committed.max(core.member_reports.applied_elsewhere());
+    status.snapshot_index = metrics.snapshot.map_or(0, |id| id.index);
+    status.purged_index = metrics.purged.map_or(0, |id| id.index);
+    let joint = metrics.membership_config.membership().get_joint_config();
+    // A removed node never learns how the change ended.
+    let is_changing = joint.len() > 1 && status.removed.is_none();
+    status.joint = is_changing.then(|| {
+        joint
+            .iter()
+            .map(|voters| voters.iter().copied().collect())
+            .collect()
+    });
+    let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
+    // A removed node still has the old membership, which includes itself.
+    let known = metrics
+        .membership_config
+        .nodes()
+        .filter(|(id, _)| status.removed.is_none() || **id != status.node_id);
+    for (&id, member) in known {
+        let mut member_status = MemberStatus {
+            id,
+            role: if voters.contains(&id) {
+                Role::Voter
+            } else {
+                Role::Learner
+            },
+            peer_address: member.peer_address.clone(),
+            admin_address: member.admin_address.clone(),
+            version: String::new(),
+            revision: None,
+            digest: None,
+            published: None,
+            lag_entries: status.last_log_index,
+            reachable: core.is_reachable(id),
+            diverged: diverged.members.remove(&id),
         };
-        let Some(raft) = self.raft() else {
-            return status;
-        };
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        status.term = metrics.current_term;
-        status.last_log_index = metrics.last_log_index.unwrap_or(0);
-        let committed = metrics
-            .cluster_committed
-            .max(metrics.local_committed)
-            .map_or(0, |id| id.index);
-        status.committed_index = committed.max(self.member_reports.applied_elsewhere());
-        status.snapshot_index = metrics.snapshot.map_or(0, |id| id.index);
-        status.purged_index = metrics.purged.map_or(0, |id| id.index);
-        let joint = metrics.membership_config.membership().get_joint_config();
-        // A removed node never learns how the change ended.
-        let is_changing = joint.len() > 1 && status.removed.is_none();
-        status.joint = is_changing.then(|| {
-            joint
-                .iter()
-                .map(|voters| voters.iter().copied().collect())
-                .collect()
-        });
-        let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
-        // A removed node still has the old membership, which includes itself.
-        let known = metrics
-            .membership_config
-            .nodes()
-            .filter(|(id, _)| status.removed.is_none() || **id != status.node_id);
-        for (&id, member) in known {
-            let mut member_status = MemberStatus {
-                id,
-                role: if voters.contains(&id) {
-                    Role::Voter
-                } else {
-                    Role::Learner
-                },
-                peer_address: member.peer_address.clone(),
-                admin_address: member.admin_address.clone(),
-                version: String::new(),
-                revision: None,
-                digest: None,
-                published: None,
-                lag_entries: status.last_log_index,
-                reachable: self.is_reachable(id),
-                diverged: diverged.members.remove(&id),
-            };
-            if id == self.node_id() {
-                member_status.version = VERSION.to_owned();
-                member_status.admin_address = self.admin_address.clone();
-                member_status.revision = Some(applied.state.revision());
-                member_status.digest = Some(applied.state.digest());
-                member_status.published = Some(self.published.borrow().revision);
-                member_status.lag_entries = status
-                    .last_log_index
-                    .max(status.committed_index)
-                    .saturating_sub(status.applied_index);
-                member_status.reachable = true;
-            } else if let Some(report) = self.member_reports.report(id) {
-                member_status.fill(&report, status.last_log_index);
-            }
-            status.members.push(member_status);
+        if id == core.node_id() {
+            member_status.version = VERSION.to_owned();
+            member_status.admin_address = core.identity.admin_address.clone();
+            member_status.revision = Some(applied.state.revision());
+            member_status.digest = Some(applied.state.digest());
+            member_status.published = Some(core.published.borrow().revision);
+            member_status.lag_entries = status
+                .last_log_index
+                .max(status.committed_index)
+                .saturating_sub(status.applied_index);
+            member_status.reachable = true;
+        } else if let Some(report) = core.member_reports.report(id) {
+            member_status.fill(&report, status.last_log_index);
         }
-        status
+        status.members.push(member_status);
     }
+    status
 }
 
 impl MemberStatus {

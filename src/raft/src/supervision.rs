@@ -7,7 +7,8 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
-use super::shared::{Raft, Shared};
+use super::node_core::Raft;
+use super::shared::Shared;
 
 /// The time limit for each step of a shutdown.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -16,7 +17,8 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// Otherwise the node would look healthy but never receive another update. For users, the effect is
 /// the same as a storage failure.
-pub(super) async fn watch_core(shared: Arc<Shared>, raft: Raft) {
+pub(super) async fn watch_core(shared: Arc<Shared>, raft: Raft, failure: crate::store::Failure) {
+    let core = &shared.core;
     let mut metrics = raft.metrics();
     let mut server = raft.server_metrics();
     let ended = async {
@@ -35,11 +37,11 @@ pub(super) async fn watch_core(shared: Arc<Shared>, raft: Raft) {
             }
         }
     };
-    if let Some(reason) = shared.stopping.run_until_cancelled(ended).await
-        && !shared.stopping.is_cancelled()
-        && shared.removed.borrow().is_none()
+    if let Some(reason) = core.stopping.run_until_cancelled(ended).await
+        && !core.stopping.is_cancelled()
+        && core.removed.borrow().is_none()
     {
-        shared.failure.set(&format!("raft core ended: {reason}"));
+        failure.set(&format!("raft core ended: {reason}"));
     }
 }
 
@@ -53,36 +55,38 @@ pub(super) async fn stop_core(raft: &Raft) {
 }
 
 pub(super) async fn stop_raft_on_removal(shared: Arc<Shared>) {
-    let mut removed = shared.removed.subscribe();
-    let Some(Ok(_)) = shared
+    let core = &shared.core;
+    let mut removed = core.removed.subscribe();
+    let Some(Ok(_)) = core
         .stopping
         .run_until_cancelled(removed.wait_for(Option::is_some))
         .await
     else {
         return;
     };
-    shared.metrics.raft_is_leader.set(0);
-    if let Some(raft) = shared.raft() {
+    core.metrics.raft_is_leader.set(0);
+    if let Some(raft) = core.raft() {
         stop_core(&raft).await;
     }
 }
 
 pub(super) async fn stop_raft_on_storage_failure(shared: Arc<Shared>) {
-    let mut failed = shared.storage_failed.clone();
+    let core = &shared.core;
+    let mut failed = core.storage_failed.clone();
     let failure = async {
         let reason = failed.wait_for(Option::is_some).await.ok()?;
         reason.clone()
     };
-    let Some(Some(reason)) = shared.stopping.run_until_cancelled(failure).await else {
+    let Some(Some(reason)) = core.stopping.run_until_cancelled(failure).await else {
         return;
     };
     tracing::error!(
         reason,
         "storage failed, so Raft is stopping permanently in this process"
     );
-    shared.metrics.storage_failed.set(1);
-    shared.metrics.raft_is_leader.set(0);
-    if let Some(raft) = shared.raft() {
+    core.metrics.storage_failed.set(1);
+    core.metrics.raft_is_leader.set(0);
+    if let Some(raft) = core.raft() {
         stop_core(&raft).await;
     }
 }

@@ -11,8 +11,8 @@ use raftgate_model::{EPHEMERAL_IDS, NodeId, State};
 use tokio::sync::watch;
 
 use super::election::timing::Timing;
+use super::node_core::Raft;
 use super::peers::progress::Progress;
-use super::shared::Raft;
 use crate::store::{LogId, StoredMembership};
 
 /// A view of the members' roles that does not keep the node alive.

@@ -55,7 +55,7 @@ pub trait Controller {
 }
 
 /// A node's relation to the leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Role {
     /// This node is the leader and has a quorum.
     Leader {
@@ -65,6 +65,7 @@ pub enum Role {
     /// Another node is the leader and has a quorum.
     Follower,
     /// This node knows of no leader with a quorum.
+    #[default]
     Leaderless,
 }
 

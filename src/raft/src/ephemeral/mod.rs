@@ -26,6 +26,7 @@ use super::peers::transport::Transport;
 use super::peers::{CallError, call};
 use super::shared::Shared;
 use super::start::{Kind, start};
+use crate::node_core::Core;
 use crate::store::{AppliedState, ClusterId, LogId, Opened};
 
 /// The maximum time that a stopping node tries to leave. After that, its silence removes it.
@@ -88,12 +89,13 @@ impl Ephemeral {
 
     /// Publishes the state of `shared`, unless that membership has ended.
     pub(super) fn offer_from(&self, shared: &Shared) {
-        if let Some(cluster) = shared
+        let core = &shared.core;
+        if let Some(cluster) = core
             .identity
             .cluster_id()
-            .filter(|_| shared.removed.borrow().is_none())
+            .filter(|_| core.removed.borrow().is_none())
         {
-            self.offer(cluster, &shared.applied.borrow());
+            self.offer(cluster, &core.applied.borrow());
         }
     }
 
@@ -131,7 +133,7 @@ impl Ephemeral {
                 return reason;
             }
             tracing::warn!(
-                id = old.node_id(),
+                id = old.core.node_id(),
                 "this node was removed from the cluster; it keeps serving, and joins again under a new ID"
             );
             let options = self.options_after(&old, join).await;
@@ -149,10 +151,11 @@ impl Ephemeral {
 
     /// Publishes the states of one membership until the node is removed or its storage fails.
     async fn follow(&self, shared: &Shared) -> Result<(), String> {
-        let mut applied = shared.applied.clone();
-        let mut failed = shared.storage_failed.clone();
-        let mut removed = shared.removed.subscribe();
-        let mut not_joined = shared.bootstrap_failed.subscribe();
+        let core = &shared.core;
+        let mut applied = core.applied.clone();
+        let mut failed = core.storage_failed.clone();
+        let mut removed = core.removed.subscribe();
+        let mut not_joined = shared.formation.failed.subscribe();
         while removed.borrow_and_update().is_none() {
             applied.mark_unchanged();
             self.offer_from(shared);
@@ -161,7 +164,7 @@ impl Ephemeral {
             }
             // The server handles a failure of the first join. Later ones fail only on the disk.
             if let Some(reason) = not_joined.borrow_and_update().clone()
-                && shared.former_cluster.is_some()
+                && shared.formation.former_cluster.is_some()
             {
                 return Err(reason);
             }
@@ -178,27 +181,27 @@ impl Ephemeral {
     /// Stops the `old` node, and returns the options for its successor.
     async fn options_after(&self, old: &Shared, join: &str) -> Result<NodeOptions, String> {
         // The configured addresses may be outdated in a process that has run for long.
-        let membership = old.tiers.membership();
+        let membership = old.core.tiers.membership();
         let voters = membership
             .voter_ids()
             .filter_map(|id| membership.get_node(&id));
         let voters = voters.map(|voter| voter.peer_address.as_str());
         let join = voters.chain([join]).collect::<Vec<_>>().join(",");
-        old.shutdown().await;
+        old.core.shutdown().await;
         let (opened, transport) = (self.replace)().await.map_err(|error| error.to_string())?;
         Ok(NodeOptions {
             node_id: None,
-            cluster_name: old.cluster_name.to_string(),
-            initial_members: old.initial_members.clone(),
+            cluster_name: old.core.identity.cluster_name.to_string(),
+            initial_members: old.formation.initial_members.clone(),
             join: Some(join),
-            peer_address: old.peer_address.clone(),
-            settings: old.settings,
+            peer_address: old.core.identity.peer_address.clone(),
+            settings: old.core.settings,
             opened,
-            admin_address: old.admin_address.clone(),
-            published: old.published.clone(),
+            admin_address: old.core.identity.admin_address.clone(),
+            published: old.core.published.clone(),
             transport,
             scheduling_gap: old.scheduling_gap.clone(),
-            metrics: old.metrics.clone(),
+            metrics: old.core.metrics.clone(),
         })
     }
 
@@ -210,30 +213,28 @@ impl Ephemeral {
     }
 }
 
-impl Shared {
-    /// Requests this node's removal from the leader.
-    pub(super) async fn leave(&self) {
-        let deadline = Instant::now() + LEAVE_TIMEOUT;
-        while self.node_id() != 0 && self.removed.borrow().is_none() {
-            match self.request_leave(deadline).await {
-                Ok(()) | Err(CallError::Removed(_)) => return tracing::info!("left the cluster"),
-                Err(_) if self.pause(deadline).await => {}
-                Err(error) => {
-                    return tracing::warn!(%error, "could not leave; the leader will remove this node for its silence");
-                }
+/// Requests this node's removal from the leader.
+pub(super) async fn leave(core: &Core) {
+    let deadline = Instant::now() + LEAVE_TIMEOUT;
+    while core.node_id() != 0 && core.removed.borrow().is_none() {
+        match request_leave(core, deadline).await {
+            Ok(()) | Err(CallError::Removed(_)) => return tracing::info!("left the cluster"),
+            Err(_) if core.pause(deadline).await => {}
+            Err(error) => {
+                return tracing::warn!(%error, "could not leave; the leader will remove this node for its silence");
             }
         }
     }
+}
 
-    async fn request_leave(&self, deadline: Instant) -> Result<(), CallError> {
-        let leader = self
-            .leader()
-            .ok_or_else(|| CallError::NotSent("no leader".to_owned()))?;
-        let header = Some(self.identity.header(leader));
-        let mut client = self.member(leader)?.bulk();
-        let limit = deadline.saturating_duration_since(Instant::now());
-        call(limit, client.leave(pb::LeaveRequest { header }))
-            .await
-            .map(drop)
-    }
+async fn request_leave(core: &Core, deadline: Instant) -> Result<(), CallError> {
+    let leader = core
+        .leader()
+        .ok_or_else(|| CallError::NotSent("no leader".to_owned()))?;
+    let header = Some(core.identity.header(leader));
+    let mut client = core.member(leader)?.bulk();
+    let limit = deadline.saturating_duration_since(Instant::now());
+    call(limit, client.leave(pb::LeaveRequest { header }))
+        .await
+        .map(drop)
 }

@@ -12,9 +12,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::error::{MemberError, NotAppliedKind};
-use crate::membership::Proposed;
+use crate::membership::{Proposed, Turns};
+use crate::node_core::Core;
 use crate::shared::Shared;
 use crate::store::Member;
+use crate::{membership, proposals};
 
 /// The pause after each batch, in which the next one fills.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -71,6 +73,7 @@ impl Roster {
 
 /// Commits batches of changes until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>, mut waiting: Waiting) {
+    let core = &shared.core;
     let work = async {
         // The term that this node leads, and the start of its timers.
         let mut leading: Option<(u64, Instant)> = None;
@@ -84,7 +87,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: Waiting) {
             .await;
             let now = Instant::now();
             let has_stalled = now - std::mem::replace(&mut checked_at, now) > STALL;
-            leading = match (shared.leading_term(), leading) {
+            leading = match (core.leading_term(), leading) {
                 (Some(term), Some((known, _))) if term == known && !has_stalled => leading,
                 (term, _) => term.map(|term| (term, now)),
             };
@@ -92,12 +95,12 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: Waiting) {
             changes.extend(
                 leading
                     .into_iter()
-                    .flat_map(|(_, since)| shared.expired(since)),
+                    .flat_map(|(_, since)| shared.roster.expired(core, since)),
             );
             if changes.is_empty() {
                 continue;
             }
-            let results = shared.commit_batch(&changes).await;
+            let results = commit_batch(core, &shared.turns, &changes).await;
             let results = results.unwrap_or_else(|error| vec![Err(error); changes.len()]);
             for (reply, result) in replies.into_iter().zip(results) {
                 // The node may have stopped waiting.
@@ -106,72 +109,72 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: Waiting) {
             sleep(BATCH_PAUSE).await;
         }
     };
-    shared.stopping.run_until_cancelled(work).await;
+    core.stopping.run_until_cancelled(work).await;
 }
 
-impl Shared {
+impl Roster {
     /// Returns the removals of the nodes that have been silent for too long while this node led.
-    fn expired(&self, leads_since: Instant) -> Vec<Change> {
-        let limit = *self.roster.timeout.borrow();
+    fn expired(&self, core: &Core, leads_since: Instant) -> Vec<Change> {
+        let limit = *self.timeout.borrow();
         let has_expired = |id: &NodeId| {
-            let since = self.member_reports.silent_since(*id);
+            let since = core.member_reports.silent_since(*id);
             since.is_some_and(|since| since.max(leads_since).elapsed() > limit)
-                && self.heartbeat_age(*id).is_none_or(|age| age > limit)
+                && heartbeat_age(core, *id).is_none_or(|age| age > limit)
         };
-        let ephemeral = self
+        let ephemeral = core
             .other_members()
             .into_iter()
-            .filter(|id| self.tiers.is_ephemeral(*id));
+            .filter(|id| core.tiers.is_ephemeral(*id));
         ephemeral
             .filter(has_expired)
             .inspect(|id| tracing::info!(id, ?limit, "removing a silent ephemeral node"))
             .map(Change::Leave)
             .collect()
     }
+}
 
-    /// Returns the age of the last message that a member has acknowledged. A node that waits for a
-    /// snapshot knows no voter to report to, but is not silent.
-    fn heartbeat_age(&self, id: NodeId) -> Option<Duration> {
-        let metrics = self.raft()?.metrics();
-        let sent_at = (*metrics.borrow_watched().heartbeat.as_ref()?.get(&id)?)?;
-        Some(sent_at.elapsed())
-    }
+/// Returns the age of the last message that a member has acknowledged. A node that waits for a
+/// snapshot knows no voter to report to, but is not silent.
+fn heartbeat_age(core: &Core, id: NodeId) -> Option<Duration> {
+    let metrics = core.raft()?.metrics();
+    let sent_at = (*metrics.borrow_watched().heartbeat.as_ref()?.get(&id)?)?;
+    Some(sent_at.elapsed())
+}
 
-    async fn commit_batch(
-        &self,
-        changes: &[Change],
-    ) -> Result<Vec<Result<NodeId, MemberError>>, MemberError> {
-        let deadline = Instant::now() + self.timing.for_commit(BATCH_TIMEOUT);
-        let raft = self.raft_to_propose()?;
-        let turn = timeout_at(deadline, Arc::clone(&self.membership_queue).lock_owned()).await;
-        let turn = turn
-            .map_err(|_| MemberError::Conflict("an operator is changing the members".to_owned()))?;
-        let seen = self.settled(&raft, deadline).await?;
-        let state = self.applied.borrow().state.clone();
-        let is_unused = |id: &NodeId| state.removed_member(*id).is_none();
-        let mut free_ids = (state.next_ephemeral_id()..EPHEMERAL_IDS.end).filter(is_unused);
-        let mut members: BTreeMap<_, _> = seen.nodes().map(|(id, it)| (*id, it.clone())).collect();
-        let results = changes
-            .iter()
-            .map(|change| apply(change, &mut members, &mut free_ids));
-        let results = results.collect();
-        let before = seen.nodes().map(|(id, _)| *id);
-        let left: BTreeSet<_> = before.filter(|id| !members.contains_key(id)).collect();
-        members.retain(|id, _| seen.get_node(id).is_none());
-        if !left.is_empty() || !members.is_empty() {
-            let joined: Vec<_> = members.keys().copied().collect();
-            let removal = ChangeMembers::RemoveNodes(left.clone());
-            let proposed = Proposed {
-                changes: ChangeMembers::Batch(vec![removal, ChangeMembers::AddNodes(members)]),
-                retain: false,
-                seen: *seen.log_id(),
-            };
-            self.propose_members(&raft, vec![turn], proposed, deadline)
-                .await?;
-            tracing::info!(?joined, ?left, "the ephemeral members have changed");
-        }
-        Ok(results)
+async fn commit_batch(
+    core: &Core,
+    turns: &Turns,
+    changes: &[Change],
+) -> Result<Vec<Result<NodeId, MemberError>>, MemberError> {
+    let deadline = Instant::now() + core.timing.for_commit(BATCH_TIMEOUT);
+    let raft = proposals::raft_to_propose(core)?;
+    let turn = timeout_at(deadline, Arc::clone(&turns.queue).lock_owned()).await;
+    let turn =
+        turn.map_err(|_| MemberError::Conflict("an operator is changing the members".to_owned()))?;
+    let seen = membership::settled(core, &raft, deadline).await?;
+    let state = core.applied.borrow().state.clone();
+    let is_unused = |id: &NodeId| state.removed_member(*id).is_none();
+    let mut free_ids = (state.next_ephemeral_id()..EPHEMERAL_IDS.end).filter(is_unused);
+    let mut members: BTreeMap<_, _> = seen.nodes().map(|(id, it)| (*id, it.clone())).collect();
+    let results = changes
+        .iter()
+        .map(|change| apply(change, &mut members, &mut free_ids));
+    let results = results.collect();
+    let before = seen.nodes().map(|(id, _)| *id);
+    let left: BTreeSet<_> = before.filter(|id| !members.contains_key(id)).collect();
+    members.retain(|id, _| seen.get_node(id).is_none());
+    if !left.is_empty() || !members.is_empty() {
+        let joined: Vec<_> = members.keys().copied().collect();
+        let removal = ChangeMembers::RemoveNodes(left.clone());
+        let proposed = Proposed {
+            changes: ChangeMembers::Batch(vec![removal, ChangeMembers::AddNodes(members)]),
+            retain: false,
+            seen: *seen.log_id(),
+        };
+        membership::propose_members(core, &raft, vec![turn], proposed, deadline).await?;
+        tracing::info!(?joined, ?left, "the ephemeral members have changed");
     }
+    Ok(results)
 }
 
 /// Applies one change to `members`, and returns the ID of its node.

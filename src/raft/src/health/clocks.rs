@@ -11,6 +11,8 @@ use raftgate_model::{Command, CommandBody, NodeId, Timestamp};
 use tokio::time::Instant;
 
 use super::troubles::{Trouble, TroubleKind};
+use crate::node_core::Core;
+use crate::proposals;
 use crate::shared::Shared;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,22 +45,23 @@ impl WallClock {
 
 /// Proposes the ticks that are due while this node is the leader, until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
+    let core = &shared.core;
     let ticking = async {
         let started = Instant::now();
         let mut stopwatch = Stopwatch::default();
         let mut poll = || {
-            let state = shared.states.borrow().clone();
+            let state = core.states.borrow().clone();
             // Just after a suspension, the others' reports still show the earlier time.
             let is_own = |time: &Timestamp| time.0.abs_diff(shared.wall_clock.read().0) <= SKEW_MAX;
             stopwatch.poll(
                 &state,
                 started.elapsed(),
-                shared.agreed_time().filter(is_own),
+                shared.wall_clock.agreed_time(core).filter(is_own),
             )
         };
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let Some(tick) = poll().filter(|_| shared.leads_with_quorum()) else {
+            let Some(tick) = poll().filter(|_| core.leads_with_quorum()) else {
                 continue;
             };
             let command = Command {
@@ -66,54 +69,56 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 actor: "raftgate".to_owned(),
                 body: CommandBody::ChangeStatus(tick.changes()),
             };
-            if let Err(error) = shared.propose(command, Instant::now() + TICK_TIMEOUT).await {
+            if let Err(error) =
+                proposals::propose(&shared, command, Instant::now() + TICK_TIMEOUT).await
+            {
                 tracing::debug!(%error, "failed to advance the state's clock");
             }
             // This starts the next measurement.
             poll();
         }
     };
-    shared.stopping.run_until_cancelled(ticking).await;
+    core.stopping.run_until_cancelled(ticking).await;
 }
 
-impl Shared {
+impl WallClock {
     /// Returns what a member's clock shows now, if the member has reported it recently.
-    fn clock_of(&self, id: NodeId) -> Option<Timestamp> {
-        match id == self.node_id() {
-            true => Some(self.wall_clock.read()),
-            false => self.member_reports.report(id)?.clock(),
+    fn clock_of(&self, core: &Core, id: NodeId) -> Option<Timestamp> {
+        match id == core.node_id() {
+            true => Some(self.read()),
+            false => core.member_reports.report(id)?.clock(),
         }
     }
 
     /// Returns the time that a majority of the voters shows.
-    pub(super) fn agreed_time(&self) -> Option<Timestamp> {
-        let voters = self.tiers.voters();
-        let readings = voters.iter().filter_map(|id| self.clock_of(*id));
+    pub(super) fn agreed_time(&self, core: &Core) -> Option<Timestamp> {
+        let voters = core.tiers.voters();
+        let readings = voters.iter().filter_map(|id| self.clock_of(core, *id));
         agreed_time(readings.collect(), voters.len())
     }
 
     /// Returns true if a majority of the voters responds, and none contradicts this node's clock.
-    pub(crate) fn is_clock_undisputed(&self) -> bool {
-        let voters = self.tiers.voters();
-        let own = self.wall_clock.read();
+    pub(crate) fn is_clock_undisputed(&self, core: &Core) -> bool {
+        let voters = core.tiers.voters();
+        let own = self.read();
         let responding = voters
             .iter()
-            .filter(|&&id| id == self.node_id() || self.is_reachable(id));
-        let mut clocks = voters.iter().filter_map(|&id| self.clock_of(id));
+            .filter(|&&id| id == core.node_id() || core.is_reachable(id));
+        let mut clocks = voters.iter().filter_map(|&id| self.clock_of(core, id));
         responding.count() > voters.len() / 2
             && clocks.all(|time| time.0.abs_diff(own.0) <= SKEW_MAX)
     }
 
     /// Returns a trouble for each member whose clock differs from the agreed time. Without an
     /// agreement, the clocks are compared with the leader's.
-    pub(super) fn clock_troubles(&self) -> Vec<Trouble> {
-        let agreed = self.agreed_time();
-        let leader = self.leader().unwrap_or(self.node_id());
-        let Some(reference) = agreed.or_else(|| self.clock_of(leader)) else {
+    pub(super) fn clock_troubles(&self, core: &Core) -> Vec<Trouble> {
+        let agreed = self.agreed_time(core);
+        let leader = core.leader().unwrap_or(core.node_id());
+        let Some(reference) = agreed.or_else(|| self.clock_of(core, leader)) else {
             return Vec::new();
         };
         let skewed = |id| {
-            let time = self.clock_of(id)?;
+            let time = self.clock_of(core, id)?;
             let skew = Some(time.0.abs_diff(reference.0)).filter(|skew| *skew > SKEW_MAX)?;
             let direction = if time > reference {
                 "ahead of"
@@ -130,7 +135,7 @@ impl Shared {
             );
             Some(Trouble::new(TroubleKind::ClockSkew, id, detail))
         };
-        let members = self.other_members().into_iter().chain([self.node_id()]);
+        let members = core.other_members().into_iter().chain([core.node_id()]);
         members.filter_map(skewed).collect()
     }
 }

@@ -8,7 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::shared::{Raft, Shared};
+use crate::node_core::Raft;
+use crate::shared::Shared;
 use crate::store::{Advice, SnapshotTrigger};
 
 /// The delay before a snapshot is requested again if none was built, for example because another
@@ -31,7 +32,7 @@ pub(crate) async fn run(shared: Arc<Shared>, raft: Raft, trigger: SnapshotTrigge
             };
         }
     };
-    shared.stopping.run_until_cancelled(follow).await;
+    shared.core.stopping.run_until_cancelled(follow).await;
 }
 
 async fn follow_advice(raft: &Raft, advice: Advice) {

@@ -5,7 +5,8 @@
 //! isolates itself, so that an operator can recover the changes.
 
 use super::troubles::{Trouble, TroubleKind};
-use crate::shared::{Raft, Shared};
+use crate::health::divergence::Divergence;
+use crate::node_core::{Core, Raft};
 use crate::store::{LogId, Vote};
 
 /// Returns true if no log can contain both entries.
@@ -15,10 +16,11 @@ fn contradict(own: LogId, other: LogId) -> bool {
     by_leader.is_ne() && by_leader != by_index
 }
 
-impl Shared {
+impl Divergence {
     /// Returns true if this node must refuse the leader with `vote`, whose log has the `entries`.
     pub(crate) async fn has_further_writes(
         &self,
+        core: &Core,
         raft: &Raft,
         vote: Vote,
         entries: impl IntoIterator<Item = LogId>,
@@ -27,7 +29,7 @@ impl Shared {
             return true;
         }
         let (applied, revision) = {
-            let applied = self.applied.borrow();
+            let applied = core.applied.borrow();
             (applied.log_id, applied.state.revision())
         };
         let Some(applied) = applied else { return false };
@@ -39,7 +41,7 @@ impl Shared {
         if !own.is_ok_and(|own| own.leader_id <= vote.leader_id) {
             return false;
         }
-        let own = self.node_id();
+        let own = core.node_id();
         let detail = format!(
             "It has committed entries, up to revision {revision}, that the log of leader {} lacks, \
              because another voter started from an old disk. It may have their only copy. Back it up \
@@ -49,7 +51,7 @@ impl Shared {
         let _ = self
             .further_writes
             .set(Trouble::new(TroubleKind::FurtherWrites, own, detail));
-        self.divergence.isolate(
+        self.isolate(
             "it has further writes, which the leader lacks; back it up before you replace it"
                 .to_owned(),
         );

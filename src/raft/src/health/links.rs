@@ -8,8 +8,9 @@ use raftgate_model::NodeId;
 use tokio::time::Instant;
 
 use super::troubles::{Trouble, TroubleKind};
+use crate::health::{fitness, reception};
 use crate::node::Node;
-use crate::shared::Shared;
+use crate::node_core::Core;
 
 /// A voter, and another one from which it gets no response.
 type BrokenLink = (NodeId, NodeId);
@@ -28,41 +29,41 @@ impl Node {
     /// Returns the broken links that the other voters report, apart from those to silent voters.
     #[doc(hidden)]
     pub fn broken_links(&self) -> Vec<BrokenLink> {
-        self.shared().reported_links()
+        reported_links(&self.shared().core)
     }
 }
 
-impl Shared {
-    fn reported_links(&self) -> Vec<BrokenLink> {
-        let mut running = self.tiers.voters().to_vec();
-        running.retain(|&id| id == self.node_id() || self.is_reachable(id));
-        let pairs = running
-            .iter()
-            .flat_map(|&from| running.iter().map(move |&to| (from, to)));
-        pairs
-            .filter(|&(from, to)| self.fails_to_reach(from, to))
-            .collect()
-    }
+fn reported_links(core: &Core) -> Vec<BrokenLink> {
+    let mut running = core.tiers.voters().to_vec();
+    running.retain(|&id| id == core.node_id() || core.is_reachable(id));
+    let pairs = running
+        .iter()
+        .flat_map(|&from| running.iter().map(move |&to| (from, to)));
+    pairs
+        .filter(|&(from, to)| fitness::fails_to_reach(core, from, to))
+        .collect()
+}
 
+impl BrokenLinks {
     /// Updates the broken links. A new one becomes a problem after `delay`, because the voters notice
     /// a failure and its end at different times.
-    pub(super) fn observe_links(&self, delay: Duration) {
-        let links = self.reported_links();
-        let mut known = self.broken_links.known();
+    pub(super) fn observe_links(&self, core: &Core, delay: Duration) {
+        let links = reported_links(core);
+        let mut known = self.known();
         known.retain(|link, _| links.contains(link));
         for link in links {
             known.entry(link).or_insert_with(|| Instant::now() + delay);
         }
     }
 
-    pub(super) fn link_troubles(&self) -> Vec<Trouble> {
-        let mut lasting = self.broken_links.known().clone();
+    pub(super) fn link_troubles(&self, core: &Core) -> Vec<Trouble> {
+        let mut lasting = self.known().clone();
         lasting.retain(|_, due| *due <= Instant::now());
         let trouble = |(from, to): BrokenLink| {
             let detail = format!(
                 "It is running, but node {from} gets no response from {}. Open that port to node {from}, \
                  because each voter must reach all others.",
-                self.registered_address(to)?
+                reception::registered_address(core, to)?
             );
             Some(Trouble::new(TroubleKind::PeerPortUnreachable, to, detail))
         };

@@ -10,8 +10,9 @@ use raftgate_model::{EPHEMERAL_IDS, NodeId, Revision};
 use tokio::time::Instant;
 
 use super::report::Report;
+use crate::health::divergence::Divergence;
+use crate::node_core::Core;
 use crate::peers::wire::WireError;
-use crate::shared::Shared;
 
 /// How long a member that is polled counts as reachable after its last response.
 const POLLED_REACHABLE_FOR: Duration = Duration::from_secs(1);
@@ -118,7 +119,7 @@ impl MemberReports {
     }
 }
 
-impl Shared {
+impl Core {
     /// Returns the silence after which a member counts as unreachable.
     pub(crate) fn reachable_for(&self, id: NodeId) -> Duration {
         let polled = self.timing.for_call_to(id, POLLED_REACHABLE_FOR);
@@ -150,43 +151,6 @@ impl Shared {
         since.is_some_and(|time| !self.is_recent(id, time))
     }
 
-    /// Compares and stores a status that node `id` reported `age` ago.
-    pub(super) fn store_status(
-        &self,
-        id: NodeId,
-        status: pb::StatusResponse,
-        age: Duration,
-    ) -> Result<Arc<Report>, WireError> {
-        let report = Arc::new(Report::read(status, age, self.reachable_for(id))?);
-        if self.tiers.is_learner(id) {
-            self.timing.note_learner(id, report.round_trip());
-        }
-        // Voters watch the learners, so a learner compares itself only with voters.
-        if !(self.tiers.is_learner(id) && self.tiers.is_learner(self.node_id())) {
-            self.compare(id, &report.samples);
-        }
-        self.member_reports.change(id, |known| {
-            if (known.report.as_ref()).is_none_or(|old| old.answered_at <= report.answered_at) {
-                known.heard_at = known.heard_at.max(Some(report.answered_at));
-                known.report = Some(Arc::clone(&report));
-            }
-        });
-        Ok(report)
-    }
-
-    /// Stores the statuses that a voter has passed on.
-    pub(super) fn store_relayed(&self, members: Vec<pb::RelayedStatus>) -> Result<(), WireError> {
-        for member in members
-            .into_iter()
-            .filter(|it| it.node_id != self.node_id())
-        {
-            if let Some(status) = member.status {
-                self.store_status(member.node_id, status, Duration::from_millis(member.age_ms))?;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the messages that pass on the reports of `members`.
     pub(crate) fn relay(&self, members: &[NodeId]) -> Vec<pb::RelayedStatus> {
         let voters = self.tiers.voters();
@@ -199,4 +163,52 @@ impl Shared {
         };
         members.iter().filter_map(relayed).collect()
     }
+}
+
+/// Compares and stores a status that node `id` reported `age` ago.
+pub(super) fn store_status(
+    core: &Core,
+    divergence: &Divergence,
+    id: NodeId,
+    status: pb::StatusResponse,
+    age: Duration,
+) -> Result<Arc<Report>, WireError> {
+    let report = Arc::new(Report::read(status, age, core.reachable_for(id))?);
+    if core.tiers.is_learner(id) {
+        core.timing.note_learner(id, report.round_trip());
+    }
+    // Voters watch the learners, so a learner compares itself only with voters.
+    if !(core.tiers.is_learner(id) && core.tiers.is_learner(core.node_id())) {
+        divergence.compare(core, id, &report.samples);
+    }
+    core.member_reports.change(id, |known| {
+        if (known.report.as_ref()).is_none_or(|old| old.answered_at <= report.answered_at) {
+            known.heard_at = known.heard_at.max(Some(report.answered_at));
+            known.report = Some(Arc::clone(&report));
+        }
+    });
+    Ok(report)
+}
+
+/// Stores the statuses that a voter has passed on.
+pub(super) fn store_relayed(
+    core: &Core,
+    divergence: &Divergence,
+    members: Vec<pb::RelayedStatus>,
+) -> Result<(), WireError> {
+    for member in members
+        .into_iter()
+        .filter(|it| it.node_id != core.node_id())
+    {
+        if let Some(status) = member.status {
+            store_status(
+                core,
+                divergence,
+                member.node_id,
+                status,
+                Duration::from_millis(member.age_ms),
+            )?;
+        }
+    }
+    Ok(())
 }

@@ -10,11 +10,13 @@ use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Digest, NodeId, Revision, Timestamp};
 use tokio::time::Instant;
 
+use crate::health::troubles;
 use crate::membership::cluster_keys::{KeyReport, KeySharing};
+use crate::node_core::Raft;
 use crate::peers::wire::{self, WireError};
 use crate::reports::{self, RegistryStatus};
 use crate::server::VERSION;
-use crate::shared::{Raft, Shared};
+use crate::shared::Shared;
 use crate::store::delay::ROUND_TRIP_MAX;
 use crate::store::{LogId, Sample};
 
@@ -160,55 +162,58 @@ pub(super) fn millis_since(time: Instant) -> u64 {
     u64::try_from(time.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Shared {
-    /// Builds this node's own status.
-    pub(crate) fn own_status(&self, raft: &Raft) -> pb::StatusResponse {
-        let (term, last_log_index) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.current_term, metrics.last_log_index.unwrap_or(0))
-        };
-        let applied = self.applied.borrow().clone();
-        let published = *self.published.borrow();
-        let keys = self
-            .key_sharing
-            .get()
-            .map(KeySharing::report)
-            .unwrap_or_default();
-        let registries = self.own_registries().into_iter().map(reports::message);
-        pb::StatusResponse {
-            term,
-            leads: self.leads_with_quorum(),
-            revision: applied.state.revision().0,
-            digest: Bytes::copy_from_slice(&applied.state.digest().0),
-            applied: applied.log_id.map(wire::log_id),
-            state_digest: Bytes::copy_from_slice(&applied.state.state_digest().0),
-            published_revision: published.revision.0,
-            published_digest: Bytes::copy_from_slice(&published.digest.0),
-            last_log_index,
-            version: VERSION.to_owned(),
-            admin_address: self.admin_address.clone(),
-            feature_level_max: FEATURE_LEVEL_MAX,
-            samples: self.samples.told().iter().map(wire::sample).collect(),
-            stands_aside: self.divergence.isolation_reason().unwrap_or_default(),
-            takes_keys: keys.takes_keys,
-            key_is_configured: keys.is_configured,
-            keys: keys.keys,
-            shared_keys: keys.shared_keys,
-            key_use: keys.usage,
-            registries: registries.collect(),
-            learners: Vec::new(),
-            wall_ms: self.wall_clock.read().0,
-            troubles: self.told_troubles(),
-            strays: self.strays(),
-            zone: self.zone(),
-            round_trip_ms: self.timing.round_trip().as_millis() as u64,
-            signing: self.signing_of(self.node_id()),
-            unreached: self
-                .other_voters()
-                .into_iter()
-                .filter(|&id| self.is_silent(id))
-                .collect(),
-        }
+/// Builds this node's own status.
+pub(crate) fn own_status(shared: &Shared, raft: &Raft) -> pb::StatusResponse {
+    let core = &shared.core;
+    let (term, last_log_index) = {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.current_term, metrics.last_log_index.unwrap_or(0))
+    };
+    let applied = core.applied.borrow().clone();
+    let published = *core.published.borrow();
+    let keys = shared
+        .attached
+        .keys
+        .sharing
+        .get()
+        .map(KeySharing::report)
+        .unwrap_or_default();
+    let registries = reports::own_registries(&shared.attached)
+        .into_iter()
+        .map(reports::message);
+    pb::StatusResponse {
+        term,
+        leads: core.leads_with_quorum(),
+        revision: applied.state.revision().0,
+        digest: Bytes::copy_from_slice(&applied.state.digest().0),
+        applied: applied.log_id.map(wire::log_id),
+        state_digest: Bytes::copy_from_slice(&applied.state.state_digest().0),
+        published_revision: published.revision.0,
+        published_digest: Bytes::copy_from_slice(&published.digest.0),
+        last_log_index,
+        version: VERSION.to_owned(),
+        admin_address: core.identity.admin_address.clone(),
+        feature_level_max: FEATURE_LEVEL_MAX,
+        samples: core.samples.told().iter().map(wire::sample).collect(),
+        stands_aside: shared.divergence.isolation_reason().unwrap_or_default(),
+        takes_keys: keys.takes_keys,
+        key_is_configured: keys.is_configured,
+        keys: keys.keys,
+        shared_keys: keys.shared_keys,
+        key_use: keys.usage,
+        registries: registries.collect(),
+        learners: Vec::new(),
+        wall_ms: shared.wall_clock.read().0,
+        troubles: troubles::told_troubles(shared),
+        strays: shared.reception.strays(core),
+        zone: shared.attached.zone(),
+        round_trip_ms: core.timing.round_trip().as_millis() as u64,
+        signing: shared.ca.signing_of(core, core.node_id()),
+        unreached: core
+            .other_voters()
+            .into_iter()
+            .filter(|&id| core.is_silent(id))
+            .collect(),
     }
 }

@@ -8,7 +8,10 @@ use std::collections::HashMap;
 use raftgate_model::NodeId;
 use raftgate_observe::KnownBug;
 
+use crate::health::{fitness, reception, stalls};
+use crate::membership::readmission;
 use crate::shared::Shared;
+use crate::upkeep::rotation;
 
 /// A kind of problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,119 +157,125 @@ impl Trouble {
     }
 }
 
-impl Shared {
-    /// Returns the problems that only this node can find about itself.
-    fn own_troubles(&self) -> Vec<Trouble> {
-        if let Some(cause) = self.further_writes.get() {
-            return vec![cause.clone()];
-        }
-        let old_disk = self.own_excluded_trouble();
-        let other_cluster = self.other_cluster.borrow().clone();
-        let reception = self
-            .reception_trouble()
-            .filter(|_| !KnownBug::reception_unnoticed());
-        let troubles = [
-            old_disk,
-            other_cluster,
-            self.disk_trouble().or(reception),
-            self.peer_port_trouble(),
-            self.writes_trouble(),
-            self.packet_trouble(),
-            self.renewal_trouble(),
-            self.promotion_trouble(),
-        ];
-        let of_host = self.host.get().into_iter().flat_map(|host| host.troubles());
-        troubles
-            .into_iter()
-            .flatten()
-            .chain(of_host.map(|(kind, detail)| Trouble::new(kind, self.node_id(), detail)))
-            .collect()
+/// Returns the problems that only this node can find about itself.
+fn own_troubles(shared: &Shared) -> Vec<Trouble> {
+    let core = &shared.core;
+    if let Some(cause) = shared.divergence.further_writes.get() {
+        return vec![cause.clone()];
     }
+    let old_disk = readmission::own_excluded_trouble(core);
+    let other_cluster = shared.formation.other_cluster.borrow().clone();
+    let reception = shared
+        .reception
+        .reception_trouble(core)
+        .filter(|_| !KnownBug::reception_unnoticed());
+    let troubles = [
+        old_disk,
+        other_cluster,
+        fitness::disk_trouble(core).or(reception),
+        shared.peer_port.peer_port_trouble(core),
+        shared.proposals.writes.writes_trouble(core),
+        stalls::packet_trouble(core),
+        shared.ca.renewal_trouble(core),
+        shared.promotion.promotion_trouble(core),
+    ];
+    let of_host = shared
+        .attached
+        .host
+        .get()
+        .into_iter()
+        .flat_map(|host| host.troubles());
+    troubles
+        .into_iter()
+        .flatten()
+        .chain(of_host.map(|(kind, detail)| Trouble::new(kind, core.node_id(), detail)))
+        .collect()
+}
 
-    /// Returns the reasons why this node's control plane is not ready, beyond its status.
-    pub(crate) fn obstacles(&self) -> Vec<String> {
-        let is_blocking = |trouble: &Trouble| match trouble.kind {
-            // A cluster that others have joined is wanted, whatever its outdated settings say.
-            TroubleKind::OtherCluster => {
-                self.tiers.is_own_ephemeral || self.other_members().is_empty()
-            }
-            // This node may be the only one at which writes work.
-            TroubleKind::PeerPortUnreachable | TroubleKind::LargePacketsLost => false,
-            TroubleKind::BackupFailing
-            | TroubleKind::KeyNotExported
-            | TroubleKind::RenewalFailing
-            | TroubleKind::PromotionFailing => false,
-            _ => true,
+/// Returns the reasons why this node's control plane is not ready, beyond its status.
+pub(crate) fn obstacles(shared: &Shared) -> Vec<String> {
+    let is_blocking = |trouble: &Trouble| match trouble.kind {
+        // A cluster that others have joined is wanted, whatever its outdated settings say.
+        TroubleKind::OtherCluster => {
+            shared.core.tiers.is_own_ephemeral || shared.core.other_members().is_empty()
+        }
+        // This node may be the only one at which writes work.
+        TroubleKind::PeerPortUnreachable | TroubleKind::LargePacketsLost => false,
+        TroubleKind::BackupFailing
+        | TroubleKind::KeyNotExported
+        | TroubleKind::RenewalFailing
+        | TroubleKind::PromotionFailing => false,
+        _ => true,
+    };
+    let reason = |trouble: Trouble| {
+        format!(
+            "{}: {}. {}",
+            trouble.kind.name().replace('_', " "),
+            trouble.summary(),
+            trouble.detail
+        )
+    };
+    let blocking = own_troubles(shared).into_iter().filter(is_blocking);
+    let mut reasons: Vec<_> = blocking.map(reason).collect();
+    reception::observe_reception(shared);
+    if reasons.is_empty() && shared.reception.awaits_first_append() {
+        reasons.push("not receiving: the leader has not reached this node yet".to_owned());
+    }
+    reasons
+}
+
+/// Returns this node's own problems for its status.
+pub(super) fn told_troubles(shared: &Shared) -> HashMap<String, String> {
+    let told = |trouble: Trouble| (trouble.kind.name().to_owned(), trouble.detail);
+    own_troubles(shared).into_iter().map(told).collect()
+}
+
+/// Returns the problems of all members, with at most one of each kind per member.
+pub(crate) fn troubles(shared: &Shared) -> Vec<Trouble> {
+    let core = &shared.core;
+    let mut troubles = own_troubles(shared);
+    for id in core.other_members() {
+        let Some(report) = core.member_reports.report(id).filter(|it| it.is_fresh()) else {
+            continue;
         };
-        let reason = |trouble: Trouble| {
-            format!(
-                "{}: {}. {}",
-                trouble.kind.name().replace('_', " "),
-                trouble.summary(),
-                trouble.detail
-            )
-        };
-        let blocking = self.own_troubles().into_iter().filter(is_blocking);
-        let mut reasons: Vec<_> = blocking.map(reason).collect();
-        self.observe_reception();
-        if reasons.is_empty() && self.reception.awaits_first_append() {
-            reasons.push("not receiving: the leader has not reached this node yet".to_owned());
-        }
-        reasons
+        let told = |kind: TroubleKind| Some(Trouble::new(kind, id, report.trouble(kind.name())?));
+        troubles.extend(TroubleKind::ALL.into_iter().filter_map(told));
     }
+    troubles.extend(readmission::old_disk_troubles(core, &shared.exclusions));
+    troubles.extend(shared.reception.stray_troubles(core));
+    troubles.extend(reception::lone_address_trouble(shared));
+    troubles.extend(shared.broken_links.link_troubles(core));
+    troubles.extend(shared.wall_clock.clock_troubles(core));
+    troubles.extend(rotation::rotation_trouble(shared));
+    troubles.sort_by_key(|trouble| (trouble.kind, trouble.node));
+    troubles.dedup_by_key(|trouble| trouble.subject());
+    troubles
+}
 
-    /// Returns this node's own problems for its status.
-    pub(super) fn told_troubles(&self) -> HashMap<String, String> {
-        let told = |trouble: Trouble| (trouble.kind.name().to_owned(), trouble.detail);
-        self.own_troubles().into_iter().map(told).collect()
+/// Updates the metrics, and logs the problems that have begun or ended since `before`.
+pub(super) fn publish_troubles(shared: &Shared, before: &mut Vec<Trouble>) {
+    let troubles = troubles(shared);
+    for kind in TroubleKind::ALL {
+        let count = troubles
+            .iter()
+            .filter(|trouble| trouble.kind == kind)
+            .count();
+        let gauge = shared
+            .core
+            .metrics
+            .member_problems
+            .with_label_values(&[kind.name()]);
+        gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
-
-    /// Returns the problems of all members, with at most one of each kind per member.
-    pub(crate) fn troubles(&self) -> Vec<Trouble> {
-        let mut troubles = self.own_troubles();
-        for id in self.other_members() {
-            let Some(report) = self.member_reports.report(id).filter(|it| it.is_fresh()) else {
-                continue;
-            };
-            let told =
-                |kind: TroubleKind| Some(Trouble::new(kind, id, report.trouble(kind.name())?));
-            troubles.extend(TroubleKind::ALL.into_iter().filter_map(told));
-        }
-        troubles.extend(self.old_disk_troubles());
-        troubles.extend(self.stray_troubles());
-        troubles.extend(self.lone_address_trouble());
-        troubles.extend(self.link_troubles());
-        troubles.extend(self.clock_troubles());
-        troubles.extend(self.rotation_trouble());
-        troubles.sort_by_key(|trouble| (trouble.kind, trouble.node));
-        troubles.dedup_by_key(|trouble| trouble.subject());
-        troubles
+    let lacks = |list: &[Trouble], wanted: &Trouble| {
+        let is_same = |other: &Trouble| other.subject() == wanted.subject();
+        !wanted.is_over && !list.iter().any(|other| is_same(other) && !other.is_over)
+    };
+    for begun in troubles.iter().filter(|trouble| lacks(before, trouble)) {
+        tracing::warn!(detail = begun.detail, "{}", begun.summary());
     }
-
-    /// Updates the metrics, and logs the problems that have begun or ended since `before`.
-    pub(super) fn publish_troubles(&self, before: &mut Vec<Trouble>) {
-        let troubles = self.troubles();
-        for kind in TroubleKind::ALL {
-            let count = troubles
-                .iter()
-                .filter(|trouble| trouble.kind == kind)
-                .count();
-            let gauge = self
-                .metrics
-                .member_problems
-                .with_label_values(&[kind.name()]);
-            gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
-        }
-        let lacks = |list: &[Trouble], wanted: &Trouble| {
-            let is_same = |other: &Trouble| other.subject() == wanted.subject();
-            !wanted.is_over && !list.iter().any(|other| is_same(other) && !other.is_over)
-        };
-        for begun in troubles.iter().filter(|trouble| lacks(before, trouble)) {
-            tracing::warn!(detail = begun.detail, "{}", begun.summary());
-        }
-        for ended in before.iter().filter(|trouble| lacks(&troubles, trouble)) {
-            tracing::info!(problem = ended.summary(), "a problem has ended");
-        }
-        *before = troubles;
+    for ended in before.iter().filter(|trouble| lacks(&troubles, trouble)) {
+        tracing::info!(problem = ended.summary(), "a problem has ended");
     }
+    *before = troubles;
 }

@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use super::troubles::{Trouble, TroubleKind};
 use crate::ProposeError;
+use crate::membership::feature_level;
 use crate::node::Node;
-use crate::shared::Shared;
+use crate::node_core::Core;
 
 /// The time without a successful write that is a problem.
 const FAILING_MAX: Duration = Duration::from_secs(10);
@@ -93,48 +94,51 @@ impl WriteWatch {
 /// Tries a write whenever the others have not succeeded, until the node stops.
 pub(crate) async fn run(node: Node) {
     let shared = node.shared();
+    let core = &shared.core;
     let probes = async {
         loop {
-            let probe_after = shared.timing.for_problem(PROBE_AFTER);
+            let probe_after = core.timing.for_problem(PROBE_AFTER);
             sleep(
                 probe_after
-                    .saturating_sub(shared.writes.age())
+                    .saturating_sub(shared.proposals.writes.age())
                     .max(PROBE_INTERVAL),
             )
             .await;
-            if shared.writes.age() < probe_after || shared.leader_with_quorum().is_none() {
+            if shared.proposals.writes.age() < probe_after || core.leader_with_quorum().is_none() {
                 continue;
             }
             // Probes must not pile up in a log that commits nothing.
-            let last = shared.closer.last_log_id();
-            let mut applied = shared.applied.clone();
+            let last = core.closer.last_log_id();
+            let mut applied = core.applied.clone();
             let settled = async {
                 applied
                     .wait_for(|applied| applied.log_id >= last)
                     .await
                     .is_ok()
             };
-            let timeout = shared.timing.for_commit(PROBE_TIMEOUT);
+            let timeout = core.timing.for_commit(PROBE_TIMEOUT);
             if tokio::time::timeout(timeout, settled).await == Ok(true)
                 && let Ok(state) = node.read(Instant::now() + timeout).await
             {
                 // The proposal records its own result.
-                let _ = shared
-                    .propose_feature_level(state.feature_level(), Instant::now() + timeout)
-                    .await;
+                let _ = feature_level::propose_feature_level(
+                    &shared,
+                    state.feature_level(),
+                    Instant::now() + timeout,
+                )
+                .await;
             }
         }
     };
-    shared.stopping.run_until_cancelled(probes).await;
+    core.stopping.run_until_cancelled(probes).await;
 }
 
-impl Shared {
-    pub(super) fn writes_trouble(&self) -> Option<Trouble> {
+impl WriteWatch {
+    pub(super) fn writes_trouble(&self, core: &Core) -> Option<Trouble> {
         // An ephemeral node may not propose the write that would end the problem.
         let writes = self
-            .writes
-            .overdue(self.timing.for_problem(FAILING_MAX))
-            .filter(|_| !self.tiers.is_own_ephemeral)?;
+            .overdue(core.timing.for_problem(FAILING_MAX))
+            .filter(|_| !core.tiers.is_own_ephemeral)?;
         let detail = format!(
             "None has succeeded for {} seconds ({}). The node keeps proxying. Check the disks of the \
              voters, and the connections between their peer ports.",
@@ -143,7 +147,7 @@ impl Shared {
         );
         Some(Trouble::new(
             TroubleKind::WritesFailing,
-            self.node_id(),
+            core.node_id(),
             detail,
         ))
     }

@@ -30,11 +30,14 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+use crate::membership::feature_level;
+use crate::membership::formation::Formation;
+use crate::node_core::{Core, Raft};
 use crate::peers::identity::PROTOCOL;
 use crate::peers::transport::{FIRST_CALL_TIMEOUT, RESOLVE_TIMEOUT};
 use crate::peers::{CallError, Peer, call, wire};
 use crate::server::VERSION;
-use crate::shared::{Raft, Shared};
+use crate::shared::Shared;
 use crate::store::delay::ROUND_TRIP_MAX;
 use crate::store::{ClusterId, Incarnation, Member};
 
@@ -85,36 +88,42 @@ enum Step {
     Adopt(ClusterId),
 }
 
-impl Shared {
-    pub(crate) fn hello(&self) -> pb::HelloResponse {
+impl Formation {
+    pub(crate) fn hello(&self, core: &Core) -> pb::HelloResponse {
         pb::HelloResponse {
-            node_id: self.node_id(),
-            cluster_id: self
+            node_id: core.node_id(),
+            cluster_id: core
                 .identity
                 .cluster_id()
                 .map(|id| Bytes::copy_from_slice(&id.0))
                 .unwrap_or_default(),
-            incarnation: Bytes::copy_from_slice(&self.identity.incarnation().0),
+            incarnation: Bytes::copy_from_slice(&core.identity.incarnation().0),
             members_hash: self.members_hash.clone(),
-            formed: self.is_formed(),
+            formed: core.is_formed(),
             version: VERSION.to_owned(),
-            admin_address: self.admin_address.clone(),
+            admin_address: core.identity.admin_address.clone(),
             protocol: PROTOCOL,
-            process: self.process,
+            process: core.identity.process,
         }
     }
 
     /// Sends a hello request to every other initial member and returns each response or error.
-    async fn hellos(&self) -> BTreeMap<NodeId, Result<Hello, String>> {
+    async fn hellos(&self, core: &Core) -> BTreeMap<NodeId, Result<Hello, String>> {
         let others = self
             .initial_members
             .iter()
-            .filter(|&(&id, _)| id != self.node_id());
+            .filter(|&(&id, _)| id != core.node_id());
         let requests =
-            others.map(|(&id, address)| async move { (id, self.request_hello(id, address).await) });
+            others.map(|(&id, address)| async move { (id, core.request_hello(id, address).await) });
         join_all(requests).await.into_iter().collect()
     }
 
+    fn lowest(&self) -> Option<NodeId> {
+        self.initial_members.keys().next().copied()
+    }
+}
+
+impl Core {
     /// Asks a node for its identity. A `receiver` of 0 means any node.
     pub(crate) async fn say_hello(
         &self,
@@ -184,10 +193,6 @@ impl Shared {
             admin_address: response.admin_address,
         })
     }
-
-    fn lowest(&self) -> Option<NodeId> {
-        self.initial_members.keys().next().copied()
-    }
 }
 
 /// The time limit for a new cluster to agree on its first feature level.
@@ -199,9 +204,17 @@ const FIRST_LEVEL_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
     let mut polls = 0;
     let cluster = loop {
-        let hellos = shared.hellos().await;
-        let lowest = shared.lowest().ok_or("cluster.initial_members is empty")?;
-        match next_step(shared.node_id(), lowest, &shared.members_hash, &hellos) {
+        let hellos = shared.formation.hellos(&shared.core).await;
+        let lowest = shared
+            .formation
+            .lowest()
+            .ok_or("cluster.initial_members is empty")?;
+        match next_step(
+            shared.core.node_id(),
+            lowest,
+            &shared.formation.members_hash,
+            &hellos,
+        ) {
             Step::Stop(reason) => return Err(reason),
             Step::Found => break ClusterId::after(&raftgate_model::State::default()),
             Step::Adopt(id) => break id,
@@ -210,6 +223,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     shared
+        .formation
         .first_level_due
         .get_or_init(|| Instant::now() + FIRST_LEVEL_DEADLINE);
     Ok(cluster)
@@ -282,8 +296,8 @@ fn next_step(
 /// a membership.
 pub(crate) async fn form(shared: &Arc<Shared>, raft: &Raft, cluster: ClusterId) {
     let mut polls = 0;
-    while !shared.is_formed() {
-        let hellos = shared.hellos().await;
+    while !shared.core.is_formed() {
+        let hellos = shared.formation.hellos(&shared.core).await;
         match first_membership(shared, cluster, &hellos) {
             Ok(members) => match raft.initialize(members).await {
                 Ok(()) => {
@@ -303,7 +317,7 @@ pub(crate) async fn form(shared: &Arc<Shared>, raft: &Raft, cluster: ClusterId) 
 async fn raise_first_level(shared: &Arc<Shared>) {
     let deadline = Instant::now() + FIRST_LEVEL_DEADLINE;
     loop {
-        match shared.raise_to_common_level(deadline).await {
+        match feature_level::raise_to_common_level(shared, deadline).await {
             Ok(level) => return tracing::info!(level, "set the feature level of the new cluster"),
             Err(error) if Instant::now() >= deadline => {
                 return tracing::warn!(%error, "could not raise the feature level; run `raftgate cluster \
@@ -319,10 +333,14 @@ fn first_membership(
     cluster: ClusterId,
     hellos: &BTreeMap<NodeId, Result<Hello, String>>,
 ) -> Result<BTreeMap<NodeId, Member>, String> {
+    let core = &shared.core;
     let mut members = BTreeMap::new();
-    for (&id, address) in &shared.initial_members {
-        let (incarnation, admin_address) = if id == shared.node_id() {
-            (shared.identity.incarnation(), shared.admin_address.clone())
+    for (&id, address) in &shared.formation.initial_members {
+        let (incarnation, admin_address) = if id == core.node_id() {
+            (
+                core.identity.incarnation(),
+                core.identity.admin_address.clone(),
+            )
         } else {
             match hellos.get(&id) {
                 None => return Err(format!("member {id} was not contacted")),

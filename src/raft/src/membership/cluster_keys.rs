@@ -17,13 +17,21 @@ use raftgate_identity::secrets::ClusterKeys;
 use raftgate_model::NodeId;
 
 use crate::health::report::Report;
+use crate::node_core::Core;
 use crate::peers::{CallError, call};
 use crate::shared::Shared;
+use std::sync::OnceLock;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The interval once this node's keys are settled, when only a new voter could need them.
 const SETTLED_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The encryption keys for secrets, once this node shares them with other members.
+#[derive(Debug, Default)]
+pub(crate) struct Keys {
+    pub(crate) sharing: OnceLock<KeySharing>,
+}
 
 /// This node's keys, and whether its connections to other members are encrypted.
 #[derive(Debug)]
@@ -75,36 +83,37 @@ impl KeySharing {
 
 /// Creates and distributes keys until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
+    let core = &shared.core;
     let mut pause = Duration::ZERO;
-    while shared
+    while core
         .stopping
         .run_until_cancelled(tokio::time::sleep(pause))
         .await
         .is_some()
     {
         pause = INTERVAL;
-        if let Some(sharing) = shared.key_sharing.get() {
-            shared.choose_sealing_key();
-            shared.share_keys(sharing).await;
-            if shared.tiers.is_active() && sharing.is_settled() {
+        if let Some(sharing) = shared.attached.keys.sharing.get() {
+            shared.attached.keys.choose_sealing_key(core);
+            shared.attached.keys.share_keys(core, sharing).await;
+            if core.tiers.is_active() && sharing.is_settled() {
                 pause = SETTLED_INTERVAL;
             }
         }
     }
 }
 
-impl Shared {
-    async fn share_keys(&self, sharing: &KeySharing) {
-        let others: Vec<_> = self
+impl Keys {
+    async fn share_keys(&self, core: &Core, sharing: &KeySharing) {
+        let others: Vec<_> = core
             .other_members()
             .into_iter()
-            .filter(|id| !self.tiers.is_ephemeral(*id))
-            .map(|id| (id, self.member_reports.report(id)))
+            .filter(|id| !core.tiers.is_ephemeral(*id))
+            .map(|id| (id, core.member_reports.report(id)))
             .collect();
         let mut own = sharing.keys.keys();
         for (id, report) in &others {
             if let Some(report) = report.as_ref().filter(|report| report.is_fresh()) {
-                self.send_missing_keys(*id, report).await;
+                self.send_missing_keys(core, *id, report).await;
             }
         }
         // A new member must not seal with a retired key while the current one is on its way.
@@ -125,12 +134,12 @@ impl Shared {
                 .flat_map(|(_, report)| report)
                 .any(|report| report.keys.shared_keys.contains(&key.id));
             if is_confirmed_by_peer
-                || (self.leader_with_quorum().is_some()
+                || (core.leader_with_quorum().is_some()
                     && others.iter().all(|(_, report)| has(report)))
             {
                 let keys = Arc::clone(&sharing.keys);
                 let id = key.id.clone();
-                match self.blocking.run(move || keys.confirm(&id)).await {
+                match core.blocking.run(move || keys.confirm(&id)).await {
                     Ok(()) => {
                         tracing::info!(key = key.id, "all members now share an encryption key")
                     }
@@ -144,45 +153,44 @@ impl Shared {
             report
                 .as_ref()
                 .is_some_and(|report| report.is_fresh() && is_ready(&report.keys))
-                && self.is_confidential(*id, sharing)
+                && is_confidential(core, *id, sharing)
         };
         let needs_key = own.is_empty() && !sharing.keys.is_configured();
-        if needs_key && self.leads_with_quorum() && others.iter().all(can_begin) {
+        if needs_key && core.leads_with_quorum() && others.iter().all(can_begin) {
             let keys = Arc::clone(&sharing.keys);
-            if let Err(error) = self.blocking.run(move || keys.create()).await {
+            if let Err(error) = core.blocking.run(move || keys.create()).await {
                 tracing::error!(%error, "failed to create an encryption key");
             }
         }
     }
 
     /// Returns true if nothing prevents the members from sharing a key.
-    pub(crate) fn can_share_keys(&self) -> bool {
-        let Some(sharing) = self.key_sharing.get() else {
+    pub(crate) fn can_share_keys(&self, core: &Core) -> bool {
+        let Some(sharing) = self.sharing.get() else {
             return false;
         };
         let takes_part = |id: NodeId| {
-            let report = self.member_reports.report(id);
-            self.is_confidential(id, sharing)
-                && !self.is_silent(id)
+            let report = core.member_reports.report(id);
+            is_confidential(core, id, sharing)
+                && !core.is_silent(id)
                 && report.is_none_or(|report| !report.keys.is_configured)
         };
-        self.other_members()
+        core.other_members()
             .into_iter()
-            .all(|id| self.tiers.is_ephemeral(id) || takes_part(id))
+            .all(|id| core.tiers.is_ephemeral(id) || takes_part(id))
     }
 
     /// Sends the keys that are missing from a member's `report`. Returns false if a call has failed.
-    pub(crate) async fn send_missing_keys(&self, id: NodeId, report: &Report) -> bool {
-        let Some(sharing) = self.key_sharing.get().filter(|_| report.keys.takes_keys) else {
+    pub(crate) async fn send_missing_keys(&self, core: &Core, id: NodeId, report: &Report) -> bool {
+        let Some(sharing) = self.sharing.get().filter(|_| report.keys.takes_keys) else {
             return true;
         };
         for key in sharing.keys.keys() {
             if !report.keys.keys.contains(&key.id)
-                && self.is_confidential(id, sharing)
+                && is_confidential(core, id, sharing)
                 && let Some(bytes) = sharing.keys.bytes(&key.id)
-                && let Err(error) = self
-                    .send_key(id, bytes.as_ref(), sharing.keys.generation(&key.id))
-                    .await
+                && let Err(error) =
+                    send_key(core, id, bytes.as_ref(), sharing.keys.generation(&key.id)).await
             {
                 tracing::debug!(peer = id, %error, "failed to send an encryption key");
                 return false;
@@ -190,28 +198,28 @@ impl Shared {
         }
         true
     }
+}
 
-    async fn send_key(&self, id: NodeId, key: &[u8], generation: u32) -> Result<(), CallError> {
-        let request = pb::ShareKeyRequest {
-            header: Some(self.identity.header(id)),
-            key: Bytes::copy_from_slice(key),
-            generation,
-        };
-        let mut client = self.member(id)?.control();
-        call(
-            self.timing.for_call_to(id, CALL_TIMEOUT),
-            client.share_key(request),
-        )
-        .await
-        .map(drop)
-    }
+async fn send_key(core: &Core, id: NodeId, key: &[u8], generation: u32) -> Result<(), CallError> {
+    let request = pb::ShareKeyRequest {
+        header: Some(core.identity.header(id)),
+        key: Bytes::copy_from_slice(key),
+        generation,
+    };
+    let mut client = core.member(id)?.control();
+    call(
+        core.timing.for_call_to(id, CALL_TIMEOUT),
+        client.share_key(request),
+    )
+    .await
+    .map(drop)
+}
 
-    /// Returns true if messages to the member are encrypted or stay on this machine.
-    fn is_confidential(&self, id: NodeId, sharing: &KeySharing) -> bool {
-        let membership = self.tiers.membership();
-        let member = membership.get_node(&id);
-        sharing.is_encrypted || member.is_some_and(|it| is_own_machine(&it.peer_address))
-    }
+/// Returns true if messages to the member are encrypted or stay on this machine.
+fn is_confidential(core: &Core, id: NodeId, sharing: &KeySharing) -> bool {
+    let membership = core.tiers.membership();
+    let member = membership.get_node(&id);
+    sharing.is_encrypted || member.is_some_and(|it| is_own_machine(&it.peer_address))
 }
 
 fn is_own_machine(address: &str) -> bool {

@@ -25,12 +25,16 @@ use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::time::Instant;
 
 use super::{Proposed, describe};
-use crate::ephemeral::roster::Change;
+use crate::ephemeral::roster::{Change, Roster};
 use crate::error::{MemberError, NotAppliedKind};
+use crate::membership::formation::Formation;
+use crate::node_core::Core;
 use crate::peers::identity::PROTOCOL;
 use crate::peers::{CallError, Peer, call, wire};
 use crate::shared::Shared;
 use crate::store::{AppliedState, ClusterId, Incarnation, Member};
+use crate::upkeep::enrolment;
+use crate::{membership, proposals};
 
 /// The maximum length of an advertised address.
 const ADDRESS_BYTES_MAX: usize = 300;
@@ -158,259 +162,262 @@ fn decide_join(
     }
 }
 
-impl Shared {
-    /// Adds a node as a learner. A follower forwards the request to the leader.
-    pub(crate) async fn admit(
-        self: &Arc<Self>,
-        request: pb::JoinRequest,
-        is_ephemeral: bool,
-        deadline: Instant,
-    ) -> Result<(ClusterId, NodeId), MemberError> {
-        let cluster = self.identity.cluster_id();
-        let later = |reason: &str| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
-        let cluster = cluster.ok_or_else(|| later("this node does not belong to a cluster yet"))?;
-        if self.tiers.is_own_ephemeral {
-            return Err(later("this node is ephemeral: join through a voter"));
-        }
-        let former = wire::read_cluster_id(&request.cluster_id);
-        let former = former.map_err(|error| MemberError::Refused(error.to_string()))?;
-        if let Some(former) = former.filter(|former| *former != cluster) {
-            // An older version would keep its table if this cluster's log is shorter.
-            let can_follow = is_ephemeral && request.feature_level_max >= CLOCK_LEVEL;
-            if !can_follow || !self.states.borrow().succeeds(&former.to_string()) {
-                return Err(MemberError::Refused(format!(
-                    "the joining node serves the configuration of cluster {former}, and cluster \
-                     {cluster} was not recovered or restored from it; restart the node to join anyway"
-                )));
-            }
-        }
-        self.raft_to_propose()?;
-        let level = self.states.borrow().feature_level();
-        let candidate = Candidate::read(&request, &self.cluster_name, level)?;
-        let leader = self.leader().ok_or_else(|| later("no leader"))?;
-        if leader == self.node_id() {
-            let admitted = match is_ephemeral {
-                true => self.admit_ephemeral(candidate, deadline).await,
-                false => self.admit_here(candidate, deadline).await,
-            };
-            return admitted.map(|id| (cluster, id));
-        }
-        if request.forwarded {
-            return Err(later("this node is no longer the leader"));
-        }
-        let peer = self
-            .member(leader)
-            .map_err(|error| later(&error.to_string()))?;
-        let wait = deadline.saturating_duration_since(Instant::now());
-        let request = pb::JoinRequest {
-            forwarded: true,
-            ..request
-        };
-        read_response(send_join(&peer, request, is_ephemeral, wait).await)
+/// Adds a node as a learner. A follower forwards the request to the leader.
+pub(crate) async fn admit(
+    shared: &Arc<Shared>,
+    request: pb::JoinRequest,
+    is_ephemeral: bool,
+    deadline: Instant,
+) -> Result<(ClusterId, NodeId), MemberError> {
+    let core = &shared.core;
+    let cluster = core.identity.cluster_id();
+    let later = |reason: &str| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
+    let cluster = cluster.ok_or_else(|| later("this node does not belong to a cluster yet"))?;
+    if core.tiers.is_own_ephemeral {
+        return Err(later("this node is ephemeral: join through a voter"));
     }
-
-    async fn admit_ephemeral(
-        &self,
-        mut candidate: Candidate,
-        deadline: Instant,
-    ) -> Result<NodeId, MemberError> {
-        if !self.tiers.is_active() {
-            let reason = format!(
-                "ephemeral nodes need feature level {SCALE_LEVEL}: upgrade all members, and run \
-                 `raftgate cluster raise-feature-level`"
-            );
-            return Err(MemberError::not_applied(
-                NotAppliedKind::Unsupported,
-                reason,
-            ));
-        }
-        // With TLS, this requires the proxy certificate at the advertised address.
-        let claimed = candidate.node_id.replace(EPHEMERAL_IDS.start);
-        self.verify_address(&candidate).await?;
-        if claimed.is_some() {
-            // The node only checks its membership. Any other ID makes it join again with a new store, so
-            // a member that was added now would never run.
-            self.check_quorum()?;
-            let known = member_id(
-                self.tiers.membership().nodes(),
-                candidate.member.incarnation,
-            );
-            return Ok(known.unwrap_or(EPHEMERAL_IDS.end));
-        }
-        self.roster
-            .submit(Change::Join(candidate.member), deadline)
-            .await
-    }
-
-    async fn admit_here(
-        self: &Arc<Self>,
-        candidate: Candidate,
-        deadline: Instant,
-    ) -> Result<NodeId, MemberError> {
-        let raft = self.raft_to_propose()?;
-        let turn = self.turn(deadline).await?;
-        let seen = self.settled(&raft, deadline).await?;
-        let members = seen
-            .nodes()
-            .map(|(id, member)| (*id, member.clone()))
-            .collect();
-        let decision = {
-            let applied = self.applied.borrow();
-            let state = &applied.state;
-            decide_join(
-                &candidate,
-                &members,
-                |id| state.removed_member(id).is_some(),
-                state
-                    .last_removed_member()
-                    .max(Enrolment::by_node(state).map(|(id, _)| id).max()),
-            )?
-        };
-        let id = match decision {
-            JoinDecision::Member(id) => return Ok(id),
-            JoinDecision::Admit(id) => id,
-        };
-        if self.tiers.is_ephemeral(id) {
+    let former = wire::read_cluster_id(&request.cluster_id);
+    let former = former.map_err(|error| MemberError::Refused(error.to_string()))?;
+    if let Some(former) = former.filter(|former| *former != cluster) {
+        // An older version would keep its table if this cluster's log is shorter.
+        let can_follow = is_ephemeral && request.feature_level_max >= CLOCK_LEVEL;
+        if !can_follow || !core.states.borrow().succeeds(&former.to_string()) {
             return Err(MemberError::Refused(format!(
-                "the ID {id} is reserved for ephemeral nodes: use one below {}",
-                EPHEMERAL_IDS.start
+                "the joining node serves the configuration of cluster {former}, and cluster \
+                 {cluster} was not recovered or restored from it; restart the node to join anyway"
             )));
         }
-        self.check_invited(id)?;
-        self.verify_address(&candidate).await?;
-        let changes = ChangeMembers::AddNodes(BTreeMap::from([(id, candidate.member)]));
-        let proposed = Proposed {
-            changes,
-            retain: true,
-            seen: *seen.log_id(),
-        };
-        let (_, after) = self
-            .propose_members(&raft, turn, proposed, deadline)
-            .await?;
-        tracing::info!(id, before = %describe(&seen), %after, "a node has joined as a learner");
-        if Enrolment::by_node(&self.state()).any(|(enrolled, _)| enrolled == id) {
-            self.audit("join", [id]);
-        }
-        Ok(id)
     }
-
-    /// Checks that the candidate is reachable at its advertised address.
-    async fn verify_address(&self, candidate: &Candidate) -> Result<(), MemberError> {
-        let address = &candidate.member.peer_address;
-        let greeted = self.greet(address, candidate.node_id).await;
-        let (_, hello) = greeted.map_err(|error| {
-            let reason = format!(
-                "no response from the joining node at {address}, which the leader must be able to \
-                 reach (see `cluster.advertise`): {error}"
-            );
-            MemberError::not_applied(NotAppliedKind::NoLeader, reason)
-        })?;
-        if hello.incarnation[..] != candidate.member.incarnation.0 {
-            return Err(MemberError::Refused(format!(
-                "a different node responded at the advertised address {address}"
-            )));
-        }
-        Ok(())
+    proposals::raft_to_propose(core)?;
+    let level = core.states.borrow().feature_level();
+    let candidate = Candidate::read(&request, &core.identity.cluster_name, level)?;
+    let leader = core.leader().ok_or_else(|| later("no leader"))?;
+    if leader == core.node_id() {
+        let admitted = match is_ephemeral {
+            true => admit_ephemeral(core, &shared.roster, candidate, deadline).await,
+            false => admit_here(shared, candidate, deadline).await,
+        };
+        return admitted.map(|id| (cluster, id));
     }
-
-    /// Invites a node that has no cluster to join this one, and waits until it is a member.
-    pub(crate) async fn add_member(
-        self: &Arc<Self>,
-        peer_address: &str,
-        node_id: Option<NodeId>,
-        deadline: Instant,
-    ) -> Result<NodeId, MemberError> {
-        self.raft_to_propose()?;
-        let no_leader = |reason: String| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
-        // If the cluster was just formed, this node may not have applied the first membership yet.
-        let own = |applied: &AppliedState| {
-            let member = applied.membership.membership().get_node(&self.node_id());
-            member.map(|member| member.peer_address.clone())
-        };
-        let mut applied = self.applied.clone();
-        let is_member =
-            tokio::time::timeout_at(deadline, applied.wait_for(|applied| own(applied).is_some()))
-                .await;
-        let join_address = is_member.ok().and_then(|applied| own(&*applied.ok()?));
-        let join_address = join_address
-            .ok_or_else(|| no_leader("this node is not a cluster member".to_owned()))?;
-        let request = pb::InviteRequest {
-            node_id: node_id.unwrap_or(0),
-            cluster_name: self.cluster_name.to_string(),
-            join_address,
-            protocol: PROTOCOL,
-        };
-        let peer = self
-            .peers
-            .at(peer_address, node_id)
-            .map_err(|error| MemberError::Refused(error.to_string()))?;
-        let wait = deadline.saturating_duration_since(Instant::now());
-        let mut client = peer.control();
-        let response = call(wait, client.invite(request)).await;
-        let response =
-            response.map_err(|error| no_leader(format!("the node at {peer_address}: {error}")))?;
-        if !response.refused.is_empty() {
-            return Err(MemberError::Refused(format!(
-                "the node at {peer_address}: {}",
-                response.refused
-            )));
-        }
-        let incarnation = wire::read_incarnation(&response.incarnation)
-            .map_err(|error| MemberError::Refused(error.to_string()))?;
-        let joined = applied
-            .wait_for(|applied| member_id(applied.membership.nodes(), incarnation).is_some());
-        match tokio::time::timeout_at(deadline, joined).await {
-            Ok(Ok(applied)) => Ok(member_id(applied.membership.nodes(), incarnation).unwrap_or(0)),
-            Ok(Err(_)) => Err(MemberError::Unknown("this node is stopping".to_owned())),
-            Err(_) => Err(MemberError::Unknown(format!(
-                "the node at {peer_address} was invited but has not joined yet; see its log for \
-                 the reason"
-            ))),
-        }
+    if request.forwarded {
+        return Err(later("this node is no longer the leader"));
     }
+    let peer = core
+        .member(leader)
+        .map_err(|error| later(&error.to_string()))?;
+    let wait = deadline.saturating_duration_since(Instant::now());
+    let request = pb::JoinRequest {
+        forwarded: true,
+        ..request
+    };
+    read_response(send_join(&peer, request, is_ephemeral, wait).await)
+}
 
-    /// Accepts an invitation if this node has no cluster and is waiting for one.
-    pub(crate) fn accept_invitation(&self, request: &pb::InviteRequest) -> pb::InviteResponse {
-        let refuse = |refused: String| pb::InviteResponse {
-            refused,
-            incarnation: Bytes::new(),
-        };
-        if let Some(cluster) = self.identity.cluster_text() {
-            return refuse(format!("it already belongs to cluster {cluster}"));
-        }
-        if self.tiers.is_own_ephemeral {
-            return refuse("it is ephemeral, so it joins by itself".to_owned());
-        }
-        if request.protocol != PROTOCOL {
-            return refuse(format!(
-                "it uses protocol {PROTOCOL}, not {}",
-                request.protocol
-            ));
-        }
-        if request.cluster_name != *self.cluster_name {
-            return refuse(format!(
-                "its cluster.name is {:?}, not {:?}",
-                self.cluster_name, request.cluster_name
-            ));
-        }
-        let own = self.node_id();
-        if own != 0 && request.node_id != 0 && own != request.node_id {
-            return refuse(format!("its node_id is {own}, not {}", request.node_id));
-        }
-        if !self.initial_members.is_empty() {
-            return refuse(
-                "it has cluster.initial_members set, so it forms its own cluster".to_owned(),
-            );
-        }
-        let node_id = Some(request.node_id).filter(|&id| id != 0);
-        self.invitation.send_replace(Some(Invitation {
-            address: request.join_address.clone(),
-            node_id,
-        }));
-        pb::InviteResponse {
-            refused: String::new(),
-            incarnation: Bytes::copy_from_slice(&self.identity.incarnation().0),
-        }
+async fn admit_ephemeral(
+    core: &Core,
+    roster: &Roster,
+    mut candidate: Candidate,
+    deadline: Instant,
+) -> Result<NodeId, MemberError> {
+    if !core.tiers.is_active() {
+        let reason = format!(
+            "ephemeral nodes need feature level {SCALE_LEVEL}: upgrade all members, and run \
+             `raftgate cluster raise-feature-level`"
+        );
+        return Err(MemberError::not_applied(
+            NotAppliedKind::Unsupported,
+            reason,
+        ));
+    }
+    // With TLS, this requires the proxy certificate at the advertised address.
+    let claimed = candidate.node_id.replace(EPHEMERAL_IDS.start);
+    verify_address(core, &candidate).await?;
+    if claimed.is_some() {
+        // The node only checks its membership. Any other ID makes it join again with a new store, so
+        // a member that was added now would never run.
+        proposals::check_quorum(core)?;
+        let known = member_id(
+            core.tiers.membership().nodes(),
+            candidate.member.incarnation,
+        );
+        return Ok(known.unwrap_or(EPHEMERAL_IDS.end));
+    }
+    roster
+        .submit(Change::Join(candidate.member), deadline)
+        .await
+}
+
+async fn admit_here(
+    shared: &Arc<Shared>,
+    candidate: Candidate,
+    deadline: Instant,
+) -> Result<NodeId, MemberError> {
+    let core = &shared.core;
+    let raft = proposals::raft_to_propose(core)?;
+    let turn = shared.turns.turn(deadline).await?;
+    let seen = membership::settled(core, &raft, deadline).await?;
+    let members = seen
+        .nodes()
+        .map(|(id, member)| (*id, member.clone()))
+        .collect();
+    let decision = {
+        let applied = core.applied.borrow();
+        let state = &applied.state;
+        decide_join(
+            &candidate,
+            &members,
+            |id| state.removed_member(id).is_some(),
+            state
+                .last_removed_member()
+                .max(Enrolment::by_node(state).map(|(id, _)| id).max()),
+        )?
+    };
+    let id = match decision {
+        JoinDecision::Member(id) => return Ok(id),
+        JoinDecision::Admit(id) => id,
+    };
+    if core.tiers.is_ephemeral(id) {
+        return Err(MemberError::Refused(format!(
+            "the ID {id} is reserved for ephemeral nodes: use one below {}",
+            EPHEMERAL_IDS.start
+        )));
+    }
+    enrolment::check_invited(core, id)?;
+    verify_address(core, &candidate).await?;
+    let changes = ChangeMembers::AddNodes(BTreeMap::from([(id, candidate.member)]));
+    let proposed = Proposed {
+        changes,
+        retain: true,
+        seen: *seen.log_id(),
+    };
+    let (_, after) = membership::propose_members(core, &raft, turn, proposed, deadline).await?;
+    tracing::info!(id, before = %describe(&seen), %after, "a node has joined as a learner");
+    if Enrolment::by_node(&core.state()).any(|(enrolled, _)| enrolled == id) {
+        shared.attached.audit("join", [id]);
+    }
+    Ok(id)
+}
+
+/// Checks that the candidate is reachable at its advertised address.
+async fn verify_address(core: &Core, candidate: &Candidate) -> Result<(), MemberError> {
+    let address = &candidate.member.peer_address;
+    let greeted = core.greet(address, candidate.node_id).await;
+    let (_, hello) = greeted.map_err(|error| {
+        let reason = format!(
+            "no response from the joining node at {address}, which the leader must be able to \
+             reach (see `cluster.advertise`): {error}"
+        );
+        MemberError::not_applied(NotAppliedKind::NoLeader, reason)
+    })?;
+    if hello.incarnation[..] != candidate.member.incarnation.0 {
+        return Err(MemberError::Refused(format!(
+            "a different node responded at the advertised address {address}"
+        )));
+    }
+    Ok(())
+}
+
+/// Invites a node that has no cluster to join this one, and waits until it is a member.
+pub(crate) async fn add_member(
+    shared: &Arc<Shared>,
+    peer_address: &str,
+    node_id: Option<NodeId>,
+    deadline: Instant,
+) -> Result<NodeId, MemberError> {
+    let core = &shared.core;
+    proposals::raft_to_propose(core)?;
+    let no_leader = |reason: String| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
+    // If the cluster was just formed, this node may not have applied the first membership yet.
+    let own = |applied: &AppliedState| {
+        let member = applied.membership.membership().get_node(&core.node_id());
+        member.map(|member| member.peer_address.clone())
+    };
+    let mut applied = core.applied.clone();
+    let is_member =
+        tokio::time::timeout_at(deadline, applied.wait_for(|applied| own(applied).is_some())).await;
+    let join_address = is_member.ok().and_then(|applied| own(&*applied.ok()?));
+    let join_address =
+        join_address.ok_or_else(|| no_leader("this node is not a cluster member".to_owned()))?;
+    let request = pb::InviteRequest {
+        node_id: node_id.unwrap_or(0),
+        cluster_name: core.identity.cluster_name.to_string(),
+        join_address,
+        protocol: PROTOCOL,
+    };
+    let peer = core
+        .peers
+        .at(peer_address, node_id)
+        .map_err(|error| MemberError::Refused(error.to_string()))?;
+    let wait = deadline.saturating_duration_since(Instant::now());
+    let mut client = peer.control();
+    let response = call(wait, client.invite(request)).await;
+    let response =
+        response.map_err(|error| no_leader(format!("the node at {peer_address}: {error}")))?;
+    if !response.refused.is_empty() {
+        return Err(MemberError::Refused(format!(
+            "the node at {peer_address}: {}",
+            response.refused
+        )));
+    }
+    let incarnation = wire::read_incarnation(&response.incarnation)
+        .map_err(|error| MemberError::Refused(error.to_string()))?;
+    let joined =
+        applied.wait_for(|applied| member_id(applied.membership.nodes(), incarnation).is_some());
+    match tokio::time::timeout_at(deadline, joined).await {
+        Ok(Ok(applied)) => Ok(member_id(applied.membership.nodes(), incarnation).unwrap_or(0)),
+        Ok(Err(_)) => Err(MemberError::Unknown("this node is stopping".to_owned())),
+        Err(_) => Err(MemberError::Unknown(format!(
+            "the node at {peer_address} was invited but has not joined yet; see its log for \
+             the reason"
+        ))),
+    }
+}
+
+/// Accepts an invitation if this node has no cluster and is waiting for one.
+pub(crate) fn accept_invitation(
+    core: &Core,
+    formation: &Formation,
+    request: &pb::InviteRequest,
+) -> pb::InviteResponse {
+    let refuse = |refused: String| pb::InviteResponse {
+        refused,
+        incarnation: Bytes::new(),
+    };
+    if let Some(cluster) = core.identity.cluster_text() {
+        return refuse(format!("it already belongs to cluster {cluster}"));
+    }
+    if core.tiers.is_own_ephemeral {
+        return refuse("it is ephemeral, so it joins by itself".to_owned());
+    }
+    if request.protocol != PROTOCOL {
+        return refuse(format!(
+            "it uses protocol {PROTOCOL}, not {}",
+            request.protocol
+        ));
+    }
+    if request.cluster_name != *core.identity.cluster_name {
+        return refuse(format!(
+            "its cluster.name is {:?}, not {:?}",
+            core.identity.cluster_name, request.cluster_name
+        ));
+    }
+    let own = core.node_id();
+    if own != 0 && request.node_id != 0 && own != request.node_id {
+        return refuse(format!("its node_id is {own}, not {}", request.node_id));
+    }
+    if !formation.initial_members.is_empty() {
+        return refuse(
+            "it has cluster.initial_members set, so it forms its own cluster".to_owned(),
+        );
+    }
+    let node_id = Some(request.node_id).filter(|&id| id != 0);
+    formation.invitation.send_replace(Some(Invitation {
+        address: request.join_address.clone(),
+        node_id,
+    }));
+    pb::InviteResponse {
+        refused: String::new(),
+        incarnation: Bytes::copy_from_slice(&core.identity.incarnation().0),
     }
 }
 

@@ -10,13 +10,13 @@ use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use tokio::time::Instant;
 
 use super::join::{Invitation, read_response, send_join};
-use crate::NOT_A_PEER_ADDRESS;
 use crate::error::MemberError;
 use crate::health::troubles::{Trouble, TroubleKind};
 use crate::peers::CallError;
 use crate::peers::identity::PROTOCOL;
 use crate::shared::Shared;
 use crate::store::ClusterId;
+use crate::{NOT_A_PEER_ADDRESS, membership};
 
 /// The delay between join requests.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -30,7 +30,7 @@ const ATTEMPTS_PER_LOG_LINE: usize = 25;
 /// Sends join requests until this node is admitted, or returns the reason why it can never be
 /// admitted. The caller must sync the identity and then start Raft.
 pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), String> {
-    let mut invitation = shared.invitation.subscribe();
+    let mut invitation = shared.formation.invitation.subscribe();
     let mut attempts = 0;
     loop {
         if invitation.borrow().is_none() {
@@ -53,7 +53,7 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
         match request_join(shared, address, node_id).await {
             Ok(joined) => return Ok(joined),
             // A former member is still serving its table, so it must not exit.
-            Err(MemberError::Refused(reason)) if shared.former_cluster.is_none() => {
+            Err(MemberError::Refused(reason)) if shared.formation.former_cluster.is_none() => {
                 return Err(format!(
                     "the cluster at {address} refused to admit this node: {reason}"
                 ));
@@ -74,19 +74,20 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
 /// have been replaced, or may outlive its cluster. It then repeats its join request, which returns
 /// another ID if it was removed, and another cluster if that succeeds its own.
 pub(crate) async fn confirm_membership(shared: &Shared) {
-    let invitation = shared.invitation.borrow().clone();
+    let core = &shared.core;
+    let invitation = shared.formation.invitation.borrow().clone();
     let addresses = invitation.iter().flat_map(|it| it.address.split(','));
     let addresses: Vec<_> = addresses.map(str::trim).collect();
     loop {
         tokio::time::sleep(CONFIRM_INTERVAL).await;
-        let own = shared.node_id();
+        let own = core.node_id();
         let mut refusal = None;
         for address in &addresses {
-            if own == 0 || shared.member_reports.voter().is_some() {
+            if own == 0 || core.member_reports.voter().is_some() {
                 break;
             }
             let reason = match request_join(shared, address, None).await {
-                Ok((cluster, _)) if Some(cluster) != shared.identity.cluster_id() => {
+                Ok((cluster, _)) if Some(cluster) != core.identity.cluster_id() => {
                     tracing::warn!(%cluster, "this node's cluster has been recovered or restored");
                     format!("cluster {cluster} has succeeded this node's cluster")
                 }
@@ -98,9 +99,9 @@ pub(crate) async fn confirm_membership(shared: &Shared) {
                 }
                 Err(_) => continue,
             };
-            return shared.note_refusal(&CallError::Removed(reason));
+            return membership::note_refusal(core, &CallError::Removed(reason));
         }
-        shared.other_cluster.send_replace(refusal);
+        shared.formation.other_cluster.send_replace(refusal);
     }
 }
 
@@ -115,37 +116,39 @@ pub(crate) async fn request_join(
     address: &str,
     node_id: Option<NodeId>,
 ) -> Result<(ClusterId, NodeId), MemberError> {
-    let own = Some(shared.node_id()).filter(|&id| id != 0);
-    let cluster = shared.identity.cluster_id().or(shared.former_cluster);
+    let core = &shared.core;
+    let own = Some(core.node_id()).filter(|&id| id != 0);
+    let cluster = core
+        .identity
+        .cluster_id()
+        .or(shared.formation.former_cluster);
     let request = |limit: Duration| pb::JoinRequest {
         node_id: own.or(node_id).unwrap_or(0),
-        cluster_name: shared.cluster_name.to_string(),
-        peer_address: shared.peer_address.clone(),
-        admin_address: shared.admin_address.clone(),
-        incarnation: Bytes::copy_from_slice(&shared.identity.incarnation().0),
+        cluster_name: core.identity.cluster_name.to_string(),
+        peer_address: core.identity.peer_address.clone(),
+        admin_address: core.identity.admin_address.clone(),
+        incarnation: Bytes::copy_from_slice(&core.identity.incarnation().0),
         protocol: PROTOCOL,
         forwarded: false,
         wait_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
         feature_level_max: FEATURE_LEVEL_MAX,
         cluster_id: cluster.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0)),
     };
-    let is_valid = shared.peers.at(address, None);
+    let is_valid = core.peers.at(address, None);
     is_valid.map_err(|error| MemberError::Refused(error.to_string()))?;
     let sent = async {
         let started = Instant::now();
         // An unresponsive member must not delay the attempt at the next address for long.
-        let (peer, _) = shared.greet(address, None).await?;
+        let (peer, _) = core.greet(address, None).await?;
         // The member forwards the request, and the leader greets this node and commits. Each of
         // these steps may take as long as this greeting.
         let limit = JOIN_TIMEOUT + started.elapsed() * 3;
-        send_join(&peer, request(limit), shared.tiers.is_own_ephemeral, limit).await
+        send_join(&peer, request(limit), core.tiers.is_own_ephemeral, limit).await
     };
     match sent.await {
-        Err(CallError::Unimplemented) if shared.tiers.is_own_ephemeral => {
-            Err(MemberError::Conflict(
-                "its version does not support ephemeral nodes: upgrade it".to_owned(),
-            ))
-        }
+        Err(CallError::Unimplemented) if core.tiers.is_own_ephemeral => Err(MemberError::Conflict(
+            "its version does not support ephemeral nodes: upgrade it".to_owned(),
+        )),
         Err(CallError::Refused(reason)) if reason.starts_with(NOT_A_PEER_ADDRESS) => {
             Err(MemberError::Refused(reason))
         }

@@ -6,35 +6,36 @@ use raftgate_base::pb::peer::KeyUse;
 use raftgate_model::NodeId;
 
 use crate::Node;
-use crate::shared::Shared;
+use crate::membership::cluster_keys::Keys;
+use crate::node_core::Core;
 
 /// The keys that the members have last reported.
 #[derive(Debug, Default)]
 pub struct KeyCensus {
-    members: BTreeMap<NodeId, Keys>,
+    members: BTreeMap<NodeId, ReportedKeys>,
     voters: Vec<NodeId>,
 }
 
 #[derive(Debug)]
-enum Keys {
+enum ReportedKeys {
     /// The member has not responded since this node started.
-    Unheard,
+    Missing,
     /// The member's version reports no keys.
-    Untold,
-    Told(KeyUse),
+    Unsupported,
+    Received(KeyUse),
 }
 
-impl Keys {
+impl ReportedKeys {
     fn has(&self, key: &str) -> Option<bool> {
         match self {
-            Keys::Told(keys) => Some(keys.opening.iter().any(|own| own == key)),
-            Keys::Unheard | Keys::Untold => None,
+            ReportedKeys::Received(keys) => Some(keys.opening.iter().any(|own| own == key)),
+            ReportedKeys::Missing | ReportedKeys::Unsupported => None,
         }
     }
 }
 
 impl KeyCensus {
-    fn is_majority(&self, test: impl Fn(&Keys) -> bool) -> bool {
+    fn is_majority(&self, test: impl Fn(&ReportedKeys) -> bool) -> bool {
         let passing = self
             .voters
             .iter()
@@ -68,10 +69,9 @@ impl KeyCensus {
 
     /// Returns the members that are not known to seal with a key.
     pub fn not_sealing_with(&self, key: &str) -> Vec<NodeId> {
-        let others = self
-            .members
-            .iter()
-            .filter(|(_, keys)| !matches!(keys, Keys::Told(keys) if keys.sealing == key));
+        let others = self.members.iter().filter(
+            |(_, keys)| !matches!(keys, ReportedKeys::Received(keys) if keys.sealing == key),
+        );
         others.map(|(id, _)| *id).collect()
     }
 
@@ -79,23 +79,26 @@ impl KeyCensus {
     /// member, only such keys are returned.
     fn usable(&self, mut own: Vec<String>) -> Vec<String> {
         // If the others may have moved on, all of this node's keys are wrong or retired.
-        let has_moved_on = |keys: &Keys| matches!(keys, Keys::Told(keys) if !keys.sealing.is_empty() && !own.contains(&keys.sealing));
-        if self.is_majority(|keys| has_moved_on(keys) || matches!(keys, Keys::Unheard)) {
+        let has_moved_on = |keys: &ReportedKeys| matches!(keys, ReportedKeys::Received(keys) if !keys.sealing.is_empty() && !own.contains(&keys.sealing));
+        if self.is_majority(|keys| has_moved_on(keys) || matches!(keys, ReportedKeys::Missing)) {
             return Vec::new();
         }
         own.retain(|key| {
-            self.is_majority(|keys| keys.has(key).unwrap_or(matches!(keys, Keys::Untold)))
+            self.is_majority(|keys| {
+                keys.has(key)
+                    .unwrap_or(matches!(keys, ReportedKeys::Unsupported))
+            })
         });
         // A voter that has not reported yet may lack a key that is not in use.
         let is_in_use = |key: &String| {
             self.members
                 .values()
-                .any(|keys| matches!(keys, Keys::Told(keys) if keys.sealing == *key))
+                .any(|keys| matches!(keys, ReportedKeys::Received(keys) if keys.sealing == *key))
         };
         let has_unheard = self
             .voters
             .iter()
-            .any(|id| matches!(self.members.get(id), Some(Keys::Unheard)));
+            .any(|id| matches!(self.members.get(id), Some(ReportedKeys::Missing)));
         if has_unheard && own.iter().any(is_in_use) {
             own.retain(is_in_use);
         }
@@ -106,44 +109,49 @@ impl KeyCensus {
     }
 }
 
-impl Shared {
-    pub(crate) fn key_census(&self) -> KeyCensus {
-        let told = |usage: Option<KeyUse>| usage.map_or(Keys::Untold, Keys::Told);
-        let others = self.other_members().into_iter().map(|id| {
+impl Keys {
+    pub(crate) fn key_census(&self, core: &Core) -> KeyCensus {
+        let told =
+            |usage: Option<KeyUse>| usage.map_or(ReportedKeys::Unsupported, ReportedKeys::Received);
+        let others = core.other_members().into_iter().map(|id| {
             (
                 id,
-                self.member_reports
+                core.member_reports
                     .report(id)
-                    .map_or(Keys::Unheard, |report| told(report.keys.usage.clone())),
+                    .map_or(ReportedKeys::Missing, |report| {
+                        told(report.keys.usage.clone())
+                    }),
             )
         });
         let own = told(
-            self.key_sharing
+            self.sharing
                 .get()
                 .and_then(|sharing| sharing.report().usage),
         );
         KeyCensus {
-            members: others.chain([(self.node_id(), own)]).collect(),
-            voters: self.tiers.voters().to_vec(),
+            members: others.chain([(core.node_id(), own)]).collect(),
+            voters: core.tiers.voters().to_vec(),
         }
     }
 
     /// Limits a node with key files to the keys that others have. The cluster's own key needs no limit,
     /// because it is used only after all members have received it.
-    pub(crate) fn choose_sealing_key(&self) {
+    pub(crate) fn choose_sealing_key(&self, core: &Core) {
         let Some(sharing) = self
-            .key_sharing
+            .sharing
             .get()
             .filter(|sharing| sharing.keys.is_configured())
         else {
             return;
         };
         let keyring = sharing.keys.keyring();
-        let census = self.key_census();
+        let census = self.key_census(core);
         // One misconfigured member must not bring a retired key back into use.
         let first = keyring.file_ids().into_iter().next();
         let adopted = first.filter(|key| {
-            census.is_majority(|keys| matches!(keys, Keys::Told(keys) if keys.sealing == *key))
+            census.is_majority(
+                |keys| matches!(keys, ReportedKeys::Received(keys) if keys.sealing == *key),
+            )
         });
         keyring.allow_sealing_with(adopted.map_or_else(
             || census.usable(keyring.key_ids().collect()),
@@ -156,6 +164,6 @@ impl Node {
     /// Returns the encryption keys of all members.
     #[doc(hidden)]
     pub fn key_census(&self) -> KeyCensus {
-        self.shared().key_census()
+        self.shared().attached.keys.key_census(&self.shared().core)
     }
 }

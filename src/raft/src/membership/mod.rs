@@ -12,17 +12,18 @@
 //! member, it learns that it was removed ([`super::peers::identity`]) and stops its Raft core.
 
 pub(super) mod bootstrap;
-mod checks;
+pub(crate) mod checks;
 pub(super) mod cluster_keys;
 pub(super) mod feature_level;
+pub(crate) mod formation;
 pub(super) mod join;
 pub(super) mod joining;
 pub(crate) mod key_census;
 pub(super) mod leader_transfer;
-mod moving;
+pub(crate) mod moving;
 pub(super) mod other_cluster;
 pub(super) mod readmission;
-mod requests;
+pub(crate) mod requests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,14 +38,29 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use super::error::{MemberError, NotAppliedKind};
+use super::node_core::Raft;
 use super::peers::CallError;
-use super::shared::{Raft, Shared};
+use super::shared::Shared;
+use crate::node_core::Core;
+use crate::proposals;
 use crate::store::{LogId, Member, StoredMembership, TypeConfig};
+use crate::upkeep::voters;
+use tokio::sync::Mutex;
 
 /// The timeout for a status request that a membership change depends on.
 pub(super) const MEMBER_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval at which a leader checks for an abandoned joint configuration.
 const JOINT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The locks that let one membership change run at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    /// The lock of operators' changes, which fail instead of waiting for it.
+    pub(crate) lock: Arc<Mutex<()>>,
+    /// The lock that operators' changes share with those of ephemeral nodes. It is fair, so that
+    /// churn cannot starve an operator.
+    pub(crate) queue: Arc<Mutex<()>>,
+}
 
 /// A change that affects one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,236 +95,238 @@ enum Plan {
 /// The lock guards that block all other membership changes.
 pub(super) type Turn = Vec<OwnedMutexGuard<()>>;
 
-impl Shared {
-    /// Makes a change as the leader. Returns the log index of the resulting membership.
-    pub(super) async fn change_here(
-        self: &Arc<Self>,
-        change: MemberChange,
-        deadline: Instant,
-    ) -> Result<u64, MemberError> {
-        self.change_for(false, change, deadline).await
-    }
+/// Makes a change as the leader. Returns the log index of the resulting membership.
+pub(super) async fn change_here(
+    shared: &Arc<Shared>,
+    change: MemberChange,
+    deadline: Instant,
+) -> Result<u64, MemberError> {
+    change_for(shared, false, change, deadline).await
+}
 
-    async fn change_for(
-        self: &Arc<Self>,
-        is_operator: bool,
-        change: MemberChange,
-        deadline: Instant,
-    ) -> Result<u64, MemberError> {
-        let raft = self.raft_to_propose()?;
-        if let MemberChange::Promote(id) | MemberChange::Lead(id) = change
-            && self.tiers.is_ephemeral(id)
-            && self.tiers.membership().get_node(&id).is_some()
-        {
+async fn change_for(
+    shared: &Arc<Shared>,
+    is_operator: bool,
+    change: MemberChange,
+    deadline: Instant,
+) -> Result<u64, MemberError> {
+    let core = &shared.core;
+    let raft = proposals::raft_to_propose(core)?;
+    if let MemberChange::Promote(id) | MemberChange::Lead(id) = change
+        && core.tiers.is_ephemeral(id)
+        && core.tiers.membership().get_node(&id).is_some()
+    {
+        return Err(MemberError::Refused(format!(
+            "node {id} is ephemeral, so it cannot vote or lead: add a node without --ephemeral"
+        )));
+    }
+    if let MemberChange::Promote(id) = change {
+        // Wait before taking the lock, so that a learner that never catches up does not block
+        // other changes, including its own removal.
+        checks::wait_caught_up(core, &raft, id, deadline).await?;
+    }
+    let turn = shared.turns.turn(deadline).await?;
+    let seen = settled(core, &raft, deadline).await?;
+    let plan = plan(shared, change, &seen, deadline).await?;
+    if is_operator && !matches!(plan, Plan::HandOver(_)) {
+        voters::mark_role(shared, change, deadline).await?;
+    }
+    match plan {
+        Plan::Done => Ok(seen.log_id().map_or(0, |id| id.index)),
+        Plan::Propose(proposed) => {
+            let after = propose_members(core, &raft, turn, proposed, deadline).await?;
+            tracing::info!(?change, before = %describe(&seen), after = %after.1, "the membership has changed");
+            Ok(after.0)
+        }
+        Plan::HandOver(target) => {
+            drop(turn);
+            let moved = leader_transfer::hand_over(shared, target, deadline).await;
+            match change {
+                MemberChange::Lead(_) if moved => Ok(seen.log_id().map_or(0, |id| id.index)),
+                MemberChange::Lead(id) => Err(MemberError::Conflict(format!(
+                    "leadership was not transferred to node {id} because that node is \
+                     behind or is not responding"
+                ))),
+                _ if moved => Err(MemberError::not_applied(
+                    NotAppliedKind::NoLeader,
+                    "the leader had to transfer leadership first",
+                )),
+                _ => Err(MemberError::Conflict(
+                    "this node is the leader, and no other voter can take over right now"
+                        .to_owned(),
+                )),
+            }
+        }
+    }
+}
+
+/// Waits until the membership is committed, applied on this node and not joint, and returns it.
+pub(super) async fn settled(
+    core: &Core,
+    raft: &Raft,
+    deadline: Instant,
+) -> Result<Arc<StoredMembership>, MemberError> {
+    loop {
+        let effective = Arc::clone(&raft.metrics().borrow_watched().membership_config);
+        // openraft refuses a change, and logs an error, until a leader has committed its first entry.
+        let term = raft.metrics().borrow_watched().current_term;
+        let has_begun = core
+            .applied
+            .borrow()
+            .log_id
+            .is_some_and(|id| id.leader_id.term == term);
+        if has_begun && effective.membership().get_joint_config().len() > 1 {
+            finish_joint(raft, &effective).await?;
+        } else if has_begun && *core.applied.borrow().membership.log_id() == *effective.log_id() {
+            return Ok(effective);
+        }
+        if !core.pause(deadline).await {
+            return Err(MemberError::Conflict(
+                "another membership change has not been committed yet".to_owned(),
+            ));
+        }
+    }
+}
+
+async fn plan(
+    shared: &Arc<Shared>,
+    change: MemberChange,
+    seen: &StoredMembership,
+    deadline: Instant,
+) -> Result<Plan, MemberError> {
+    let (MemberChange::Promote(id)
+    | MemberChange::Demote(id)
+    | MemberChange::Remove(id)
+    | MemberChange::Lead(id)) = change;
+    if seen.membership().get_node(&id).is_none() {
+        return Err(no_member(id));
+    }
+    let voters: BTreeSet<NodeId> = seen.voter_ids().collect();
+    let is_voter = voters.contains(&id);
+    let propose = |changes, retain| {
+        Plan::Propose(Proposed {
+            changes,
+            retain,
+            seen: *seen.log_id(),
+        })
+    };
+    match change {
+        MemberChange::Promote(_) if is_voter => return Ok(Plan::Done),
+        MemberChange::Promote(_) => {
+            checks::check_voters(
+                shared,
+                &Vec::from_iter(voters.into_iter().chain([id])),
+                deadline,
+            )
+            .await?;
+            return Ok(propose(
+                ChangeMembers::AddVoterIds(BTreeSet::from([id])),
+                true,
+            ));
+        }
+        MemberChange::Lead(_) if id == shared.core.node_id() => return Ok(Plan::Done),
+        MemberChange::Lead(_) if is_voter => return Ok(Plan::HandOver(Some(id))),
+        MemberChange::Lead(_) => {
             return Err(MemberError::Refused(format!(
-                "node {id} is ephemeral, so it cannot vote or lead: add a node without --ephemeral"
+                "node {id} is a learner, and only a voter can lead: promote it first"
             )));
         }
-        if let MemberChange::Promote(id) = change {
-            // Wait before taking the lock, so that a learner that never catches up does not block
-            // other changes, including its own removal.
-            self.wait_caught_up(&raft, id, deadline).await?;
+        MemberChange::Demote(_) if !is_voter => return Ok(Plan::Done),
+        MemberChange::Remove(_) if !is_voter => {
+            return Ok(propose(
+                ChangeMembers::RemoveNodes(BTreeSet::from([id])),
+                false,
+            ));
         }
-        let turn = self.turn(deadline).await?;
-        let seen = self.settled(&raft, deadline).await?;
-        let plan = self.plan(change, &seen, deadline).await?;
-        if is_operator && !matches!(plan, Plan::HandOver(_)) {
-            self.mark_role(change, deadline).await?;
-        }
-        match plan {
-            Plan::Done => Ok(seen.log_id().map_or(0, |id| id.index)),
-            Plan::Propose(proposed) => {
-                let after = self
-                    .propose_members(&raft, turn, proposed, deadline)
-                    .await?;
-                tracing::info!(?change, before = %describe(&seen), after = %after.1, "the membership has changed");
-                Ok(after.0)
-            }
-            Plan::HandOver(target) => {
-                drop(turn);
-                let moved = self.hand_over(target, deadline).await;
-                match change {
-                    MemberChange::Lead(_) if moved => Ok(seen.log_id().map_or(0, |id| id.index)),
-                    MemberChange::Lead(id) => Err(MemberError::Conflict(format!(
-                        "leadership was not transferred to node {id} because that node is \
-                         behind or is not responding"
-                    ))),
-                    _ if moved => Err(MemberError::not_applied(
-                        NotAppliedKind::NoLeader,
-                        "the leader had to transfer leadership first",
-                    )),
-                    _ => Err(MemberError::Conflict(
-                        "this node is the leader, and no other voter can take over right now"
-                            .to_owned(),
-                    )),
-                }
-            }
-        }
+        MemberChange::Demote(_) | MemberChange::Remove(_) => {}
     }
+    let rest: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != id).collect();
+    if rest.is_empty() {
+        return Err(MemberError::Refused(format!(
+            "node {id} is the only voter: promote another member first"
+        )));
+    }
+    checks::check_voters(shared, &rest, deadline).await?;
+    if id == shared.core.node_id() {
+        return Ok(Plan::HandOver(None));
+    }
+    Ok(propose(
+        ChangeMembers::RemoveVoters(BTreeSet::from([id])),
+        matches!(change, MemberChange::Demote(_)),
+    ))
+}
 
+/// Proposes a membership change. The change runs to completion even if the caller stops
+/// waiting.
+pub(super) async fn propose_members(
+    core: &Core,
+    raft: &Raft,
+    turn: Turn,
+    proposed: Proposed,
+    deadline: Instant,
+) -> Result<(u64, String), MemberError> {
+    proposals::check_quorum(core)?;
+    let raft = raft.clone();
+    let work = async move {
+        let _turn = turn;
+        write_members(&raft, proposed).await
+    };
+    let work = core.tasks.spawn_on(work, &core.runtime);
+    match tokio::time::timeout_at(deadline, work).await {
+        Ok(Ok(written)) => written,
+        Ok(Err(error)) => Err(MemberError::Unknown(error.to_string())),
+        Err(_) => Err(MemberError::Unknown(
+            "the change was not committed before the deadline".to_owned(),
+        )),
+    }
+}
+
+/// Completes a joint configuration that a previous leader left behind.
+async fn finish_joint(raft: &Raft, joint: &StoredMembership) -> Result<(), MemberError> {
+    let changes = ChangeMembers::AddVoterIds(BTreeSet::new());
+    let (index, after) = write_members(
+        raft,
+        Proposed {
+            changes,
+            retain: true,
+            seen: *joint.log_id(),
+        },
+    )
+    .await?;
+    tracing::info!(index, before = %describe(joint), %after, "completed a membership change started by a previous leader");
+    Ok(())
+}
+
+/// Checks whether a peer's refusal says that the cluster has removed this node, which then stops
+/// taking part in Raft.
+pub(super) fn note_refusal(core: &Core, error: &CallError) {
+    let CallError::Removed(reason) = error else {
+        return;
+    };
+    let is_first = core.removed.send_if_modified(|removed| {
+        let is_first = removed.is_none();
+        removed.get_or_insert_with(|| reason.to_owned());
+        is_first
+    });
+    if is_first && !core.tiers.is_own_ephemeral {
+        tracing::error!(
+            reason,
+            "this node was removed from the cluster, so it no longer votes or receives \
+             changes"
+        );
+    }
+}
+
+impl Turns {
     /// Fails if another operator's change is in progress, but waits for one of ephemeral nodes.
     pub(super) async fn turn(&self, deadline: Instant) -> Result<Turn, MemberError> {
         let busy = || MemberError::Conflict("another membership change is in progress".to_owned());
-        let own = Arc::clone(&self.membership_lock)
+        let own = Arc::clone(&self.lock)
             .try_lock_owned()
             .map_err(|_| busy())?;
-        let queued = Arc::clone(&self.membership_queue).lock_owned();
+        let queued = Arc::clone(&self.queue).lock_owned();
         let queued = tokio::time::timeout_at(deadline, queued).await;
         Ok(vec![own, queued.map_err(|_| busy())?])
-    }
-
-    /// Waits until the membership is committed, applied on this node and not joint, and returns it.
-    pub(super) async fn settled(
-        &self,
-        raft: &Raft,
-        deadline: Instant,
-    ) -> Result<Arc<StoredMembership>, MemberError> {
-        loop {
-            let effective = Arc::clone(&raft.metrics().borrow_watched().membership_config);
-            // openraft refuses a change, and logs an error, until a leader has committed its first entry.
-            let term = raft.metrics().borrow_watched().current_term;
-            let has_begun = self
-                .applied
-                .borrow()
-                .log_id
-                .is_some_and(|id| id.leader_id.term == term);
-            if has_begun && effective.membership().get_joint_config().len() > 1 {
-                self.finish_joint(raft, &effective).await?;
-            } else if has_begun && *self.applied.borrow().membership.log_id() == *effective.log_id()
-            {
-                return Ok(effective);
-            }
-            if !self.pause(deadline).await {
-                return Err(MemberError::Conflict(
-                    "another membership change has not been committed yet".to_owned(),
-                ));
-            }
-        }
-    }
-
-    async fn plan(
-        self: &Arc<Self>,
-        change: MemberChange,
-        seen: &StoredMembership,
-        deadline: Instant,
-    ) -> Result<Plan, MemberError> {
-        let (MemberChange::Promote(id)
-        | MemberChange::Demote(id)
-        | MemberChange::Remove(id)
-        | MemberChange::Lead(id)) = change;
-        if seen.membership().get_node(&id).is_none() {
-            return Err(no_member(id));
-        }
-        let voters: BTreeSet<NodeId> = seen.voter_ids().collect();
-        let is_voter = voters.contains(&id);
-        let propose = |changes, retain| {
-            Plan::Propose(Proposed {
-                changes,
-                retain,
-                seen: *seen.log_id(),
-            })
-        };
-        match change {
-            MemberChange::Promote(_) if is_voter => return Ok(Plan::Done),
-            MemberChange::Promote(_) => {
-                self.check_voters(&Vec::from_iter(voters.into_iter().chain([id])), deadline)
-                    .await?;
-                return Ok(propose(
-                    ChangeMembers::AddVoterIds(BTreeSet::from([id])),
-                    true,
-                ));
-            }
-            MemberChange::Lead(_) if id == self.node_id() => return Ok(Plan::Done),
-            MemberChange::Lead(_) if is_voter => return Ok(Plan::HandOver(Some(id))),
-            MemberChange::Lead(_) => {
-                return Err(MemberError::Refused(format!(
-                    "node {id} is a learner, and only a voter can lead: promote it first"
-                )));
-            }
-            MemberChange::Demote(_) if !is_voter => return Ok(Plan::Done),
-            MemberChange::Remove(_) if !is_voter => {
-                return Ok(propose(
-                    ChangeMembers::RemoveNodes(BTreeSet::from([id])),
-                    false,
-                ));
-            }
-            MemberChange::Demote(_) | MemberChange::Remove(_) => {}
-        }
-        let rest: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != id).collect();
-        if rest.is_empty() {
-            return Err(MemberError::Refused(format!(
-                "node {id} is the only voter: promote another member first"
-            )));
-        }
-        self.check_voters(&rest, deadline).await?;
-        if id == self.node_id() {
-            return Ok(Plan::HandOver(None));
-        }
-        Ok(propose(
-            ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-            matches!(change, MemberChange::Demote(_)),
-        ))
-    }
-
-    /// Proposes a membership change. The change runs to completion even if the caller stops
-    /// waiting.
-    pub(super) async fn propose_members(
-        &self,
-        raft: &Raft,
-        turn: Turn,
-        proposed: Proposed,
-        deadline: Instant,
-    ) -> Result<(u64, String), MemberError> {
-        self.check_quorum()?;
-        let raft = raft.clone();
-        let work = async move {
-            let _turn = turn;
-            write_members(&raft, proposed).await
-        };
-        let work = self.tasks.spawn_on(work, &self.runtime);
-        match tokio::time::timeout_at(deadline, work).await {
-            Ok(Ok(written)) => written,
-            Ok(Err(error)) => Err(MemberError::Unknown(error.to_string())),
-            Err(_) => Err(MemberError::Unknown(
-                "the change was not committed before the deadline".to_owned(),
-            )),
-        }
-    }
-
-    /// Completes a joint configuration that a previous leader left behind.
-    async fn finish_joint(&self, raft: &Raft, joint: &StoredMembership) -> Result<(), MemberError> {
-        let changes = ChangeMembers::AddVoterIds(BTreeSet::new());
-        let (index, after) = write_members(
-            raft,
-            Proposed {
-                changes,
-                retain: true,
-                seen: *joint.log_id(),
-            },
-        )
-        .await?;
-        tracing::info!(index, before = %describe(joint), %after, "completed a membership change started by a previous leader");
-        Ok(())
-    }
-
-    /// Checks whether a peer's refusal says that the cluster has removed this node, which then stops
-    /// taking part in Raft.
-    pub(super) fn note_refusal(&self, error: &CallError) {
-        let CallError::Removed(reason) = error else {
-            return;
-        };
-        let is_first = self.removed.send_if_modified(|removed| {
-            let is_first = removed.is_none();
-            removed.get_or_insert_with(|| reason.to_owned());
-            is_first
-        });
-        if is_first && !self.tiers.is_own_ephemeral {
-            tracing::error!(
-                reason,
-                "this node was removed from the cluster, so it no longer votes or receives \
-                 changes"
-            );
-        }
     }
 }
 
@@ -382,8 +400,9 @@ fn text<'a>(
 
 /// Completes abandoned joint configurations whenever this node is the leader, until the node stops.
 pub(super) async fn run(shared: Arc<Shared>) {
-    if let Some(raft) = shared.started().await {
+    if let Some(raft) = shared.core.started().await {
         shared
+            .core
             .stopping
             .run_until_cancelled(finish_abandoned(&shared, &raft))
             .await;
@@ -401,15 +420,15 @@ async fn finish_abandoned(shared: &Shared, raft: &Raft) {
             }
         }
         tokio::time::sleep(JOINT_CHECK_INTERVAL).await;
-        let effective = shared.tiers.membership();
-        if !is_joint(&effective) || !shared.leads_with_quorum() {
+        let effective = shared.core.tiers.membership();
+        if !is_joint(&effective) || !shared.core.leads_with_quorum() {
             continue;
         }
         // If another task holds the lock, that task completes the change.
-        let Ok(_turn) = shared.turn(Instant::now()).await else {
+        let Ok(_turn) = shared.turns.turn(Instant::now()).await else {
             continue;
         };
-        if let Err(error) = shared.finish_joint(raft, &effective).await {
+        if let Err(error) = finish_joint(raft, &effective).await {
             tracing::debug!(%error, "could not complete a joint configuration yet");
         }
     }

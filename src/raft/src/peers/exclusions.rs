@@ -14,8 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use raftgate_model::Stored;
-use raftgate_model::{NodeId, Timestamp};
+use raftgate_model::{NodeId, Stored, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

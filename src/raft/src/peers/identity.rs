@@ -27,6 +27,7 @@ use tonic::metadata::MetadataValue;
 
 use super::transport::Proved;
 use super::wire;
+use crate::options::NodeOptions;
 use crate::store::{AppliedState, ClusterId, Incarnation};
 
 /// The version of the messages in `proto/peer.proto`. A node refuses all other versions.
@@ -45,6 +46,12 @@ const NOT_JOINED: &str = "not_joined";
 /// The identity that this node sends with all its messages.
 #[derive(Debug)]
 pub(crate) struct Identity {
+    pub(crate) cluster_name: Arc<str>,
+    /// The peer address that this node advertises when it joins a cluster.
+    pub(crate) peer_address: String,
+    pub(crate) admin_address: String,
+    /// A random ID that tells a node from its clone, and an ephemeral node's memberships apart.
+    pub(crate) process: u64,
     /// The node ID. It is set once, either at startup or when the cluster assigns it.
     node_id: OnceLock<NodeId>,
     incarnation: Incarnation,
@@ -65,12 +72,10 @@ struct Cluster {
 }
 
 impl Identity {
-    pub(crate) fn new(
-        node_id: Option<NodeId>,
-        incarnation: Incarnation,
-        applied: watch::Receiver<AppliedState>,
-        metrics: Metrics,
-    ) -> Identity {
+    pub(crate) fn new(options: &NodeOptions) -> Identity {
+        let known = options.opened.identity.get();
+        let node_id = known.map(|known| known.node_id).or(options.node_id);
+        let incarnation = known.map_or_else(Incarnation::random, |known| known.incarnation);
         let incarnation_bytes = Bytes::copy_from_slice(&incarnation.0);
         let node_id = node_id.map_or_else(OnceLock::new, OnceLock::from);
         Identity {
@@ -78,8 +83,12 @@ impl Identity {
             incarnation,
             incarnation_bytes,
             cluster: OnceLock::new(),
-            applied,
-            metrics,
+            applied: options.opened.applied.clone(),
+            metrics: options.metrics.clone(),
+            cluster_name: Arc::from(&*options.cluster_name),
+            peer_address: options.peer_address.clone(),
+            admin_address: options.admin_address.clone(),
+            process: fastrand::u64(1..),
             refused: LogThrottle::default(),
         }
     }

@@ -291,8 +291,7 @@ mod tests {
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpListener;
 
-    use super::plaintext;
-    use super::*;
+    use super::{plaintext, *};
     use crate::options::RaftSettings;
     use crate::store::DiskWatch;
     use raftgate_base::pb::peer::HelloRequest;

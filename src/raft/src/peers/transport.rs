@@ -1,14 +1,13 @@
 //! The transports between peers: plain TCP, TLS, or a custom transport for simulations.
 
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::io::IoSlice;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use futures_util::stream::BoxStream;

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use openraft::EntryPayload;
+use openraft::entry::RaftEntry;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
     VoteResponse,
 };
-use openraft::{EntryPayload, entry::RaftEntry};
 use raftgate_base::pb::peer as pb;
 use raftgate_model::{Digest, NodeId, Revision};
 use thiserror::Error;

@@ -31,9 +31,12 @@ use tokio::time::Instant;
 use super::{Admitted, COMMAND_BYTES_MAX};
 use crate::error::{NotAppliedKind, ProposeError, not_applied, unknown};
 use crate::membership::bootstrap::HELLO_TIMEOUT;
+use crate::membership::leader_transfer::LeaderTransfer;
+use crate::node_core::Core;
 use crate::peers::large::SMALL_BYTES_MAX;
 use crate::peers::wire_outcome::read_propose_result;
 use crate::peers::{CallError, Peer, call};
+use crate::proposals;
 use crate::shared::Shared;
 
 /// The maximum number of commands in one batch.
@@ -195,201 +198,198 @@ fn send_results(batch: Vec<Waiting>, results: Vec<ProposalResult>) {
     }
 }
 
-impl Shared {
-    /// Queues a command for `leader`, which may be this node.
-    pub(crate) fn enqueue(
-        self: &Arc<Self>,
-        leader: NodeId,
-        command: Bytes,
-        deadline: Instant,
-    ) -> Result<Ticket, ProposeError> {
-        if deadline <= Instant::now() {
+/// Queues a command for `leader`, which may be this node.
+pub(crate) fn enqueue(
+    shared: &Arc<Shared>,
+    leader: NodeId,
+    command: Bytes,
+    deadline: Instant,
+) -> Result<Ticket, ProposeError> {
+    if deadline <= Instant::now() {
+        return Err(not_applied(
+            NotAppliedKind::NoLeader,
+            "the deadline has passed",
+        ));
+    }
+    if command.len() > COMMAND_BYTES_MAX {
+        return Err(ProposeError::TooLarge {
+            bytes: command.len(),
+            limit: COMMAND_BYTES_MAX,
+        });
+    }
+    let admitted = shared.proposals.admission.admit(command.len())?;
+    let lane = shared.proposals.lanes.lane(leader);
+    let (sender, receiver) = oneshot::channel();
+    let (number, start) = lane.push(command, deadline, sender, admitted);
+    if start {
+        let core = &shared.core;
+        let shared = Arc::clone(shared);
+        let lane = Arc::clone(&lane);
+        let batches = async move {
+            while lane.has_more() {
+                if shared.core.timing.stretch().is_none() {
+                    let sent = send_next(&shared, leader, &lane).await;
+                    lane.gather(sent).await;
+                    continue;
+                }
+                let (sender, lane) = (Arc::clone(&shared), Arc::clone(&lane));
+                let batch = shared
+                    .core
+                    .tasks
+                    .spawn(async move { send_next(&sender, leader, &lane).await });
+                let _ = tokio::time::timeout(OVERLAP_AFTER, batch).await;
+            }
+        };
+        core.tasks.spawn_on(batches, &core.runtime);
+    }
+    Ok(Ticket {
+        leader,
+        lane,
+        number,
+        deadline,
+        receiver,
+    })
+}
+
+/// Waits for the outcome of a command until its deadline.
+pub(crate) async fn outcome(core: &Core, mut ticket: Ticket) -> ProposalResult {
+    let leader = ticket.leader;
+    let deadline = ticket.deadline;
+    loop {
+        let next_check = deadline.min(Instant::now() + LEADER_CHECK_INTERVAL);
+        if let Ok(result) = tokio::time::timeout_at(next_check, &mut ticket.receiver).await {
+            return result.unwrap_or_else(|_| Err(unknown("this node is stopping")));
+        }
+        let late = Instant::now() >= deadline;
+        if (late || core.leader() != Some(leader)) && ticket.lane.withdraw(ticket.number) {
             return Err(not_applied(
                 NotAppliedKind::NoLeader,
-                "the deadline has passed",
+                format!("leader {leader} is not accepting proposals"),
             ));
         }
-        if command.len() > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge {
-                bytes: command.len(),
-                limit: COMMAND_BYTES_MAX,
-            });
-        }
-        let admitted = self.admission.admit(command.len())?;
-        let lane = self.lanes.lane(leader);
-        let (sender, receiver) = oneshot::channel();
-        let (number, start) = lane.push(command, deadline, sender, admitted);
-        if start {
-            let shared = Arc::clone(self);
-            let lane = Arc::clone(&lane);
-            let batches = async move {
-                while lane.has_more() {
-                    if shared.timing.stretch().is_none() {
-                        let sent = shared.send_next(leader, &lane).await;
-                        lane.gather(sent).await;
-                        continue;
-                    }
-                    let (sender, lane) = (Arc::clone(&shared), Arc::clone(&lane));
-                    let batch = shared
-                        .tasks
-                        .spawn(async move { sender.send_next(leader, &lane).await });
-                    let _ = tokio::time::timeout(OVERLAP_AFTER, batch).await;
-                }
-            };
-            self.tasks.spawn_on(batches, &self.runtime);
-        }
-        Ok(Ticket {
-            leader,
-            lane,
-            number,
-            deadline,
-            receiver,
-        })
-    }
-
-    /// Waits for the outcome of a command until its deadline.
-    pub(crate) async fn outcome(&self, mut ticket: Ticket) -> ProposalResult {
-        let leader = ticket.leader;
-        let deadline = ticket.deadline;
-        loop {
-            let next_check = deadline.min(Instant::now() + LEADER_CHECK_INTERVAL);
-            if let Ok(result) = tokio::time::timeout_at(next_check, &mut ticket.receiver).await {
-                return result.unwrap_or_else(|_| Err(unknown("this node is stopping")));
-            }
-            let late = Instant::now() >= deadline;
-            if (late || self.leader() != Some(leader)) && ticket.lane.withdraw(ticket.number) {
-                return Err(not_applied(
-                    NotAppliedKind::NoLeader,
-                    format!("leader {leader} is not accepting proposals"),
-                ));
-            }
-            if late {
-                return Err(unknown("not committed before the deadline"));
-            }
+        if late {
+            return Err(unknown("not committed before the deadline"));
         }
     }
+}
 
-    /// Sends the next batch and delivers its results. Gives up once the latest deadline in the
-    /// batch has passed. Returns the number of its proposals.
-    async fn send_next(self: &Arc<Self>, leader: NodeId, lane: &Lane) -> usize {
-        let connected = match leader == self.node_id() {
-            true => None,
-            false => Some(self.connected(leader, HELLO_TIMEOUT).await),
-        };
-        let batch = lane.take();
-        let Some(last) = batch.iter().map(|waiting| waiting.deadline).max() else {
-            return 0;
-        };
-        let count = batch.len();
-        match connected {
-            None => self.send_here(batch, last).await,
-            Some(Ok(peer)) => {
-                let results = self.call_leader(leader, &peer, &batch, last).await;
-                send_results(batch, results);
-            }
-            Some(Err(error)) => {
-                fail_all(
-                    batch,
-                    &not_applied(
-                        NotAppliedKind::NoLeader,
-                        format!("leader {leader}: {error}"),
-                    ),
-                );
-            }
+/// Sends the next batch and delivers its results. Gives up once the latest deadline in the
+/// batch has passed. Returns the number of its proposals.
+async fn send_next(shared: &Arc<Shared>, leader: NodeId, lane: &Lane) -> usize {
+    let core = &shared.core;
+    let connected = match leader == core.node_id() {
+        true => None,
+        false => Some(core.connected(leader, HELLO_TIMEOUT).await),
+    };
+    let batch = lane.take();
+    let Some(last) = batch.iter().map(|waiting| waiting.deadline).max() else {
+        return 0;
+    };
+    let count = batch.len();
+    match connected {
+        None => send_here(shared, batch, last).await,
+        Some(Ok(peer)) => {
+            let results = call_leader(core, leader, &peer, &batch, last).await;
+            send_results(batch, results);
         }
-        count
-    }
-
-    /// Submits a batch to this node's own Raft core.
-    async fn send_here(self: &Arc<Self>, batch: Vec<Waiting>, last: Instant) {
-        if !self.wait_for_hand_over(last).await {
-            return fail_all(
+        Some(Err(error)) => {
+            fail_all(
                 batch,
                 &not_applied(
                     NotAppliedKind::NoLeader,
-                    "the leader is transferring leadership",
+                    format!("leader {leader}: {error}"),
                 ),
             );
         }
-        // The batch keeps its admission permits until Raft finishes with it, even if all callers
-        // have stopped waiting.
-        let shared = Arc::clone(self);
-        let write = self.tasks.spawn(async move {
-            let results = shared
-                .write(
-                    batch
-                        .iter()
-                        .map(|waiting| waiting.command.clone())
-                        .collect(),
-                )
-                .await;
-            send_results(batch, results);
-        });
-        if let Ok(Err(error)) = tokio::time::timeout_at(last, write).await {
-            tracing::error!(%error, "a proposal batch ended without results");
-        }
     }
+    count
+}
 
+/// Submits a batch to this node's own Raft core.
+async fn send_here(shared: &Arc<Shared>, batch: Vec<Waiting>, last: Instant) {
+    if !shared.transfer.wait_for_hand_over(last).await {
+        return fail_all(
+            batch,
+            &not_applied(
+                NotAppliedKind::NoLeader,
+                "the leader is transferring leadership",
+            ),
+        );
+    }
+    // The batch keeps its admission permits until Raft finishes with it, even if all callers
+    // have stopped waiting.
+    let own = Arc::clone(shared);
+    let write = shared.core.tasks.spawn(async move {
+        let commands = batch.iter().map(|waiting| waiting.command.clone());
+        let results = proposals::write(&own.core, &own.divergence, commands.collect()).await;
+        send_results(batch, results);
+    });
+    if let Ok(Err(error)) = tokio::time::timeout_at(last, write).await {
+        tracing::error!(%error, "a proposal batch ended without results");
+    }
+}
+
+/// Forwards a batch to the leader and returns exactly one result per proposal.
+async fn call_leader(
+    core: &Core,
+    leader: NodeId,
+    peer: &Peer,
+    batch: &[Waiting],
+    deadline: Instant,
+) -> Vec<ProposalResult> {
+    let now = Instant::now();
+    let proposals = batch.iter().map(|waiting| pb::Proposal {
+        command: waiting.command.clone(),
+        wait_ms: u64::try_from(waiting.deadline.saturating_duration_since(now).as_millis())
+            .unwrap_or(u64::MAX),
+    });
+    crash_point("forward-begun");
+    let request = pb::ProposeRequest {
+        header: Some(core.identity.header(leader)),
+        proposals: proposals.collect(),
+    };
+    let limit = deadline.saturating_duration_since(now);
+    let called = if request.encoded_len() > SMALL_BYTES_MAX {
+        peer.call_large(
+            limit,
+            |mut client| async move { client.propose(request).await },
+        )
+        .await
+    } else {
+        call(limit, peer.bulk().propose(request)).await
+    };
+    crash_point("forward-answered");
+    let error = match called {
+        Ok(response) if response.results.len() == batch.len() => {
+            return response
+                .results
+                .into_iter()
+                .map(read_propose_result)
+                .collect();
+        }
+        Ok(response) => unknown(format!(
+            "leader {leader} returned {} results for {} proposals",
+            response.results.len(),
+            batch.len()
+        )),
+        Err(error @ (CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_))) => {
+            not_applied(
+                NotAppliedKind::NoLeader,
+                format!("leader {leader}: {error}"),
+            )
+        }
+        Err(error) => unknown(format!("leader {leader}: {error}")),
+    };
+    vec![Err(error); batch.len()]
+}
+
+impl LeaderTransfer {
     /// Waits while this node is transferring leadership, so that the log stops growing and the next
     /// leader can catch up. Returns false if `deadline` passes first.
     async fn wait_for_hand_over(&self, deadline: Instant) -> bool {
-        let mut handing_over = self.handing_over.subscribe();
+        let mut handing_over = self.in_progress.subscribe();
         let over = handing_over.wait_for(|count| *count == 0);
         tokio::time::timeout_at(deadline, over).await.is_ok()
-    }
-
-    /// Forwards a batch to the leader and returns exactly one result per proposal.
-    async fn call_leader(
-        &self,
-        leader: NodeId,
-        peer: &Peer,
-        batch: &[Waiting],
-        deadline: Instant,
-    ) -> Vec<ProposalResult> {
-        let now = Instant::now();
-        let proposals = batch.iter().map(|waiting| pb::Proposal {
-            command: waiting.command.clone(),
-            wait_ms: u64::try_from(waiting.deadline.saturating_duration_since(now).as_millis())
-                .unwrap_or(u64::MAX),
-        });
-        crash_point("forward-begun");
-        let request = pb::ProposeRequest {
-            header: Some(self.identity.header(leader)),
-            proposals: proposals.collect(),
-        };
-        let limit = deadline.saturating_duration_since(now);
-        let called = if request.encoded_len() > SMALL_BYTES_MAX {
-            peer.call_large(
-                limit,
-                |mut client| async move { client.propose(request).await },
-            )
-            .await
-        } else {
-            call(limit, peer.bulk().propose(request)).await
-        };
-        crash_point("forward-answered");
-        let error = match called {
-            Ok(response) if response.results.len() == batch.len() => {
-                return response
-                    .results
-                    .into_iter()
-                    .map(read_propose_result)
-                    .collect();
-            }
-            Ok(response) => unknown(format!(
-                "leader {leader} returned {} results for {} proposals",
-                response.results.len(),
-                batch.len()
-            )),
-            Err(
-                error @ (CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_)),
-            ) => not_applied(
-                NotAppliedKind::NoLeader,
-                format!("leader {leader}: {error}"),
-            ),
-            Err(error) => unknown(format!("leader {leader}: {error}")),
-        };
-        vec![Err(error); batch.len()]
     }
 }
 

@@ -22,7 +22,12 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt;
 
 use super::error::{NotAppliedKind, ProposeError, not_applied, unknown};
-use super::shared::{Raft, Shared};
+use super::node_core::Raft;
+use super::shared::Shared;
+use crate::health::divergence::Divergence;
+use crate::health::writes::WriteWatch;
+use crate::membership::formation::Formation;
+use crate::node_core::Core;
 use crate::store::{Proposal, decode_command, encode_command};
 
 /// The maximum size of an encoded command: a maximum-size transaction plus its encoding overhead. A
@@ -37,6 +42,24 @@ const PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of bytes that one semaphore permit represents.
 const PERMIT_BYTES: usize = 1024;
+
+/// The writes that this node is sending to the leader.
+#[derive(Debug)]
+pub(crate) struct Proposals {
+    admission: Admission,
+    lanes: batches::Lanes,
+    pub(crate) writes: WriteWatch,
+}
+
+impl Default for Proposals {
+    fn default() -> Proposals {
+        Proposals {
+            admission: Admission::new(),
+            lanes: batches::Lanes::default(),
+            writes: WriteWatch::default(),
+        }
+    }
+}
 
 /// Limits the number and size of pending proposals. An abandoned proposal still counts until Raft
 /// has finished with it.
@@ -78,207 +101,224 @@ impl Admission {
     }
 }
 
-impl Shared {
-    pub(super) async fn propose(
-        self: &Arc<Self>,
-        command: Command,
-        deadline: Instant,
-    ) -> Result<Outcome, ProposeError> {
-        let started = Instant::now();
-        let is_probe = matches!(command.body, CommandBody::RaiseFeatureLevel(_));
-        self.writes.note_attempt(started, None);
-        let result = self.propose_until(command, deadline).await;
-        self.writes
-            .note_end(started, is_probe, result.as_ref().err());
-        let label = match &result {
-            Ok(Outcome::Applied { .. }) => "applied",
-            Ok(Outcome::Refused { .. }) => "refused",
-            Err(ProposeError::Unknown { .. }) => "unknown",
-            Err(ProposeError::NotApplied { .. } | ProposeError::TooLarge { .. }) => "not_applied",
-        };
-        self.metrics
-            .raft_proposals
-            .with_label_values(&[label])
-            .inc();
-        if result.is_ok() {
-            self.metrics
-                .raft_commit_duration
-                .observe(started.elapsed().as_secs_f64());
-        }
-        result
+pub(super) async fn propose(
+    shared: &Arc<Shared>,
+    command: Command,
+    deadline: Instant,
+) -> Result<Outcome, ProposeError> {
+    let started = Instant::now();
+    let is_probe = matches!(command.body, CommandBody::RaiseFeatureLevel(_));
+    shared.proposals.writes.note_attempt(started, None);
+    let result = propose_until(shared, command, deadline).await;
+    shared
+        .proposals
+        .writes
+        .note_end(started, is_probe, result.as_ref().err());
+    let label = match &result {
+        Ok(Outcome::Applied { .. }) => "applied",
+        Ok(Outcome::Refused { .. }) => "refused",
+        Err(ProposeError::Unknown { .. }) => "unknown",
+        Err(ProposeError::NotApplied { .. } | ProposeError::TooLarge { .. }) => "not_applied",
+    };
+    shared
+        .core
+        .metrics
+        .raft_proposals
+        .with_label_values(&[label])
+        .inc();
+    if result.is_ok() {
+        shared
+            .core
+            .metrics
+            .raft_commit_duration
+            .observe(started.elapsed().as_secs_f64());
     }
+    result
+}
 
-    async fn propose_until(
-        self: &Arc<Self>,
-        command: Command,
-        deadline: Instant,
-    ) -> Result<Outcome, ProposeError> {
-        let repeatable = command.body.is_repeatable() || KnownBug::BlindRetry.is_on();
-        let level = command.body.feature_level();
-        let bytes = encode_command(&command).map_err(|error| {
-            not_applied(NotAppliedKind::Busy, format!("not encodable: {error}"))
-        })?;
-        drop(command);
-        if bytes.len() > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge {
-                bytes: bytes.len(),
-                limit: COMMAND_BYTES_MAX,
-            });
-        }
-        let mut unknown_outcome = None;
-        loop {
-            let error = match self.propose_once(&bytes, level, deadline).await {
-                Ok(outcome) => return Ok(outcome),
-                Err(error) => error,
-            };
-            let should_retry = match &error {
-                ProposeError::NotApplied { kind, .. } => {
-                    matches!(kind, NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum)
-                }
-                ProposeError::Unknown { .. } => repeatable,
-                ProposeError::TooLarge { .. } => false,
-            };
-            if matches!(error, ProposeError::Unknown { .. }) {
-                unknown_outcome = Some(error.clone());
-            }
-            if !should_retry || !self.pause(deadline).await {
-                // Report an earlier unknown outcome, because a later "not applied" covers only its
-                // own attempt.
-                return Err(unknown_outcome.unwrap_or(error));
-            }
-        }
-    }
-
-    async fn propose_once(
-        self: &Arc<Self>,
-        bytes: &Bytes,
-        level: u32,
-        deadline: Instant,
-    ) -> Result<Outcome, ProposeError> {
-        self.raft_to_propose()?;
-        let Some(leader) = self.leader() else {
-            return Err(not_applied(NotAppliedKind::NoLeader, "no leader"));
-        };
-        self.check_level(level, deadline).await?;
-        self.outcome(self.enqueue(leader, bytes.clone(), deadline)?)
-            .await
-    }
-
-    /// Refuses a command that needs a higher feature level than the cluster has. It waits briefly
-    /// first, because this node may not have applied a recent raise.
-    async fn check_level(&self, needed: u32, deadline: Instant) -> Result<(), ProposeError> {
-        if self.states.borrow().feature_level() >= needed {
-            return Ok(());
-        }
-        let mut states = self.states.clone();
-        self.wait_for_first_level(deadline).await;
-        let is_reached = states.wait_for(|state| state.feature_level() >= needed);
-        // The wait ends on a timeout or when the node stops. The level is checked below in either
-        // case.
-        let _ = tokio::time::timeout_at(
-            deadline.min(Instant::now() + self.timing.for_commit(FEATURE_LEVEL_TIMEOUT)),
-            is_reached,
-        )
-        .await;
-        let present = states.borrow().feature_level();
-        match CommandBody::refusal(needed, present) {
-            Some(reason) => Err(not_applied(NotAppliedKind::Unsupported, reason)),
-            None => Ok(()),
-        }
-    }
-
-    /// Waits until a new cluster has a feature level, which comes several round trips after its
-    /// first leader.
-    pub(super) async fn wait_for_first_level(&self, deadline: Instant) {
-        if let Some(&due) = self.first_level_due.get() {
-            let mut states = self.states.clone();
-            let is_set = states.wait_for(|state| state.feature_level() > 0);
-            let is_set = self.stopping.run_until_cancelled(is_set);
-            let _ = tokio::time::timeout_at(deadline.min(due), is_set).await;
-        }
-    }
-
-    pub(super) fn raft_to_propose(&self) -> Result<Raft, ProposeError> {
-        if let Some(reason) = self.storage_failure() {
-            return Err(not_applied(NotAppliedKind::StorageFailed, reason));
-        }
-        if self.stopping.is_cancelled() {
-            return Err(not_applied(
-                NotAppliedKind::Stopping,
-                "this node is stopping",
-            ));
-        }
-        if let Some(reason) = self.removed.borrow().clone() {
-            return Err(not_applied(NotAppliedKind::Removed, reason));
-        }
-        self.raft().ok_or_else(|| {
-            not_applied(
-                NotAppliedKind::NoLeader,
-                "this node has not joined a cluster yet",
-            )
-        })
-    }
-
-    /// Fails if this node leads without a quorum, because an entry's outcome would stay unknown.
-    pub(super) fn check_quorum(&self) -> Result<(), ProposeError> {
-        if self.leader() == Some(self.node_id()) && !self.leads_with_quorum() {
-            return Err(not_applied(
-                NotAppliedKind::NoQuorum,
-                "no leader with a quorum",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Proposes commands that a peer forwarded, without forwarding them again. Returns one result
-    /// per command, in order.
-    pub(super) async fn propose_for_peer(
-        self: &Arc<Self>,
-        commands: Vec<(Bytes, Instant)>,
-    ) -> Vec<Result<Outcome, ProposeError>> {
-        let enqueue = async |(command, deadline): (Bytes, Instant)| {
-            // A command that this version cannot decode would stop every node that applies it.
-            let body = decode_command(&command)
-                .map_err(|error| not_applied(NotAppliedKind::Unsupported, error.to_string()))?
-                .body;
-            self.check_level(body.feature_level(), deadline).await?;
-            self.enqueue(self.node_id(), command, deadline)
-        };
-        let mut tickets = Vec::with_capacity(commands.len());
-        for command in commands {
-            tickets.push(enqueue(command).await);
-        }
-        let mut results = Vec::with_capacity(tickets.len());
-        for ticket in tickets {
-            results.push(match ticket {
-                Ok(ticket) => self.outcome(ticket).await,
-                Err(error) => Err(error),
-            });
-        }
-        results
-    }
-
-    /// Submits commands to this node's Raft core. Returns one result per command, in order.
-    pub(super) async fn write(&self, commands: Vec<Bytes>) -> Vec<Result<Outcome, ProposeError>> {
-        let count = commands.len();
-        if self.divergence.isolation_reason().is_some() {
-            // The outcomes would be computed from a state that differs from the majority's.
-            let error = not_applied(
-                NotAppliedKind::NoLeader,
-                "the leader has diverged and is transferring leadership",
-            );
-            return vec![Err(error); count];
-        }
-        let raft = self.raft_to_propose();
-        let mut results = match raft.and_then(|raft| self.check_quorum().map(|()| raft)) {
-            Ok(raft) => write_all(&raft, commands).await,
-            Err(error) => vec![Err(error); count],
-        };
-        results.resize_with(count, || {
-            Err(unknown("the raft core of this node has stopped"))
+async fn propose_until(
+    shared: &Arc<Shared>,
+    command: Command,
+    deadline: Instant,
+) -> Result<Outcome, ProposeError> {
+    let repeatable = command.body.is_repeatable() || KnownBug::BlindRetry.is_on();
+    let level = command.body.feature_level();
+    let bytes = encode_command(&command)
+        .map_err(|error| not_applied(NotAppliedKind::Busy, format!("not encodable: {error}")))?;
+    drop(command);
+    if bytes.len() > COMMAND_BYTES_MAX {
+        return Err(ProposeError::TooLarge {
+            bytes: bytes.len(),
+            limit: COMMAND_BYTES_MAX,
         });
-        results
     }
+    let mut unknown_outcome = None;
+    loop {
+        let error = match propose_once(shared, &bytes, level, deadline).await {
+            Ok(outcome) => return Ok(outcome),
+            Err(error) => error,
+        };
+        let should_retry = match &error {
+            ProposeError::NotApplied { kind, .. } => {
+                matches!(kind, NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum)
+            }
+            ProposeError::Unknown { .. } => repeatable,
+            ProposeError::TooLarge { .. } => false,
+        };
+        if matches!(error, ProposeError::Unknown { .. }) {
+            unknown_outcome = Some(error.clone());
+        }
+        if !should_retry || !shared.core.pause(deadline).await {
+            // Report an earlier unknown outcome, because a later "not applied" covers only its
+            // own attempt.
+            return Err(unknown_outcome.unwrap_or(error));
+        }
+    }
+}
+
+async fn propose_once(
+    shared: &Arc<Shared>,
+    bytes: &Bytes,
+    level: u32,
+    deadline: Instant,
+) -> Result<Outcome, ProposeError> {
+    let core = &shared.core;
+    raft_to_propose(core)?;
+    let Some(leader) = core.leader() else {
+        return Err(not_applied(NotAppliedKind::NoLeader, "no leader"));
+    };
+    check_level(core, &shared.formation, level, deadline).await?;
+    batches::outcome(
+        core,
+        batches::enqueue(shared, leader, bytes.clone(), deadline)?,
+    )
+    .await
+}
+
+/// Refuses a command that needs a higher feature level than the cluster has. It waits briefly
+/// first, because this node may not have applied a recent raise.
+async fn check_level(
+    core: &Core,
+    formation: &Formation,
+    needed: u32,
+    deadline: Instant,
+) -> Result<(), ProposeError> {
+    if core.states.borrow().feature_level() >= needed {
+        return Ok(());
+    }
+    let mut states = core.states.clone();
+    wait_for_first_level(core, formation, deadline).await;
+    let is_reached = states.wait_for(|state| state.feature_level() >= needed);
+    // The wait ends on a timeout or when the node stops. The level is checked below in either
+    // case.
+    let _ = tokio::time::timeout_at(
+        deadline.min(Instant::now() + core.timing.for_commit(FEATURE_LEVEL_TIMEOUT)),
+        is_reached,
+    )
+    .await;
+    let present = states.borrow().feature_level();
+    match CommandBody::refusal(needed, present) {
+        Some(reason) => Err(not_applied(NotAppliedKind::Unsupported, reason)),
+        None => Ok(()),
+    }
+}
+
+/// Waits until a new cluster has a feature level, which comes several round trips after its
+/// first leader.
+pub(super) async fn wait_for_first_level(core: &Core, formation: &Formation, deadline: Instant) {
+    if let Some(&due) = formation.first_level_due.get() {
+        let mut states = core.states.clone();
+        let is_set = states.wait_for(|state| state.feature_level() > 0);
+        let is_set = core.stopping.run_until_cancelled(is_set);
+        let _ = tokio::time::timeout_at(deadline.min(due), is_set).await;
+    }
+}
+
+pub(super) fn raft_to_propose(core: &Core) -> Result<Raft, ProposeError> {
+    if let Some(reason) = core.storage_failure() {
+        return Err(not_applied(NotAppliedKind::StorageFailed, reason));
+    }
+    if core.stopping.is_cancelled() {
+        return Err(not_applied(
+            NotAppliedKind::Stopping,
+            "this node is stopping",
+        ));
+    }
+    if let Some(reason) = core.removed.borrow().clone() {
+        return Err(not_applied(NotAppliedKind::Removed, reason));
+    }
+    core.raft().ok_or_else(|| {
+        not_applied(
+            NotAppliedKind::NoLeader,
+            "this node has not joined a cluster yet",
+        )
+    })
+}
+
+/// Fails if this node leads without a quorum, because an entry's outcome would stay unknown.
+pub(super) fn check_quorum(core: &Core) -> Result<(), ProposeError> {
+    if core.leader() == Some(core.node_id()) && !core.leads_with_quorum() {
+        return Err(not_applied(
+            NotAppliedKind::NoQuorum,
+            "no leader with a quorum",
+        ));
+    }
+    Ok(())
+}
+
+/// Proposes commands that a peer forwarded, without forwarding them again. Returns one result
+/// per command, in order.
+pub(super) async fn propose_for_peer(
+    shared: &Arc<Shared>,
+    commands: Vec<(Bytes, Instant)>,
+) -> Vec<Result<Outcome, ProposeError>> {
+    let core = &shared.core;
+    let enqueue = async |(command, deadline): (Bytes, Instant)| {
+        // A command that this version cannot decode would stop every node that applies it.
+        let body = decode_command(&command)
+            .map_err(|error| not_applied(NotAppliedKind::Unsupported, error.to_string()))?
+            .body;
+        check_level(core, &shared.formation, body.feature_level(), deadline).await?;
+        batches::enqueue(shared, core.node_id(), command, deadline)
+    };
+    let mut tickets = Vec::with_capacity(commands.len());
+    for command in commands {
+        tickets.push(enqueue(command).await);
+    }
+    let mut results = Vec::with_capacity(tickets.len());
+    for ticket in tickets {
+        results.push(match ticket {
+            Ok(ticket) => batches::outcome(core, ticket).await,
+            Err(error) => Err(error),
+        });
+    }
+    results
+}
+
+/// Submits commands to this node's Raft core. Returns one result per command, in order.
+pub(super) async fn write(
+    core: &Core,
+    divergence: &Divergence,
+    commands: Vec<Bytes>,
+) -> Vec<Result<Outcome, ProposeError>> {
+    let count = commands.len();
+    if divergence.isolation_reason().is_some() {
+        // The outcomes would be computed from a state that differs from the majority's.
+        let error = not_applied(
+            NotAppliedKind::NoLeader,
+            "the leader has diverged and is transferring leadership",
+        );
+        return vec![Err(error); count];
+    }
+    let raft = raft_to_propose(core);
+    let mut results = match raft.and_then(|raft| check_quorum(core).map(|()| raft)) {
+        Ok(raft) => write_all(&raft, commands).await,
+        Err(error) => vec![Err(error); count],
+    };
+    results.resize_with(count, || {
+        Err(unknown("the raft core of this node has stopped"))
+    });
+    results
 }
 
 /// Submits all commands to the Raft core in one call and returns their results in order. If the

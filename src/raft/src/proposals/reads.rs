@@ -11,6 +11,7 @@ use raftgate_model::State;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::node_core::Core;
 use crate::store::{AppliedState, LogId};
 
 /// The maximum number of readers that may wait for the next round.
@@ -19,6 +20,30 @@ const WAITING_MAX: usize = 8192;
 /// The result of a round: a log ID that covers everything committed when the round began, or an
 /// error message.
 pub(crate) type RoundResult = Result<LogId, String>;
+
+/// The linearizable reads of a node.
+#[derive(Debug)]
+pub(crate) struct Reads {
+    /// The read rounds that this node runs as the leader, for local readers and for followers.
+    pub(crate) leader_rounds: Rounds,
+    /// The read rounds that this node runs as a follower, by querying the leader.
+    pub(crate) follower_rounds: Rounds,
+}
+
+impl Reads {
+    /// Returns a state that includes every write which was committed before this call.
+    pub(crate) async fn latest_state(&self, core: &Core) -> Result<State, String> {
+        let rounds = if core.leader() == Some(core.node_id()) {
+            &self.leader_rounds
+        } else {
+            &self.follower_rounds
+        };
+        let read = rounds.join().await?;
+        wait_applied(core.applied.clone(), read)
+            .await
+            .ok_or_else(|| "this node is stopping".to_owned())
+    }
+}
 
 /// The handle through which readers join rounds.
 #[derive(Debug)]

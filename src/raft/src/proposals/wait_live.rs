@@ -8,10 +8,10 @@ use raftgate_model::{NodeId, Published, Revision};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::node_core::Core;
 use crate::peers::call;
 use crate::shared::Shared;
-use crate::status::SILENT;
-use crate::status::{MemberLive, SILENT_EPHEMERAL};
+use crate::status::{MemberLive, SILENT, SILENT_EPHEMERAL};
 
 /// How long a member may wait before responding to each request. The wait is short so that regular
 /// responses show that the member is alive.
@@ -42,173 +42,176 @@ impl Awaited {
     }
 }
 
-impl Shared {
-    pub(crate) async fn wait_live(
-        self: &Arc<Self>,
-        awaited: Awaited,
-        deadline: Instant,
-    ) -> Vec<MemberLive> {
-        let mut waits = JoinSet::new();
-        for id in self.other_members() {
-            let shared = Arc::clone(self);
-            waits.spawn(async move { shared.wait_for_member(id, awaited, deadline).await });
-        }
-        let mut members = vec![self.wait_for_self(awaited, deadline).await];
-        while let Some(waited) = waits.join_next().await {
-            match waited {
-                Ok(member) => members.push(member),
-                Err(error) => tracing::error!(%error, "failed to wait for a member"),
-            }
-        }
-        members.sort_by_key(|member| member.id);
-        members
+pub(crate) async fn wait_live(
+    shared: &Arc<Shared>,
+    awaited: Awaited,
+    deadline: Instant,
+) -> Vec<MemberLive> {
+    let mut waits = JoinSet::new();
+    for id in shared.core.other_members() {
+        let shared = Arc::clone(shared);
+        waits.spawn(async move { wait_for_member(&shared.core, id, awaited, deadline).await });
     }
-
-    async fn wait_for_self(&self, awaited: Awaited, deadline: Instant) -> MemberLive {
-        let Published {
-            revision,
-            endpoints_version,
-            status_version,
-            ..
-        } = self.await_published(awaited, deadline).await;
-        let live = awaited.is_reached(revision, endpoints_version, status_version);
-        let reason = (!live).then(|| "not published in time".to_owned());
-        MemberLive {
-            id: self.node_id(),
-            revision: Some(revision),
-            live,
-            reason,
+    let mut members = vec![wait_for_self(&shared.core, awaited, deadline).await];
+    while let Some(waited) = waits.join_next().await {
+        match waited {
+            Ok(member) => members.push(member),
+            Err(error) => tracing::error!(%error, "failed to wait for a member"),
         }
     }
+    members.sort_by_key(|member| member.id);
+    members
+}
 
-    /// Waits until this node's table reaches `awaited` or the deadline passes, and returns the
-    /// version being served at that point.
-    pub(crate) async fn await_published(&self, awaited: Awaited, deadline: Instant) -> Published {
-        let mut published = self.published.clone();
-        // The wait also ends at the deadline or if the publisher is dropped. Either way, return the
-        // current version.
-        let is_reached = |published: &Published| {
-            awaited.is_reached(
-                published.revision,
-                published.endpoints_version,
-                published.status_version,
-            )
+async fn wait_for_self(core: &Core, awaited: Awaited, deadline: Instant) -> MemberLive {
+    let Published {
+        revision,
+        endpoints_version,
+        status_version,
+        ..
+    } = await_published(core, awaited, deadline).await;
+    let live = awaited.is_reached(revision, endpoints_version, status_version);
+    let reason = (!live).then(|| "not published in time".to_owned());
+    MemberLive {
+        id: core.node_id(),
+        revision: Some(revision),
+        live,
+        reason,
+    }
+}
+
+/// Waits until this node's table reaches `awaited` or the deadline passes, and returns the
+/// version being served at that point.
+pub(crate) async fn await_published(core: &Core, awaited: Awaited, deadline: Instant) -> Published {
+    let mut published = core.published.clone();
+    // The wait also ends at the deadline or if the publisher is dropped. Either way, return the
+    // current version.
+    let is_reached = |published: &Published| {
+        awaited.is_reached(
+            published.revision,
+            published.endpoints_version,
+            published.status_version,
+        )
+    };
+    let _ = tokio::time::timeout_at(deadline, published.wait_for(is_reached)).await;
+    *core.published.borrow()
+}
+
+/// Waits until one member serves `awaited`. A member that is known to be unresponsive gets one
+/// short request, because it may have just recovered.
+async fn wait_for_member(
+    core: &Core,
+    id: NodeId,
+    awaited: Awaited,
+    deadline: Instant,
+) -> MemberLive {
+    let mut published = core
+        .member_reports
+        .report(id)
+        .map(|report| report.published);
+    let mut responded_at = core
+        .member_reports
+        .silent_since(id)
+        // A learner's reports are a second apart, so their age alone does not show silence.
+        .filter(|_| !core.involves_learner(id) || core.is_silent(id))
+        .unwrap_or_else(Instant::now);
+    let mut failures = 0;
+    let silence_max = core.timing.for_call_to(id, SILENCE_MAX);
+    let mut last_try = responded_at.elapsed() >= silence_max;
+    loop {
+        responded_at =
+            responded_at.max(core.member_reports.silent_since(id).unwrap_or(responded_at));
+        let now = Instant::now();
+        let silent_at = responded_at + silence_max;
+        let is_silent = now >= silent_at && !last_try;
+        let reason = if core.tiers.is_ephemeral(id) && (is_silent || failures >= FAILURES_MAX) {
+            Some(SILENT_EPHEMERAL.to_owned())
+        } else if is_silent {
+            Some(format!("{SILENT} for {} s", (now - responded_at).as_secs()))
+        } else {
+            (now >= deadline).then(|| "not published in time".to_owned())
         };
-        let _ = tokio::time::timeout_at(deadline, published.wait_for(is_reached)).await;
-        *self.published.borrow()
-    }
-
-    /// Waits until one member serves `awaited`. A member that is known to be unresponsive gets one
-    /// short request, because it may have just recovered.
-    async fn wait_for_member(&self, id: NodeId, awaited: Awaited, deadline: Instant) -> MemberLive {
-        let mut published = self
-            .member_reports
-            .report(id)
-            .map(|report| report.published);
-        let mut responded_at = self
-            .member_reports
-            .silent_since(id)
-            // A learner's reports are a second apart, so their age alone does not show silence.
-            .filter(|_| !self.involves_learner(id) || self.is_silent(id))
-            .unwrap_or_else(Instant::now);
-        let mut failures = 0;
-        let silence_max = self.timing.for_call_to(id, SILENCE_MAX);
-        let mut last_try = responded_at.elapsed() >= silence_max;
-        loop {
-            responded_at =
-                responded_at.max(self.member_reports.silent_since(id).unwrap_or(responded_at));
-            let now = Instant::now();
-            let silent_at = responded_at + silence_max;
-            let is_silent = now >= silent_at && !last_try;
-            let reason = if self.tiers.is_ephemeral(id) && (is_silent || failures >= FAILURES_MAX) {
-                Some(SILENT_EPHEMERAL.to_owned())
-            } else if is_silent {
-                Some(format!("{SILENT} for {} s", (now - responded_at).as_secs()))
-            } else {
-                (now >= deadline).then(|| "not published in time".to_owned())
+        if reason.is_some() {
+            return MemberLive {
+                id,
+                revision: published,
+                live: false,
+                reason,
             };
-            if reason.is_some() {
+        }
+        let (wait, timeout) = if last_try {
+            (Duration::ZERO, LAST_TRY_TIMEOUT)
+        } else {
+            (WAIT_PER_REQUEST.min(deadline - now), silent_at - now)
+        };
+        let limit = timeout.min(deadline + RETRY_DELAY - now);
+        match request_published(core, id, awaited, wait, limit).await {
+            Some((revision, endpoints, status))
+                if awaited.is_reached(revision, endpoints.unwrap_or(0), status) =>
+            {
                 return MemberLive {
                     id,
-                    revision: published,
+                    revision: Some(revision),
+                    live: true,
+                    reason: None,
+                };
+            }
+            Some((revision, None, _)) if awaited.endpoints_version > 0 => {
+                let reason =
+                    Some("its version does not report which endpoints it serves".to_owned());
+                return MemberLive {
+                    id,
+                    revision: Some(revision),
                     live: false,
                     reason,
                 };
             }
-            let (wait, timeout) = if last_try {
-                (Duration::ZERO, LAST_TRY_TIMEOUT)
-            } else {
-                (WAIT_PER_REQUEST.min(deadline - now), silent_at - now)
-            };
-            let limit = timeout.min(deadline + RETRY_DELAY - now);
-            match self.request_published(id, awaited, wait, limit).await {
-                Some((revision, endpoints, status))
-                    if awaited.is_reached(revision, endpoints.unwrap_or(0), status) =>
-                {
-                    return MemberLive {
-                        id,
-                        revision: Some(revision),
-                        live: true,
-                        reason: None,
-                    };
-                }
-                Some((revision, None, _)) if awaited.endpoints_version > 0 => {
-                    let reason =
-                        Some("its version does not report which endpoints it serves".to_owned());
-                    return MemberLive {
-                        id,
-                        revision: Some(revision),
-                        live: false,
-                        reason,
-                    };
-                }
-                Some((revision, ..)) => {
-                    published = Some(revision);
-                    failures = 0;
-                    responded_at = Instant::now();
-                }
-                None if last_try => {}
-                None => {
-                    failures += 1;
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
+            Some((revision, ..)) => {
+                published = Some(revision);
+                failures = 0;
+                responded_at = Instant::now();
             }
-            last_try = false;
+            None if last_try => {}
+            None => {
+                failures += 1;
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
         }
+        last_try = false;
     }
+}
 
-    /// Requests the member's published revision, its endpoints version if it reports one, and its
-    /// status version.
-    async fn request_published(
-        &self,
-        id: NodeId,
-        awaited: Awaited,
-        wait: Duration,
-        limit: Duration,
-    ) -> Option<(Revision, Option<u64>, u64)> {
-        let peer = self.member(id).ok()?;
-        let header = Some(self.identity.header(id));
-        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let mut client = peer.bulk();
-        let Awaited {
-            revision,
-            endpoints_version,
-            status_version,
-        } = awaited;
-        let request = pb::AwaitPublishedRequest {
-            header,
-            revision: revision.0,
-            wait_ms,
-            endpoints_version,
-            status_version,
-        };
-        let response = call(limit, client.await_published(request)).await.ok()?;
-        let published = Revision(response.revision);
-        self.member_reports.note_published(id, published);
-        Some((
-            published,
-            response.endpoints_version,
-            response.status_version,
-        ))
-    }
+/// Requests the member's published revision, its endpoints version if it reports one, and its
+/// status version.
+async fn request_published(
+    core: &Core,
+    id: NodeId,
+    awaited: Awaited,
+    wait: Duration,
+    limit: Duration,
+) -> Option<(Revision, Option<u64>, u64)> {
+    let peer = core.member(id).ok()?;
+    let header = Some(core.identity.header(id));
+    let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+    let mut client = peer.bulk();
+    let Awaited {
+        revision,
+        endpoints_version,
+        status_version,
+    } = awaited;
+    let request = pb::AwaitPublishedRequest {
+        header,
+        revision: revision.0,
+        wait_ms,
+        endpoints_version,
+        status_version,
+    };
+    let response = call(limit, client.await_published(request)).await.ok()?;
+    let published = Revision(response.revision);
+    core.member_reports.note_published(id, published);
+    Some((
+        published,
+        response.endpoints_version,
+        response.status_version,
+    ))
 }

@@ -32,6 +32,8 @@ use tokio::time::{sleep, sleep_until};
 use self::link::{Link, Relation, Update};
 use super::peers::call;
 use super::shared::Shared;
+use crate::attached::Attached;
+use crate::node_core::Core;
 
 /// The interval at which member reachability is checked.
 const TICK: Duration = Duration::from_millis(100);
@@ -159,15 +161,16 @@ impl CountSharing {
 
     /// Sends one message from [`CountSharing::messages`] and records the result.
     async fn send(&self, shared: &Shared, id: NodeId, mut request: pb::ShareCountsRequest) {
-        request.header = Some(shared.identity.header(id));
+        let core = &shared.core;
+        request.header = Some(core.identity.header(id));
         let requested_keys = if request.wants_levels {
             request.keys.clone()
         } else {
             Vec::new()
         };
-        let response = match shared.member(id) {
+        let response = match core.member(id) {
             Ok(peer) => call(
-                shared.timing.for_call_to(id, CALL_TIMEOUT),
+                core.timing.for_call_to(id, CALL_TIMEOUT),
                 peer.control().share_counts(request),
             )
             .await
@@ -191,7 +194,7 @@ impl CountSharing {
 pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
     // An earlier membership of an ephemeral node may have left calls in flight.
     sharing.links().clear();
-    if shared.started().await.is_none() {
+    if shared.core.started().await.is_none() {
         return;
     }
     let limits = &sharing.limits;
@@ -202,7 +205,7 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
     let mut urgent_at = None;
     let mut sent_at = tokio::time::Instant::now();
     loop {
-        let period = if limits.is_used() || !shared.is_member() {
+        let period = if limits.is_used() || !is_member(&shared.core) {
             TICK
         } else {
             IDLE_TICK
@@ -211,7 +214,7 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
         let wakes_at = sharing.links().values().filter_map(Link::wakes_at).min();
         let delay = wakes_at.map(|time| time.saturating_duration_since(Instant::now()));
         let counts = tokio::select! {
-            () = shared.stopping.cancelled() => return,
+            () = shared.core.stopping.cancelled() => return,
             Some(called) = calls.join_next() => {
                 if let Err(error) = called {
                     tracing::error!(%error, "a task that sends rate limit counts failed");
@@ -222,10 +225,10 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
             () = sleep_until(tick_at) => {
                 ticked_at = Some(tokio::time::Instant::now());
                 tick = tick.wrapping_add(1);
-                shared.update_member_counts(limits);
+                update_member_counts(&shared.core, limits);
                 let evicted = limits.dropped() - dropped;
                 dropped += evicted;
-                shared.metrics.rate_limit_dropped_keys.inc_by(evicted);
+                shared.core.metrics.rate_limit_dropped_keys.inc_by(evicted);
                 match tick.is_multiple_of(TICKS_PER_SEND) {
                     true => limits.collect(false),
                     false => Vec::new(),
@@ -243,7 +246,7 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
             () = sleep(delay.unwrap_or_default()), if delay.is_some() => Vec::new(),
             () = sharing.received.notified() => Vec::new(),
         };
-        sharing.connect(&shared.count_recipients());
+        sharing.connect(&count_recipients(&shared.core));
         for (id, request) in sharing.messages(&counts, Instant::now()) {
             let shared = Arc::clone(&shared);
             let sharing = Arc::clone(&sharing);
@@ -252,96 +255,94 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
     }
 }
 
-impl Shared {
-    /// Adopts all levels of this learner's voter, so that a new node does not start with full
-    /// buckets. After a failure, the levels arrive a little later.
-    pub(super) async fn load_levels(&self) -> Option<()> {
-        let sharing = self.count_sharing.get()?;
-        let voter = self.member_reports.voter()?;
-        let request = pb::ShareCountsRequest {
-            header: Some(self.identity.header(voter)),
-            process: sharing.process,
-            wants_all_levels: true,
-            ..pb::ShareCountsRequest::default()
-        };
-        let mut client = self.member(voter).ok()?.bulk();
-        let response = call(
-            self.timing.for_call(CALL_TIMEOUT),
-            client.share_counts(request),
-        )
-        .await
-        .ok()?;
-        self.update_member_counts(&sharing.limits);
-        // The buckets need memory only once there is a level.
-        if !response.keys.is_empty() {
-            let levels = response.keys.into_iter().zip(response.levels);
-            sharing.limits.empty_to(
-                levels.map(|(key, nanos)| Taken { key, nanos }),
-                Instant::now(),
-            );
-        }
-        Some(())
+/// Adopts all levels of this learner's voter, so that a new node does not start with full
+/// buckets. After a failure, the levels arrive a little later.
+pub(super) async fn load_levels(core: &Core, attached: &Attached) -> Option<()> {
+    let sharing = attached.count_sharing.get()?;
+    let voter = core.member_reports.voter()?;
+    let request = pb::ShareCountsRequest {
+        header: Some(core.identity.header(voter)),
+        process: sharing.process,
+        wants_all_levels: true,
+        ..pb::ShareCountsRequest::default()
+    };
+    let mut client = core.member(voter).ok()?.bulk();
+    let response = call(
+        core.timing.for_call(CALL_TIMEOUT),
+        client.share_counts(request),
+    )
+    .await
+    .ok()?;
+    update_member_counts(core, &sharing.limits);
+    // The buckets need memory only once there is a level.
+    if !response.keys.is_empty() {
+        let levels = response.keys.into_iter().zip(response.levels);
+        sharing.limits.empty_to(
+            levels.map(|(key, nanos)| Taken { key, nanos }),
+            Instant::now(),
+        );
     }
+    Some(())
+}
 
-    fn is_member(&self) -> bool {
-        self.tiers.membership().get_node(&self.node_id()).is_some()
+fn is_member(core: &Core) -> bool {
+    core.tiers.membership().get_node(&core.node_id()).is_some()
+}
+
+/// Returns the members that this node sends counts or levels to.
+fn count_recipients(core: &Core) -> BTreeMap<NodeId, Relation> {
+    let related = |relation| move |id| (id, relation);
+    if core.tiers.is_learner(core.node_id()) {
+        let voter = core.member_reports.voter();
+        return voter.into_iter().map(related(Relation::Voter)).collect();
     }
-
-    /// Returns the members that this node sends counts or levels to.
-    fn count_recipients(&self) -> BTreeMap<NodeId, Relation> {
-        let related = |relation| move |id| (id, relation);
-        if self.tiers.is_learner(self.node_id()) {
-            let voter = self.member_reports.voter();
-            return voter.into_iter().map(related(Relation::Voter)).collect();
-        }
-        // Members running an older version would not understand these messages.
-        if self.states.borrow().feature_level() < RATE_LIMIT_LEVEL {
-            return BTreeMap::new();
-        }
-        if !self.tiers.is_active() {
-            return self
-                .other_members()
-                .into_iter()
-                .map(related(Relation::Equal))
-                .collect();
-        }
-        let learners = self
-            .member_reports
-            .attached()
+    // Members running an older version would not understand these messages.
+    if core.states.borrow().feature_level() < RATE_LIMIT_LEVEL {
+        return BTreeMap::new();
+    }
+    if !core.tiers.is_active() {
+        return core
+            .other_members()
             .into_iter()
-            .map(related(Relation::Learner));
-        let voters = self
-            .tiers
-            .voters()
-            .into_iter()
-            .filter(|id| *id != self.node_id());
-        learners
-            .chain(voters.map(related(Relation::Equal)))
-            .collect()
+            .map(related(Relation::Equal))
+            .collect();
     }
+    let learners = core
+        .member_reports
+        .attached()
+        .into_iter()
+        .map(related(Relation::Learner));
+    let voters = core
+        .tiers
+        .voters()
+        .into_iter()
+        .filter(|id| *id != core.node_id());
+    learners
+        .chain(voters.map(related(Relation::Equal)))
+        .collect()
+}
 
-    /// Updates `limits` with this node's share of the cluster.
-    fn update_member_counts(&self, limits: &Limits) {
-        if let Some(cluster) = self.identity.cluster_id() {
-            limits.seed(u128::from_be_bytes(cluster.0));
-        }
-        // An ephemeral node keeps its share while it joins again.
-        if !self.is_member() {
-            return;
-        }
-        let is_heard = |id: &&NodeId| KnownBug::SilenceUnnoticed.is_on() || !self.is_silent(**id);
-        let count = |ids: &[NodeId]| Heard {
-            all: ids.len(),
-            heard: ids.iter().filter(is_heard).count(),
-        };
-        let members = [self.other_members(), vec![self.node_id()]].concat();
-        let share = match self.tiers.is_active() {
-            true => share(count(&members), count(&self.tiers.voters())),
-            false => count(&members),
-        };
-        let narrow = |count| u32::try_from(count).unwrap_or(u32::MAX);
-        limits.set_members(narrow(share.all), narrow(share.heard));
+/// Updates `limits` with this node's share of the cluster.
+fn update_member_counts(core: &Core, limits: &Limits) {
+    if let Some(cluster) = core.identity.cluster_id() {
+        limits.seed(u128::from_be_bytes(cluster.0));
     }
+    // An ephemeral node keeps its share while it joins again.
+    if !is_member(core) {
+        return;
+    }
+    let is_heard = |id: &&NodeId| KnownBug::SilenceUnnoticed.is_on() || !core.is_silent(**id);
+    let count = |ids: &[NodeId]| Heard {
+        all: ids.len(),
+        heard: ids.iter().filter(is_heard).count(),
+    };
+    let members = [core.other_members(), vec![core.node_id()]].concat();
+    let share = match core.tiers.is_active() {
+        true => share(count(&members), count(&core.tiers.voters())),
+        false => count(&members),
+    };
+    let narrow = |count| u32::try_from(count).unwrap_or(u32::MAX);
+    limits.set_members(narrow(share.all), narrow(share.heard));
 }
 
 /// A number of members, and how many of them are reachable.

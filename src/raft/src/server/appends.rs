@@ -8,8 +8,8 @@ use raftgate_base::pb::peer as pb;
 use tonic::{Status, Streaming};
 
 use super::{FURTHER_WRITES, PeerService, Proved, core_failed, disk_failed, malformed, refused};
+use crate::node_core::Raft;
 use crate::peers::wire;
-use crate::shared::Raft;
 use crate::store::LogId;
 
 pub(super) type Responses = BoxStream<'static, Result<pb::AppendResponse, Status>>;
@@ -24,7 +24,7 @@ impl PeerService {
         let first = requests.message().await?.unwrap_or_default();
         let first = self.admit_append(first, sender).await?;
         let service = self.clone();
-        let stopping = self.shared.stopping.clone().cancelled_owned();
+        let stopping = self.shared.core.stopping.clone().cancelled_owned();
         let others = requests.take_until(stopping).then(move |request| {
             let service = service.clone();
             async move { service.admit_append(request?, sender).await }
@@ -68,7 +68,11 @@ impl PeerService {
             leader_id: leader.leader_id,
             index: last_log_index.max(acknowledged),
         };
-        if shared.has_further_writes(raft, leader, known).await {
+        if shared
+            .divergence
+            .has_further_writes(&shared.core, raft, leader, known)
+            .await
+        {
             return Err(refused(FURTHER_WRITES));
         }
         let leader_commit = request.leader_commit.map(|id| id.index);
@@ -84,7 +88,11 @@ impl PeerService {
             if let Some(is_excluded) = has_lost_entries.then_some(true).or(order) {
                 // A floor that followed the leader's log would cost two syncs for each append.
                 if has_lost_entries || is_excluded != shared.exclusions.is_own_excluded() {
-                    let saved = shared.closer.save_floor(is_excluded.then_some(floor)).await;
+                    let saved = shared
+                        .core
+                        .closer
+                        .save_floor(is_excluded.then_some(floor))
+                        .await;
                     saved.map_err(disk_failed)?;
                 }
             }

@@ -1,7 +1,7 @@
 //! The gRPC service that handles requests from peers.
 
 mod appends;
-mod snapshots;
+pub(crate) mod snapshots;
 
 use std::io;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use self::snapshots::{install_durably, next_part};
 use super::ephemeral::roster::Change;
 use super::ephemeral::{LEAVE_TIMEOUT, logouts};
 use super::membership::join;
+use super::node_core::Raft;
 use super::peers::transport::{Connection, Proved, Transport};
 use super::peers::watchdog::{PING_TIMEOUT_MAX, Watchdog};
 use super::peers::wire::{self, WireError};
@@ -32,9 +33,13 @@ use super::proposals::deadline_of;
 use super::proposals::wait_live::Awaited;
 use super::rate_limits::KEYS_MAX;
 use super::renewals::{RENEWALS_MAX, read_renewal};
-use super::shared::{Raft, Shared};
+use super::shared::Shared;
+use crate::health::{exchange, report};
+use crate::membership::{checks, requests};
+use crate::proposals::wait_live;
 use crate::store::{Snapshot, TypeConfig};
 use crate::upkeep::enrolment;
+use crate::{election, proposals};
 
 /// The maximum number of concurrent calls on one connection.
 const STREAMS_MAX: u32 = 8192;
@@ -61,13 +66,14 @@ pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Serves peers until the node stops, and then lets calls in flight finish.
 pub(super) async fn run(transport: Transport, shared: Arc<Shared>) {
+    let core = &shared.core;
     let grace = async {
-        shared.stopping.cancelled().await;
+        core.stopping.cancelled().await;
         tokio::time::sleep(STOP_GRACE).await;
     };
     tokio::select! {
-        served = serve(transport.incoming(&shared.metrics, enrolment::start(&shared)), &shared) => if let Err(error) = served {
-            tracing::error!(address = shared.peer_address, %error, "the peer server has stopped");
+        served = serve(transport.incoming(&core.metrics, enrolment::start(&shared)), &shared) => if let Err(error) = served {
+            tracing::error!(address = core.identity.peer_address, %error, "the peer server has stopped");
         },
         () = grace => {}
     }
@@ -93,7 +99,7 @@ async fn serve(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .add_service(service)
-        .serve_with_incoming_shutdown(incoming, shared.stopping.cancelled())
+        .serve_with_incoming_shutdown(incoming, shared.core.stopping.cancelled())
         .await
 }
 
@@ -136,32 +142,32 @@ fn core_failed(error: impl std::fmt::Display) -> Status {
 impl PeerService {
     /// Checks that a peer's message may be processed, and returns the Raft core.
     fn admit(&self, header: Option<&pb::Header>, sender: Proved) -> Result<Raft, Status> {
-        self.shared.identity.admit(header, sender)?;
+        self.shared.core.identity.admit(header, sender)?;
         self.core()
     }
 
     /// Like `admit`, but for the calls that ephemeral nodes may make too.
     fn admit_any(&self, header: Option<&pb::Header>, sender: Proved) -> Result<Raft, Status> {
-        self.shared.identity.admit_any(header, sender)?;
+        self.shared.core.identity.admit_any(header, sender)?;
         self.core()
     }
 
     fn core(&self) -> Result<Raft, Status> {
-        if let Some(reason) = self.shared.storage_failure() {
+        let core = &self.shared.core;
+        if let Some(reason) = core.storage_failure() {
             return Err(refused(format!(
                 "storage failed on node {}: {reason}",
-                self.shared.node_id()
+                core.node_id()
             )));
         }
-        if self.shared.removed.borrow().is_some() {
+        if core.removed.borrow().is_some() {
             return Err(refused(format!(
                 "node {} was removed from the cluster",
-                self.shared.node_id()
+                core.node_id()
             )));
         }
-        self.shared
-            .raft()
-            .ok_or_else(|| refused(format!("node {} is starting", self.shared.node_id())))
+        core.raft()
+            .ok_or_else(|| refused(format!("node {} is starting", core.node_id())))
     }
 
     /// Like `admit`, but also checks that the message's vote belongs to its sender.
@@ -172,7 +178,7 @@ impl PeerService {
         sender: Proved,
     ) -> Result<Raft, Status> {
         let raft = self.admit(header, sender)?;
-        self.shared.identity.check_vote(header, vote)?;
+        self.shared.core.identity.check_vote(header, vote)?;
         Ok(raft)
     }
 
@@ -184,7 +190,7 @@ impl PeerService {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_vote_request(&request).map_err(malformed)?;
-        if !self.shared.may_vote_for(&request) {
+        if !election::may_vote_for(&self.shared, &request) {
             return Err(refused("this node's log or disk forbids it to vote"));
         }
         Ok((raft, request))
@@ -212,9 +218,7 @@ impl Peer for PeerService {
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Reply<pb::VoteResponse> {
         let (raft, request) = self.admit_candidate(request)?;
-        let response = self
-            .shared
-            .vote(&raft, request)
+        let response = election::vote(&self.shared, &raft, request)
             .await
             .map_err(core_failed)?;
         Ok(Response::new(wire::vote_response(&response)))
@@ -222,11 +226,14 @@ impl Peer for PeerService {
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Reply<pb::VoteResponse> {
         let (raft, request) = self.admit_candidate(request)?;
-        let response = self
-            .shared
-            .pre_vote(&raft, request)
-            .await
-            .map_err(core_failed)?;
+        let response = election::pre_vote(
+            &self.shared.core,
+            &self.shared.election_timer,
+            &raft,
+            request,
+        )
+        .await
+        .map_err(core_failed)?;
         Ok(Response::new(wire::vote_response(&response)))
     }
 
@@ -245,13 +252,15 @@ impl Peer for PeerService {
         let meta = wire::read_snapshot_meta(&head).map_err(malformed)?;
         if self
             .shared
-            .has_further_writes(&raft, vote, meta.last_log_id)
+            .divergence
+            .has_further_writes(&self.shared.core, &raft, vote, meta.last_log_id)
             .await
         {
             return Err(refused(FURTHER_WRITES));
         }
         let _permit = self
             .shared
+            .snapshots
             .receiving
             .try_acquire()
             .map_err(|_| refused("another snapshot is already being received"))?;
@@ -278,7 +287,7 @@ impl Peer for PeerService {
             .shared
             .divergence
             .isolation_reason()
-            .filter(|_| *request.to_node_id() == self.shared.node_id())
+            .filter(|_| *request.to_node_id() == self.shared.core.node_id())
         {
             return Ok(Response::new(pb::TransferLeaderResponse {
                 refused: format!("it has diverged: {reason}"),
@@ -298,8 +307,8 @@ impl Peer for PeerService {
 
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Reply<pb::ProposeResponse> {
         let (mut request, sender) = split_request(request);
-        let (identity, header) = (&self.shared.identity, request.header.as_ref());
-        let state = self.shared.applied.borrow().state.clone();
+        let (identity, header) = (&self.shared.core.identity, request.header.as_ref());
+        let state = self.shared.core.applied.borrow().state.clone();
         // Only an ephemeral node needs this exception, so other writes are not decoded twice.
         let is_usage = header
             .is_some_and(|header| raftgate_model::EPHEMERAL_IDS.contains(&header.sender))
@@ -333,9 +342,7 @@ impl Peer for PeerService {
                 )
             })
             .collect();
-        let results = self
-            .shared
-            .propose_for_peer(proposals)
+        let results = proposals::propose_for_peer(&self.shared, proposals)
             .await
             .into_iter()
             .map(wire_outcome::propose_result)
@@ -350,7 +357,7 @@ impl Peer for PeerService {
         use pb::read_index_response::Result;
         let (request, sender) = split_request(request);
         self.admit_any(request.header.as_ref(), sender)?;
-        let round = self.shared.leader_rounds.join();
+        let round = self.shared.reads.leader_rounds.join();
         let result = match tokio::time::timeout_at(deadline_of(request.wait_ms), round).await {
             Ok(Ok(id)) => Result::ReadLogId(wire::log_id(id)),
             Ok(Err(reason)) => Result::Unavailable(reason),
@@ -365,32 +372,35 @@ impl Peer for PeerService {
         let (request, sender) = split_request(request);
         // A node that has no ID yet sends 0.
         self.shared
+            .core
             .identity
             .check_claim(Some(request.sender).filter(|&id| id != 0), sender)?;
-        Ok(Response::new(self.shared.hello()))
+        Ok(Response::new(
+            self.shared.formation.hello(&self.shared.core),
+        ))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
+        let core = &self.shared.core;
         let (request, sender) = split_request(request);
-        self.shared.identity.check_numbered(None, sender)?;
+        core.identity.check_numbered(None, sender)?;
         // A forwarded request names the joining node, not its sender.
         if request.forwarded {
-            self.shared.identity.check_not_removed(sender)?;
+            core.identity.check_not_removed(sender)?;
         }
-        self.shared
-            .identity
+        core.identity
             .check_claim(Some(request.node_id).filter(|_| !request.forwarded), sender)?;
         let deadline = deadline_of(request.wait_ms);
         Ok(Response::new(join::response(
-            self.shared.admit(request, false, deadline).await,
+            join::admit(&self.shared, request, false, deadline).await,
         )))
     }
 
     async fn join_ephemeral(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
         let (request, sender) = split_request(request);
-        self.shared.identity.check_not_removed(sender)?;
+        self.shared.core.identity.check_not_removed(sender)?;
         let deadline = deadline_of(request.wait_ms);
-        let admitted = self.shared.admit(request, true, deadline).await;
+        let admitted = join::admit(&self.shared, request, true, deadline).await;
         Ok(Response::new(join::response(admitted)))
     }
 
@@ -398,10 +408,10 @@ impl Peer for PeerService {
         let (request, sender) = split_request(request);
         self.admit_any(request.header.as_ref(), sender)?;
         let id = sender_of(request.header.as_ref());
-        if !self.shared.tiers.is_ephemeral(id) {
+        if !self.shared.core.tiers.is_ephemeral(id) {
             return Err(refused("only an ephemeral node can leave by itself"));
         }
-        if !self.shared.leads_with_quorum() {
+        if !self.shared.core.leads_with_quorum() {
             return Err(refused("this node is not the leader"));
         }
         let deadline = Instant::now() + LEAVE_TIMEOUT;
@@ -416,7 +426,12 @@ impl Peer for PeerService {
     ) -> Reply<pb::ExchangeStatusResponse> {
         let (request, sender) = split_request(request);
         let raft = self.admit_any(request.header.as_ref(), sender)?;
-        if self.shared.tiers.is_learner(self.shared.node_id()) {
+        if self
+            .shared
+            .core
+            .tiers
+            .is_learner(self.shared.core.node_id())
+        {
             return Err(refused("this node is not a voter"));
         }
         if request.encoded_len() > STATUS_BYTES_MAX {
@@ -425,18 +440,20 @@ impl Peer for PeerService {
             )));
         }
         let learner = sender_of(request.header.as_ref());
-        let response = self
-            .shared
-            .respond_to_learner(&raft, learner, request)
-            .await;
+        let response = exchange::respond_to_learner(&self.shared, &raft, learner, request).await;
         response.map(Response::new).map_err(refused)
     }
 
     async fn invite(&self, request: Request<pb::InviteRequest>) -> Reply<pb::InviteResponse> {
+        let core = &self.shared.core;
         let (request, sender) = split_request(request);
-        self.shared.identity.check_numbered(None, sender)?;
-        self.shared.identity.check_not_removed(sender)?;
-        Ok(Response::new(self.shared.accept_invitation(&request)))
+        core.identity.check_numbered(None, sender)?;
+        core.identity.check_not_removed(sender)?;
+        Ok(Response::new(join::accept_invitation(
+            core,
+            &self.shared.formation,
+            &request,
+        )))
     }
 
     async fn change_member(
@@ -445,23 +462,28 @@ impl Peer for PeerService {
     ) -> Reply<pb::ChangeMemberResponse> {
         let (request, sender) = split_request(request);
         self.shared
+            .core
             .identity
             .admit(request.header.as_ref(), sender)?;
-        let changed = self
-            .shared
-            .change_as_requested(&request, deadline_of(request.wait_ms))
-            .await;
+        let changed =
+            requests::change_as_requested(&self.shared, &request, deadline_of(request.wait_ms))
+                .await;
         Ok(Response::new(wire_outcome::change_response(changed)))
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
+        let core = &self.shared.core;
         let (request, sender) = split_request(request);
         let raft = self.admit(request.header.as_ref(), sender)?;
-        (self.shared).note_stray(sender_of(request.header.as_ref()), &request.stray_address);
-        let mut status = self.shared.own_status(&raft);
-        status.learners = self.shared.relay(&self.shared.member_reports.attached());
+        self.shared.reception.note_stray(
+            core,
+            sender_of(request.header.as_ref()),
+            &request.stray_address,
+        );
+        let mut status = report::own_status(&self.shared, &raft);
+        status.learners = core.relay(&core.member_reports.attached());
         if request.polls_voters {
-            status.unreached = self.shared.unreached_voters().await;
+            status.unreached = checks::unreached_voters(&self.shared).await;
         }
         Ok(Response::new(status))
     }
@@ -472,6 +494,7 @@ impl Peer for PeerService {
     ) -> Reply<pb::AwaitPublishedResponse> {
         let (request, sender) = split_request(request);
         self.shared
+            .core
             .identity
             .admit(request.header.as_ref(), sender)?;
         let deadline =
@@ -481,7 +504,7 @@ impl Peer for PeerService {
             endpoints_version: request.endpoints_version,
             status_version: request.status_version,
         };
-        let published = self.shared.await_published(awaited, deadline).await;
+        let published = wait_live::await_published(&self.shared.core, awaited, deadline).await;
         let digest = Bytes::copy_from_slice(&published.digest.0);
         Ok(Response::new(pb::AwaitPublishedResponse {
             revision: published.revision.0,
@@ -497,7 +520,7 @@ impl Peer for PeerService {
     ) -> Reply<pb::RenewEndpointsResponse> {
         let (request, sender) = split_request(request);
         self.admit(request.header.as_ref(), sender)?;
-        if !self.shared.leads_with_quorum() {
+        if !self.shared.core.leads_with_quorum() {
             return Err(refused("this node is not the leader"));
         }
         if request.renewed.len() > RENEWALS_MAX {
@@ -517,6 +540,7 @@ impl Peer for PeerService {
     ) -> Reply<pb::ShareCountsResponse> {
         let (request, sender) = split_request(request);
         self.shared
+            .core
             .identity
             .admit_any(request.header.as_ref(), sender)?;
         if request.keys.len() > KEYS_MAX {
@@ -526,6 +550,7 @@ impl Peer for PeerService {
         }
         let sharing = self
             .shared
+            .attached
             .count_sharing
             .get()
             .ok_or_else(|| refused("this node is not counting rate limits yet"))?;
@@ -540,7 +565,8 @@ impl Peer for PeerService {
         let (request, sender) = split_request(request);
         self.admit(request.header.as_ref(), sender)?;
         self.shared
-            .receive_authority(request)
+            .ca
+            .receive_authority(&self.shared.core, request)
             .await
             .map_err(disk_failed)?;
         Ok(Response::new(pb::ShareKeyResponse {}))
@@ -554,11 +580,14 @@ impl Peer for PeerService {
         self.admit(request.header.as_ref(), sender)?;
         let sharing = self
             .shared
-            .key_sharing
+            .attached
+            .keys
+            .sharing
             .get()
             .ok_or_else(|| refused("this node is not accepting keys yet"))?;
         let keys = Arc::clone(&sharing.keys);
         self.shared
+            .core
             .blocking
             .run(move || keys.add_generation(&request.key, request.generation))
             .await
@@ -569,13 +598,13 @@ impl Peer for PeerService {
     async fn inspect(&self, request: Request<pb::InspectRequest>) -> Reply<pb::InspectResponse> {
         let (request, sender) = split_request(request);
         // A node whose storage has failed must still report that.
-        let identity = &self.shared.identity;
+        let identity = &self.shared.core.identity;
         let inspector = if request.is_for_proxy {
             identity.admit_any(request.header.as_ref(), sender)?;
-            self.shared.proxy_inbox.get()
+            self.shared.attached.proxy_inbox.get()
         } else {
             identity.admit(request.header.as_ref(), sender)?;
-            self.shared.inspector.get()
+            self.shared.attached.inspector.get()
         };
         let inspector = inspector.ok_or_else(|| refused("it is starting"))?;
         let report = inspector.report(request.query).await.map_err(refused)?;

@@ -6,9 +6,19 @@ use raftgate_base::pb::peer::snapshot_request::Part;
 use tonic::{Status, Streaming};
 
 use super::{PeerService, core_failed, disk_failed};
+use crate::node_core::Raft;
 use crate::peers::network::snapshots::SNAPSHOT_CHUNK_TIMEOUT;
-use crate::shared::Raft;
-use crate::store::{Snapshot, SnapshotFile, Vote};
+use crate::store::{Snapshot, SnapshotDirectory, SnapshotFile, Vote};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// The snapshots that this node receives from a leader.
+#[derive(Debug)]
+pub(crate) struct Snapshots {
+    pub(crate) directory: SnapshotDirectory,
+    /// The single permit for receiving a snapshot.
+    pub(crate) receiving: Arc<Semaphore>,
+}
 
 /// Installs a snapshot, waits until the entries that it covers are durable, and returns this node's
 /// vote.
@@ -53,8 +63,8 @@ impl PeerService {
         byte_count: u64,
         crc32c: u32,
     ) -> Result<SnapshotFile, Status> {
-        let directory = self.shared.snapshots.clone();
-        let blocking = self.shared.blocking;
+        let directory = self.shared.snapshots.directory.clone();
+        let blocking = self.shared.core.blocking;
         let mut incoming = blocking
             .run(move || directory.receive())
             .await

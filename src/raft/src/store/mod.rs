@@ -61,8 +61,7 @@ pub use path_error::PathError;
 pub use recovery::{Recovered, RecoveryError, Survivor, SurvivorReport, finish_interrupted};
 pub use runtime::Runtime;
 pub use samples::{Sample, Samples};
-pub use sidecar::DirectoryLock;
-pub use sidecar::{Identity, IdentityFile};
+pub use sidecar::{DirectoryLock, Identity, IdentityFile};
 pub use snapshot::{IncomingSnapshot, ReceiveError, SnapshotDirectory, SnapshotFile};
 #[cfg(test)]
 pub(crate) use state_machine::Tamper;

@@ -1,11 +1,9 @@
 //! Opens a data directory, reading and verifying all of it before anything is served.
 
-use std::fs;
-use std::io;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
+use std::{fs, io, thread};
 
 use raftgate_model::{NodeId, State};
 use raftgate_observe::Metrics;

@@ -23,10 +23,9 @@
 //! The new cluster's term is higher than any term in the old log.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::upkeep::Invitation;

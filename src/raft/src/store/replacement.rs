@@ -14,9 +14,8 @@
 //! No node starts while `old` exists ([`is_begun`]). Files that the store does not own, such as
 //! certificates, are left in place.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::sidecar::{IdentityFile, sync_directory};
 

@@ -63,7 +63,7 @@ async fn a_clone_is_reported_and_replaces_its_original_only_as_a_learner() {
     let revision = put_at(&cluster.node(leader), "orders", "new").await;
     cluster.all_at(revision).await;
     // A follower may apply an entry before it has synced and acknowledged it.
-    let tiers = cluster.node(leader).shared().tiers.clone();
+    let tiers = cluster.node(leader).shared().core.tiers.clone();
     until("the original has acknowledged the write", || {
         tiers
             .matched(original)
@@ -93,6 +93,7 @@ async fn a_clone_is_reported_and_replaces_its_original_only_as_a_learner() {
         cluster
             .node(leader)
             .shared()
+            .core
             .tiers
             .membership()
             .log_id()
@@ -134,6 +135,7 @@ async fn a_clone_cannot_win_the_vote_of_a_lagging_member() {
             cluster
                 .node(CLONE)
                 .shared()
+                .core
                 .leader()
                 .filter(|id| *id == original),
             None

@@ -110,7 +110,16 @@ async fn failing_handshakes_are_not_reported_as_lost_packets() {
     };
     set_link(1, 3, link);
     put_bytes(&node, 50_000, 1).await.unwrap();
-    let is_probed = || !node.shared().tiers.progress.records().blocked.is_empty();
+    let is_probed = || {
+        !node
+            .shared()
+            .core
+            .tiers
+            .progress
+            .records()
+            .blocked
+            .is_empty()
+    };
     until("the probe has failed", is_probed).await;
     let kinds = Vec::from_iter(node.troubles().into_iter().map(|trouble| trouble.kind));
     assert!(!kinds.contains(&TroubleKind::LargePacketsLost), "{kinds:?}");

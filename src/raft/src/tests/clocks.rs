@@ -92,12 +92,15 @@ async fn a_clock_is_disputed_unless_a_majority_responds_and_agrees() {
     cluster.stop_node(3).await;
     let shared = cluster.node(1).shared();
     cluster.skew(1, 365 * DAY);
-    assert!(!shared.is_clock_undisputed());
+    assert!(!shared.wall_clock.is_clock_undisputed(&shared.core));
     cluster.skew(1, 0);
-    until("two voters agree", || shared.is_clock_undisputed()).await;
+    until("two voters agree", || {
+        shared.wall_clock.is_clock_undisputed(&shared.core)
+    })
+    .await;
     cluster.stop_node(2).await;
     until("one voter confirms nothing", || {
-        !shared.is_clock_undisputed()
+        !shared.wall_clock.is_clock_undisputed(&shared.core)
     })
     .await;
     cluster.stop().await;

@@ -5,6 +5,7 @@ use raftgate_model::EPHEMERAL_IDS;
 
 use super::secured::client_with;
 use super::*;
+use crate::start;
 
 const FIRST: NodeId = EPHEMERAL_IDS.start;
 
@@ -33,6 +34,7 @@ impl Cluster {
             .unwrap()
             .node
             .shared()
+            .core
             .shutdown()
             .await;
     }
@@ -88,7 +90,7 @@ async fn a_silent_node_blocks_nothing_and_a_new_leader_restarts_its_timer() {
     cluster.kill(10).await;
     let old = cluster.leader().await;
     let node = cluster.node(old);
-    until("it is silent", || node.shared().is_silent(FIRST)).await;
+    until("it is silent", || node.shared().core.is_silent(FIRST)).await;
     let members = node.wait_live(Revision(0), soon()).await;
     assert!(
         !members[3].live && members.iter().all(MemberLive::is_settled),
@@ -118,18 +120,17 @@ async fn a_node_that_never_received_a_membership_learns_of_its_removal() {
     let voter = cluster.node(1);
     // The second node gets the ID of a former member, so the leader sends it nothing.
     cluster.stop_node(10).await;
-    let held = Arc::clone(&voter.shared().membership_queue)
-        .lock_owned()
-        .await;
+    let held = Arc::clone(&voter.shared().turns.queue).lock_owned().await;
     cluster.ephemeral.insert(11);
     cluster.start_learner(11).await;
     let shared = cluster.node(11).shared();
     shared
+        .core
         .identity
-        .join(voter.shared().identity.cluster_id().unwrap(), FIRST);
+        .join(voter.shared().core.identity.cluster_id().unwrap(), FIRST);
     drop(held);
-    until("it knows", || shared.removed.borrow().is_some()).await;
-    assert!(shared.tiers.voters().is_empty());
+    until("it knows", || shared.core.removed.borrow().is_some()).await;
+    assert!(shared.core.tiers.voters().is_empty());
     cluster.stop().await;
 }
 
@@ -139,7 +140,7 @@ async fn a_removed_node_that_checks_its_membership_adds_no_member() {
     cluster.add_ephemeral(10).await;
     let voter = cluster.node(1);
     let shared = cluster.node(10).shared();
-    let address = voter.shared().peer_address.clone();
+    let address = voter.shared().core.identity.peer_address.clone();
     let check = async || {
         crate::membership::joining::request_join(&shared, &address, None)
             .await
@@ -163,7 +164,7 @@ async fn a_voter_passes_on_neither_nested_statuses_nor_those_of_strangers() {
     let learner = cluster.node(10).shared();
     let status = pb::StatusResponse {
         learners: vec![pb::RelayedStatus::default()],
-        ..learner.own_status(&learner.raft().unwrap())
+        ..crate::health::report::own_status(&learner, &learner.core.raft().unwrap())
     };
     let request = |header| pb::ExchangeStatusRequest {
         stray_address: String::new(),
@@ -178,7 +179,7 @@ async fn a_voter_passes_on_neither_nested_statuses_nor_those_of_strangers() {
         .unwrap_err();
     assert!(refusal.message().contains("is not a member"), "{refusal}");
     let response = client
-        .exchange_status(request(learner.identity.header(1)))
+        .exchange_status(request(learner.core.identity.header(1)))
         .await
         .unwrap();
     let members = response.into_inner().members.into_iter();
@@ -198,7 +199,7 @@ async fn nodes_join_in_batches_while_an_operator_changes_members() {
     cluster.ephemeral.extend(labels.clone());
     let voter = cluster.node(1);
     let shared = voter.shared();
-    let held = shared.membership_queue.lock().await;
+    let held = shared.turns.queue.lock().await;
     for label in labels.clone() {
         cluster.start_learner(label).await;
     }
@@ -255,10 +256,10 @@ async fn a_removed_node_keeps_its_state_and_does_not_join_another_cluster() {
     let successor = start::start(options, start::Kind::Rejoining(&removed.shared()))
         .await
         .unwrap();
-    until("it has joined", || successor.node_id() != 0).await;
-    assert_eq!(successor.identity.cluster_text(), removed.cluster_id());
+    until("it has joined", || successor.core.node_id() != 0).await;
+    assert_eq!(successor.core.identity.cluster_text(), removed.cluster_id());
     assert_eq!(member_ids(&other.node(1)), [1, FIRST]);
-    successor.shutdown().await;
+    successor.core.shutdown().await;
 
     let served = Ephemeral::new(|| Box::pin(std::future::pending()));
     served.offer(store::ClusterId([1; 16]), &removed.applied().borrow());
@@ -304,7 +305,7 @@ async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
     }
     let only = "an ephemeral node may only";
     for header in [
-        cluster.node(10).shared().identity.header(1),
+        cluster.node(10).shared().core.identity.header(1),
         cluster.strange_header(2),
     ] {
         refused!(only, { header: Some(header.clone()) }:
@@ -353,7 +354,7 @@ async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
     assert_eq!(called, declared.collect(), "every call is covered");
 
     // A node that expects a numbered node, or any node, rejects the proxy certificate.
-    let address = cluster.node(10).shared().peer_address.clone();
+    let address = cluster.node(10).shared().core.identity.peer_address.clone();
     for expected in [None, Some(2)] {
         let stream = tokio::net::TcpStream::connect(&address).await.unwrap();
         let error = pki

@@ -1,6 +1,7 @@
 //! Tests of leader failure, election and transfer.
 
 use super::*;
+use crate::membership::leader_transfer;
 
 #[tokio::test(start_paused = true)]
 async fn the_cluster_survives_losing_its_leader_and_lets_it_rejoin() {
@@ -90,9 +91,7 @@ async fn leadership_is_handed_over_under_writes() {
         let node = cluster.node(old);
         let term = node.status().term;
         assert!(
-            node.shared()
-                .hand_over(Some(target), Instant::now() + SOON)
-                .await,
+            leader_transfer::hand_over(&node.shared(), Some(target), Instant::now() + SOON).await,
             "by node {old}"
         );
         assert_eq!(cluster.node(target).status().term, term + 1);
@@ -279,7 +278,7 @@ async fn a_leader_campaigns_again_if_its_successor_never_does() {
         .elect(false);
     let term = node.status().term;
     let vote = store::Vote::new_committed(term, leader);
-    node.shared().handed_over.send_replace(Some(vote));
+    node.shared().transfer.last_vote.send_replace(Some(vote));
     node.core().trigger().transfer_leader(9).await.unwrap();
     until("it leads again", || node.leading_term() > Some(term)).await;
     put_once_at(&node, "orders", "new").await;
@@ -292,6 +291,7 @@ async fn no_change_of_members_makes_the_quorum_depend_on_a_hung_disk() {
     cluster
         .node(hung)
         .shared()
+        .core
         .closer
         .disk()
         .feign_stall(Duration::from_secs(60));

@@ -37,7 +37,7 @@ impl Cluster {
     pub(super) async fn joined(&self, label: u64) -> NodeId {
         let node = self.node(label);
         until("the learner has a voter and a leader", || {
-            node.has_leader() && node.shared().member_reports.voter().is_some()
+            node.has_leader() && node.shared().core.member_reports.voter().is_some()
         })
         .await;
         node.node_id()
@@ -51,8 +51,15 @@ async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
     cluster.add_learner(5).await;
     let revision = put_at(&cluster.node(4), "orders", "first").await;
     let attached_to = |cluster: &Cluster| {
-        let has_learner =
-            |running: &Running| running.node.shared().member_reports.attached().contains(&4);
+        let has_learner = |running: &Running| {
+            running
+                .node
+                .shared()
+                .core
+                .member_reports
+                .attached()
+                .contains(&4)
+        };
         let voters = cluster.running.iter().filter(|(_, it)| has_learner(it));
         voters.map(|(id, _)| *id).collect::<Vec<_>>()
     };
@@ -75,6 +82,7 @@ async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
     assert!(
         learner
             .shared()
+            .core
             .member_reports
             .report(5)
             .is_none_or(|it| it.revision < revision)

@@ -61,7 +61,7 @@ impl Cluster {
                     "{troubles:?}"
                 );
                 for &other in self.running.keys().filter(|&other| other != id) {
-                    assert!(node.shared().is_reachable(other), "{id} to {other}");
+                    assert!(node.shared().core.is_reachable(other), "{id} to {other}");
                 }
             }
             sleep(Duration::from_millis(250)).await;
@@ -118,7 +118,13 @@ async fn distant_nodes_join_and_become_voters() {
     let mut cluster = Cluster::start(1).await;
     for id in [2, 3] {
         // The second node joins through a follower.
-        let member = cluster.node(id - 1).shared().peer_address.clone();
+        let member = cluster
+            .node(id - 1)
+            .shared()
+            .core
+            .identity
+            .peer_address
+            .clone();
         let address = cluster.new_address();
         (cluster.start_as(id, None, BTreeMap::new(), Some(member), &address)).await;
         let node = cluster.node(id);
@@ -139,8 +145,8 @@ async fn distant_nodes_join_and_become_voters() {
 async fn a_dead_connection_on_a_fast_link_ends_after_one_ping() {
     let cluster = Cluster::start(3).await;
     write(&cluster.node(2), 1).await;
-    let peer = cluster.node(2).shared().member(1).unwrap();
-    let timing = Arc::clone(&cluster.node(2).shared().timing);
+    let peer = cluster.node(2).shared().core.member(1).unwrap();
+    let timing = Arc::clone(&cluster.node(2).shared().core.timing);
     let timeout = Duration::from_secs(1);
     let is_fast = || timing.for_ping(1, timeout) == timeout;
     until("the link is measured", is_fast).await;
@@ -160,7 +166,7 @@ async fn connections_on_slow_links_survive_a_wait_for_the_congestion_window() {
     set_round_trip(&[1, 2, 3], &[1, 2, 3], 3_000);
     cluster.works_steadily().await;
     let leader = cluster.leader().await;
-    let peers = [3 - leader, 3].map(|id| cluster.node(id).shared().member(leader).unwrap());
+    let peers = [3 - leader, 3].map(|id| cluster.node(id).shared().core.member(leader).unwrap());
     let calls = peers.map(|peer| async move {
         for _ in 0..3 {
             peer.bulk()

@@ -3,6 +3,7 @@
 use openraft::async_runtime::WatchReceiver;
 
 use super::*;
+use crate::membership;
 use crate::store::{Membership, Payload};
 
 impl Cluster {
@@ -564,12 +565,12 @@ async fn a_new_leader_plans_no_change_before_its_first_commit() {
             .await
             .unwrap()
             .current_term;
-        node.shared()
-            .settled(&core, Instant::now() + SOON)
+        membership::settled(&node.shared().core, &core, Instant::now() + SOON)
             .await
             .unwrap();
         assert_eq!(
             node.shared()
+                .core
                 .applied
                 .borrow()
                 .log_id

@@ -134,7 +134,7 @@ impl Cluster {
     }
 
     fn voters_at(&self, label: u64) -> Vec<NodeId> {
-        self.node(label).shared().tiers.voters()
+        self.node(label).shared().core.tiers.voters()
     }
 
     async fn start_with(size: u64, settings: RaftSettings) -> Cluster {

@@ -12,7 +12,7 @@ impl Cluster {
     async fn revert(&mut self, id: NodeId) {
         // A follower can apply an entry before it acknowledges it, and losing that entry is no fault.
         let awaits_it = |running: &Running| {
-            let tiers = &running.node.shared().tiers;
+            let tiers = &running.node.shared().core.tiers;
             tiers
                 .matched(id)
                 .is_some_and(|it| it.index < tiers.last_log_index())
@@ -48,7 +48,7 @@ impl Cluster {
             node_id: from,
         };
         let request = pb::VoteRequest {
-            header: Some(shared.identity.header(to)),
+            header: Some(shared.core.identity.header(to)),
             vote: Some(wire::vote(&store::Vote {
                 leader_id,
                 committed: false,
@@ -56,9 +56,12 @@ impl Cluster {
             last_log_id: None,
             leadership_transfer: false,
         };
-        call(SOON, shared.member(to).unwrap().control().pre_vote(request))
-            .await
-            .is_ok()
+        call(
+            SOON,
+            shared.core.member(to).unwrap().control().pre_vote(request),
+        )
+        .await
+        .is_ok()
     }
 }
 
@@ -68,12 +71,27 @@ async fn a_voter_with_an_old_disk_is_demoted_catches_up_and_is_promoted() {
     cluster.copy_disk(old, old + COPY).await;
     let revision = put_at(&cluster.node(leader), "orders", "new").await;
     cluster.all_at(revision).await;
-    let before = *cluster.node(leader).shared().tiers.membership().log_id();
+    let before = *cluster
+        .node(leader)
+        .shared()
+        .core
+        .tiers
+        .membership()
+        .log_id();
     cluster.revert(old).await;
     cluster.start_node(old).await;
     cluster.healed(old).await;
     assert_eq!(cluster.voters_at(leader), [1, 2, 3]);
-    assert!(*cluster.node(leader).shared().tiers.membership().log_id() > before);
+    assert!(
+        *cluster
+            .node(leader)
+            .shared()
+            .core
+            .tiers
+            .membership()
+            .log_id()
+            > before
+    );
     assert!(cluster.is_asked_for_votes(leader, old).await);
     cluster.stop_node(other).await;
     put_once_at(&cluster.node(old), "orders", "counted").await;

@@ -171,7 +171,7 @@ impl Cluster {
         let memberships = self
             .running
             .values()
-            .map(|running| running.node.shared().tiers.membership());
+            .map(|running| running.node.shared().core.tiers.membership());
         let latest = memberships
             .max_by_key(|membership| *membership.log_id())
             .unwrap();

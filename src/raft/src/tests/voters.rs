@@ -5,6 +5,8 @@ use raftgate_model::upkeep::VoterGoal;
 
 use super::network::{Link, set_link};
 use super::*;
+use crate::health::troubles;
+use crate::upkeep;
 
 const WAIT: Duration = Duration::from_secs(20);
 
@@ -14,11 +16,14 @@ impl Cluster {
             count,
             exchange_after: WAIT,
         };
-        self.node(1)
-            .shared()
-            .write_documents(None, vec![goal.put("")], Instant::now() + SOON)
-            .await
-            .unwrap();
+        upkeep::write_documents(
+            &self.node(1).shared(),
+            None,
+            vec![goal.put("")],
+            Instant::now() + SOON,
+        )
+        .await
+        .unwrap();
     }
 
     async fn with_spare() -> Cluster {
@@ -32,7 +37,7 @@ impl Cluster {
         until(&format!("the voters {expected:?}"), || {
             expected.iter().all(|&id| {
                 self.voters_at(id) == expected
-                    && self.node(id).shared().membership_lock.try_lock().is_ok()
+                    && self.node(id).shared().turns.lock.try_lock().is_ok()
             })
         })
         .await;
@@ -129,10 +134,7 @@ async fn a_spare_that_cannot_vote_is_reported_and_not_promoted() {
     cluster.stop_node(3).await;
     sleep(WAIT).await;
     let is_reported = || {
-        cluster
-            .node(1)
-            .shared()
-            .troubles()
+        troubles::troubles(&cluster.node(1).shared())
             .iter()
             .any(|trouble| trouble.kind == crate::TroubleKind::PromotionFailing)
     };

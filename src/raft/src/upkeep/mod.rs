@@ -1,7 +1,8 @@
-//! The work that spares an operator's: [`enrolment`] admits invited machines, [`voters`] keeps the
-//! number of voters, [`authority`] spreads the CA's key, and [`rotation`] replaces it.
+//! Maintains the cluster without an operator. [`enrolment`] admits invited machines, [`voters`] keeps
+//! the number of voters, [`authority`] distributes the CA's key, and [`rotation`] replaces that key.
 //!
-//! Their shared state is in [`raftgate_model::upkeep`]. None of it contains a secret.
+//! The replicated state of these modules is in [`raftgate_model::upkeep`], and contains no secret.
+//! The CA's modules are in this crate because they use the peer connections and the members' reports.
 
 pub(crate) mod authority;
 pub(crate) mod enrolment;
@@ -18,29 +19,32 @@ use tokio::time::Instant;
 
 pub use self::rotation::{RotationProgress, RotationStep};
 
+use crate::attached::Attached;
 use crate::error::MemberError;
 use crate::health::troubles::TroubleKind;
 use crate::node::Node;
+use crate::node_core::Core;
+use crate::proposals;
 use crate::shared::Shared;
 
-/// A step for the audit log.
+/// An automatic action, as the audit log records it.
 #[derive(Debug, Default)]
 pub struct Event {
-    /// The step, such as `enrol`.
+    /// The action, such as `enrol`.
     pub action: &'static str,
-    /// The members and invitations that it concerns, such as `Node/3`.
+    /// The members and invitations that the action concerns, such as `Node/3`.
     pub subjects: Vec<String>,
-    /// The address of the machine that requested it.
+    /// The address of the machine that requested the action.
     pub address: Option<String>,
-    /// The reason why it was refused.
+    /// The reason why the action was refused.
     pub refusal: Option<String>,
 }
 
-/// The parts of the process around a Raft node.
+/// The services that a Raft node needs from the program that runs it.
 pub trait Host: Debug + Send + Sync {
     /// Returns the node's `zone`.
     fn zone(&self) -> Option<String>;
-    /// Returns the problems that the other members should report too, with their details.
+    /// Returns the program's own problems with their details, so that all members can report them.
     fn troubles(&self) -> Vec<(TroubleKind, String)>;
     /// Writes a line to the audit log.
     fn audit(&self, event: Event);
@@ -50,15 +54,27 @@ impl Node {
     /// Connects the node to its process. Later calls have no effect.
     #[doc(hidden)]
     pub fn set_host(&self, host: Box<dyn Host>) {
-        let _ = self.shared().host.set(host);
+        let _ = self.shared().attached.host.set(host);
     }
 }
 
-impl Shared {
+impl Core {
     pub(crate) fn state(&self) -> State {
         self.states.borrow().clone()
     }
 
+    /// Returns the IDs of the members that are not ephemeral, including this one.
+    fn permanent_members(&self) -> Vec<NodeId> {
+        let membership = self.tiers.membership();
+        membership
+            .nodes()
+            .map(|(id, _)| *id)
+            .filter(|&id| !self.tiers.is_ephemeral(id))
+            .collect()
+    }
+}
+
+impl Attached {
     pub(crate) fn zone(&self) -> String {
         self.host
             .get()
@@ -76,30 +92,20 @@ impl Shared {
             });
         }
     }
+}
 
-    /// Returns the IDs of the members that are not ephemeral, including this one.
-    fn permanent_members(&self) -> Vec<NodeId> {
-        let membership = self.tiers.membership();
-        membership
-            .nodes()
-            .map(|(id, _)| *id)
-            .filter(|&id| !self.tiers.is_ephemeral(id))
-            .collect()
-    }
-
-    /// Writes documents, unless a leader after that of `term` has written any.
-    pub(crate) async fn write_documents(
-        self: &Arc<Self>,
-        term: Option<u64>,
-        documents: Vec<(String, Option<Bytes>)>,
-        deadline: Instant,
-    ) -> Result<(), MemberError> {
-        let command = Command {
-            proposed_at: raftgate_base::clock::now(),
-            actor: "raftgate".to_owned(),
-            body: CommandBody::ChangeStatus(StatusChanges { term, documents }),
-        };
-        self.propose(command, deadline).await?;
-        Ok(())
-    }
+/// Writes status documents. The write fails if the leader of a later term than `term` has written one.
+pub(crate) async fn write_documents(
+    shared: &Arc<Shared>,
+    term: Option<u64>,
+    documents: Vec<(String, Option<Bytes>)>,
+    deadline: Instant,
+) -> Result<(), MemberError> {
+    let command = Command {
+        proposed_at: raftgate_base::clock::now(),
+        actor: "raftgate".to_owned(),
+        body: CommandBody::ChangeStatus(StatusChanges { term, documents }),
+    };
+    proposals::propose(shared, command, deadline).await?;
+    Ok(())
 }

@@ -29,7 +29,7 @@ pub(super) enum Step {
     Voters(BTreeSet<NodeId>),
     /// Removes a member whose replacement an operator has invited.
     Remove(NodeId),
-    /// Records that this member has taken its place.
+    /// Records that this member has replaced the member that its invitation named.
     Replaced(NodeId),
 }
 
@@ -46,7 +46,7 @@ pub(super) fn next_step(goal: Option<VoterGoal>, members: &[Seen]) -> Option<Ste
             Some(old) if !old.is_voter || new.is_voter => return Some(Step::Remove(old.id)),
             Some(old) => return step([without(old), vec![new]].concat()),
             None if new.replaces.is_none() => {}
-            // At the same address, the old member has left first.
+            // If both members have the same address, the old one was removed during the enrolment.
             None if !new.is_voter && !new.replaces_learner && voters.len().is_multiple_of(2) => {
                 return step([voters, vec![new]].concat());
             }

@@ -1,7 +1,7 @@
-//! The leader's part in replacing the CA, and then the keys that the old CA gave access to.
+//! Replaces the CA from the leader, and then all keys that a holder of the old CA could have obtained.
 //!
-//! Each step follows from the documents and the members' reports, so any leader can take the next.
-//! A majority stores the new CA's key before the log names it, so no single failure can lose it.
+//! Each step follows from the documents and the members' reports, so any leader can take the next step.
+//! A majority stores the new CA's key before the log refers to that CA, so no single failure can lose the key.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -21,8 +21,11 @@ use raftgate_model::{Digest, NodeId, State, Stored as _};
 
 use crate::controller::{self, Controller, Leadership};
 use crate::health::troubles::{Trouble, TroubleKind};
+use crate::membership::cluster_keys::Keys;
 use crate::node::Node;
+use crate::node_core::Core;
 use crate::shared::Shared;
+use crate::upkeep::authority;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,13 +50,14 @@ pub enum RotationStep {
 pub struct RotationProgress {
     /// The current step.
     pub step: RotationStep,
-    /// The members that have not completed it.
+    /// The members that have not completed this step.
     pub waiting: Vec<NodeId>,
 }
 
 pub(crate) async fn run(node: Node) {
     let shared = node.shared();
     shared
+        .core
         .stopping
         .run_until_cancelled(controller::run(node, &Rotator(Arc::clone(&shared))))
         .await;
@@ -63,13 +67,13 @@ impl Node {
     /// Returns the state of the rotation, if one is unfinished.
     #[doc(hidden)]
     pub fn rotation(&self) -> Option<RotationProgress> {
-        self.shared().rotation()
+        progress(&self.shared())
     }
 
-    /// Returns the new encryption key of the unfinished rotation, once the members seal with it.
+    /// Returns the new encryption key of the unfinished rotation, once all members encrypt with that key.
     #[doc(hidden)]
     pub fn rotated_key(&self) -> Option<String> {
-        self.shared().rotated_key()
+        rotated_key(&self.shared().core, &self.shared().attached.keys)
     }
 
     /// Returns the secrets that the unfinished rotation has yet to encrypt with its new key.
@@ -83,7 +87,7 @@ impl Node {
     #[doc(hidden)]
     pub fn has_room_for_keys(&self) -> bool {
         let shared = self.shared();
-        let sharing = shared.key_sharing.get();
+        let sharing = shared.attached.keys.sharing.get();
         sharing.is_none_or(|sharing| sharing.keys.is_configured() || sharing.keys.can_rotate())
     }
 }
@@ -95,90 +99,95 @@ fn unrotated(state: &State, new_key: &str) -> Vec<Holder> {
     })
 }
 
-impl Shared {
-    pub(super) fn rotation(&self) -> Option<RotationProgress> {
-        let state = self.state();
-        // `recover` keeps the files, but may lose the documents.
-        if Rotation::read(state.status(), "").is_none() && !self.signing_key()?.is_rotating() {
-            return None;
-        }
-        let mut waiting = self.permanent_members();
-        let Some(NewAuthority { id: new, .. }) = NewAuthority::read(state.status(), "") else {
-            return Some(RotationProgress {
-                step: RotationStep::Spreading,
-                waiting,
-            });
-        };
-        let is_finishing = SoleAuthority::read(state.status(), "") == Some(SoleAuthority(new));
-        let is_done = |signing: pb::Signing| {
-            signing.authority[..] == new.0
-                && signing.replaces_key
-                && !(is_finishing && signing.is_rotating)
-        };
-        waiting.retain(|&id| !(self.is_confirmed(id) && self.signing_of(id).is_some_and(is_done)));
-        let step = match (is_finishing, waiting.is_empty()) {
-            (false, false) => RotationStep::Spreading,
-            (false, true) => RotationStep::Ready(new),
-            (true, false) => RotationStep::Distrusting,
-            (true, true) => {
-                waiting = self.permanent_members();
-                waiting.retain(|&id| id != self.node_id() && !self.is_reachable(id));
-                let key = self
-                    .key_sharing
-                    .get()
-                    .and_then(|sharing| sharing.keys.keyring().sealing_id());
-                let behind = key.iter().flat_map(|key| self.members_behind(key));
-                waiting.extend(behind.filter(|&id| self.tiers.is_ephemeral(id)));
-                RotationStep::Rekeying
-            }
-        };
-        Some(RotationProgress { step, waiting })
+pub(super) fn progress(shared: &Shared) -> Option<RotationProgress> {
+    let core = &shared.core;
+    let state = core.state();
+    // After `recover`, the CA's files may show a rotation whose document is lost.
+    if Rotation::read(state.status(), "").is_none() && !shared.ca.signing_key()?.is_rotating() {
+        return None;
     }
-
-    fn rotated_key(&self) -> Option<String> {
-        let ExposedKeys(exposed) = ExposedKeys::read(self.state().status(), "")?;
-        let key = self.key_sharing.get()?.keys.keyring().sealing_id()?;
-        (!exposed.contains(&key) && self.members_behind(&key).is_empty()).then_some(key)
-    }
-
-    /// Returns the members that do not use the encryption key `key` yet.
-    fn members_behind(&self, key: &str) -> Vec<NodeId> {
-        let census = self.key_census();
-        let lacking = census.lacking(key);
-        let mut behind = census.not_sealing_with(key);
-        // Ephemeral nodes only decrypt. The rotation may have cut one off, which receives the key if it returns.
-        behind.retain(|&id| {
-            !self.tiers.is_ephemeral(id) || lacking.contains(&id) && !self.is_silent(id)
+    let mut waiting = core.permanent_members();
+    let Some(NewAuthority { id: new, .. }) = NewAuthority::read(state.status(), "") else {
+        return Some(RotationProgress {
+            step: RotationStep::Spreading,
+            waiting,
         });
-        behind
-    }
+    };
+    let is_finishing = SoleAuthority::read(state.status(), "") == Some(SoleAuthority(new));
+    let is_done = |signing: pb::Signing| {
+        signing.authority[..] == new.0
+            && signing.replaces_key
+            && !(is_finishing && signing.is_rotating)
+    };
+    waiting.retain(|&id| {
+        !(authority::is_confirmed(core, id) && shared.ca.signing_of(core, id).is_some_and(is_done))
+    });
+    let step = match (is_finishing, waiting.is_empty()) {
+        (false, false) => RotationStep::Spreading,
+        (false, true) => RotationStep::Ready(new),
+        (true, false) => RotationStep::Distrusting,
+        (true, true) => {
+            waiting = core.permanent_members();
+            waiting.retain(|&id| id != core.node_id() && !core.is_reachable(id));
+            let key = shared
+                .attached
+                .keys
+                .sharing
+                .get()
+                .and_then(|sharing| sharing.keys.keyring().sealing_id());
+            let behind = key
+                .iter()
+                .flat_map(|key| members_behind(core, &shared.attached.keys, key));
+            waiting.extend(behind.filter(|&id| core.tiers.is_ephemeral(id)));
+            RotationStep::Rekeying
+        }
+    };
+    Some(RotationProgress { step, waiting })
+}
 
-    pub(crate) fn rotation_trouble(&self) -> Option<Trouble> {
-        self.signer()?;
-        let RotationProgress { step, waiting } = self.rotation()?;
-        let detail = match step {
-            RotationStep::Ready(_) => {
-                "The old CA is still trusted. Give clients and ephemeral nodes the new \
-                one, and run `raftgate cluster rotate --finish`."
-                    .to_owned()
-            }
-            _ if waiting.is_empty() => {
-                "The cluster is replacing its keys, and encrypting all secrets again. \
-                `raftgate cluster rotate --finish` names those that remain."
-                    .to_owned()
-            }
-            _ => format!(
-                "It waits for {}. If that lasts, start, upgrade or remove each, and run `raftgate \
-                 cluster rotate` again.",
-                Vec::from_iter(waiting.iter().map(|id| format!("node {id}"))).join(" and ")
-            ),
-        };
-        Some(Trouble::new(
-            TroubleKind::RotationUnfinished,
-            self.node_id(),
-            detail,
-        ))
-    }
+fn rotated_key(core: &Core, keys: &Keys) -> Option<String> {
+    let ExposedKeys(exposed) = ExposedKeys::read(core.state().status(), "")?;
+    let key = keys.sharing.get()?.keys.keyring().sealing_id()?;
+    (!exposed.contains(&key) && members_behind(core, keys, &key).is_empty()).then_some(key)
+}
+
+/// Returns the members that do not use the encryption key `key` yet.
+fn members_behind(core: &Core, keys: &Keys, key: &str) -> Vec<NodeId> {
+    let census = keys.key_census(core);
+    let lacking = census.lacking(key);
+    let mut behind = census.not_sealing_with(key);
+    // Ephemeral nodes only decrypt, so they just need to have the key. A silent one is skipped, because the
+    // rotation may have made its certificate invalid. It receives the key if it reconnects.
+    behind
+        .retain(|&id| !core.tiers.is_ephemeral(id) || lacking.contains(&id) && !core.is_silent(id));
+    behind
+}
+
+pub(crate) fn rotation_trouble(shared: &Shared) -> Option<Trouble> {
+    shared.ca.signer()?;
+    let RotationProgress { step, waiting } = progress(shared)?;
+    let detail = match step {
+        RotationStep::Ready(_) => {
+            "The old CA is still trusted. Give clients and ephemeral nodes the new \
+            one, and run `raftgate cluster rotate --finish`."
+                .to_owned()
+        }
+        _ if waiting.is_empty() => {
+            "The cluster is replacing its keys, and encrypting all secrets again. \
+            `raftgate cluster rotate --finish` names those that remain."
+                .to_owned()
+        }
+        _ => format!(
+            "It waits for {}. If that lasts, start, upgrade or remove each, and run `raftgate \
+             cluster rotate` again.",
+            Vec::from_iter(waiting.iter().map(|id| format!("node {id}"))).join(" and ")
+        ),
+    };
+    Some(Trouble::new(
+        TroubleKind::RotationUnfinished,
+        shared.core.node_id(),
+        detail,
+    ))
 }
 
 struct Rotator(Arc<Shared>);
@@ -205,19 +214,19 @@ impl Rotator {
         leader: &Leadership,
         candidate: &mut Option<String>,
     ) -> Result<(), Failure> {
-        let state = self.0.state();
+        let state = self.0.core.state();
         let Some(mut rotation) = Rotation::read(state.status(), "") else {
             return Ok(());
         };
         if state.status().term() != leader.term() {
-            // This applies the steps of earlier leaders, and fences those leaders off.
+            // An empty write commits the steps of earlier leaders, and makes their later writes fail.
             leader.write_status(Vec::new(), WRITE_TIMEOUT).await?;
         } else if NewAuthority::read(state.status(), "").is_none() {
             let new = self.stage(candidate).await?;
             leader
                 .write_status(vec![new.put("")], WRITE_TIMEOUT)
                 .await?;
-            self.0.audit("create a new CA", []);
+            self.0.attached.audit("create a new CA", []);
         } else if let Some(spoiled) = self.spoiled(&state) {
             leader
                 .write_status(vec![spoiled.put("")], WRITE_TIMEOUT)
@@ -227,20 +236,19 @@ impl Rotator {
             );
         } else {
             *candidate = None;
-            if self
-                .0
-                .rotation()
-                .is_some_and(|progress| progress.step == RotationStep::Rekeying)
+            if progress(&self.0).is_some_and(|progress| progress.step == RotationStep::Rekeying)
                 && self.replace_encryption_key(leader).await?
             {
-                // If others may have the new CA's key, the next rotation begins.
+                // If a former member may have the new CA's key, another rotation begins immediately.
                 let confirmed_count = rotation.members.len();
-                rotation.members.retain(|&id, _| self.0.is_confirmed(id));
+                rotation
+                    .members
+                    .retain(|&id, _| authority::is_confirmed(&self.0.core, id));
                 let is_exposed = rotation.members.len() < confirmed_count
                     || NewAuthority::read(state.status(), "")
                         .is_some_and(|new| new.is_inherited || !new.has_only_new_keys);
                 let documents = vec![
-                    // Its controller creates another.
+                    // The controller of the login key creates a new one.
                     LoginKey::remove(KEY_ID),
                     (
                         SESSION_KEY.to_owned(),
@@ -256,7 +264,7 @@ impl Rotator {
                     ExposedKeys::remove(""),
                 ];
                 leader.write_status(documents, WRITE_TIMEOUT).await?;
-                self.0.audit("finish the rotation", []);
+                self.0.attached.audit("finish the rotation", []);
             }
         }
         Ok(())
@@ -265,8 +273,8 @@ impl Rotator {
     /// Returns the new CA's corrected document, if a member may have certified its old key with that CA.
     fn spoiled(&self, state: &State) -> Option<NewAuthority> {
         let new = NewAuthority::read(state.status(), "").filter(|new| new.has_only_new_keys)?;
-        let members = self.0.permanent_members().into_iter();
-        let mut signings = members.filter_map(|id| self.0.signing_of(id));
+        let members = self.0.core.permanent_members().into_iter();
+        let mut signings = members.filter_map(|id| self.0.ca.signing_of(&self.0.core, id));
         signings
             .any(|signing| signing.authority[..] == new.id.0 && !signing.replaces_key)
             .then_some(NewAuthority {
@@ -278,6 +286,7 @@ impl Rotator {
     async fn stage(&self, candidate: &mut Option<String>) -> Result<NewAuthority, Failure> {
         let shared = &self.0;
         let own = shared
+            .ca
             .signing_key()
             .ok_or("the leader lacks the CA's key")?;
         if own.is_rotating() {
@@ -296,20 +305,24 @@ impl Rotator {
         };
         let copy = text.clone();
         let new = shared
-            .change_signer(move |signer| signer.stage(&copy))
+            .ca
+            .change_signer(&shared.core, move |signer| signer.stage(&copy))
             .await?;
         let others = shared
+            .core
             .other_voters()
             .into_iter()
-            .filter(|&id| shared.is_confirmed(id));
-        let stored = join_all(
-            others
-                .map(|id| async move { shared.send_authority(id, text, true).await.map(|()| id) }),
-        )
+            .filter(|&id| authority::is_confirmed(&shared.core, id));
+        let stored = join_all(others.map(|id| async move {
+            authority::send_authority(&shared.core, id, text, true)
+                .await
+                .map(|()| id)
+        }))
         .await;
         if shared
+            .core
             .tiers
-            .is_quorum(|id| id == shared.node_id() || stored.contains(&Ok(id)))
+            .is_quorum(|id| id == shared.core.node_id() || stored.contains(&Ok(id)))
         {
             Ok(NewAuthority {
                 id: new,
@@ -324,22 +337,25 @@ impl Rotator {
     /// Returns true once no member and no secret uses a key that a holder of the old CA could have received.
     async fn replace_encryption_key(&self, leader: &Leadership) -> Result<bool, Failure> {
         let shared = &self.0;
+        let core = &shared.core;
         // Only the operator can replace a `secrets.key_file`.
         let Some(keys) = shared
-            .key_sharing
+            .attached
+            .keys
+            .sharing
             .get()
             .map(|sharing| Arc::clone(&sharing.keys))
             .filter(|keys| !keys.is_configured())
         else {
             return Ok(true);
         };
-        let state = shared.state();
-        let members = shared.permanent_members();
+        let state = core.state();
+        let members = core.permanent_members();
         let own = BTreeSet::from_iter(keys.keys().into_iter().map(|key| key.id));
         let Some(ExposedKeys(exposed)) = ExposedKeys::read(state.status(), "") else {
             let mut reports = members
                 .iter()
-                .filter_map(|&id| shared.member_reports.report(id));
+                .filter_map(|&id| core.member_reports.report(id));
             if reports.all(|report| report.keys.keys.iter().all(|key| own.contains(key))) {
                 leader
                     .write_status(vec![ExposedKeys(own).put("")], WRITE_TIMEOUT)
@@ -348,14 +364,15 @@ impl Rotator {
             return Ok(false);
         };
         if own == exposed {
-            shared.blocking.run(move || keys.create()).await?;
+            core.blocking.run(move || keys.create()).await?;
             return Ok(false);
         }
-        let Some(new) = shared.rotated_key() else {
+        let Some(new) = rotated_key(core, &shared.attached.keys) else {
             return Ok(false);
         };
-        // This includes the key of logins, whose controller could otherwise undo its removal.
-        let remaining = shared.blocking.run(move || Ok(unrotated(&state, &new)));
+        // The login key counts as a secret here. Otherwise, the controller that encrypts secrets again could
+        // write that key back after the rotation has removed it.
+        let remaining = core.blocking.run(move || Ok(unrotated(&state, &new)));
         Ok(remaining.await?.is_empty())
     }
 }

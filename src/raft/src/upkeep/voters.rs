@@ -13,26 +13,39 @@ use tokio::time::{Instant, timeout};
 use super::plan::{self, Seen, Step};
 use crate::controller::{self, Controller, Leadership};
 use crate::error::MemberError;
+use crate::health::divergence::Divergence;
+use crate::health::troubles;
 use crate::health::troubles::{Trouble, TroubleKind};
 use crate::membership::readmission::Readmission;
-use crate::membership::{MemberChange, Proposed, describe};
+use crate::membership::{MemberChange, Proposed, checks, describe, leader_transfer};
 use crate::node::Node;
+use crate::node_core::Core;
 use crate::shared::Shared;
 use crate::store::StoredMembership;
+use crate::{membership, proposals, upkeep};
+use tokio::sync::watch;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const READMISSION_INTERVAL: Duration = Duration::from_millis(100);
-/// The time for which a failed promotion is a problem, which outlasts the next attempt.
+/// The time for which a failed promotion is reported. It is longer than the pause before the next attempt.
 const REPORTED_FOR: Duration = Duration::from_secs(30);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// For each member, whether it works, and since when this leader has seen that.
+/// Whether each member works, and the time at which this leader first saw that state.
 type History = BTreeMap<NodeId, (bool, Instant)>;
 
-/// Looks after the voters while `node` is the leader, until it stops.
+/// The automatic changes of voters.
+#[derive(Debug, Default)]
+pub(crate) struct Promotion {
+    /// The time and the reason of the last failure.
+    failure: watch::Sender<Option<(Instant, String)>>,
+}
+
+/// Maintains the voters whenever `node` is the leader, until the node stops.
 pub(crate) async fn run(node: Node) {
     let shared = node.shared();
     shared
+        .core
         .stopping
         .run_until_cancelled(controller::run(node, &Voters(Arc::clone(&shared))))
         .await;
@@ -53,186 +66,194 @@ impl Controller for Voters {
                 READMISSION_INTERVAL
             };
             Readmission(&self.0).advance(&leader).await;
-            self.0.pursue_goal(&mut history).await;
+            pursue_goal(&self.0, &mut history).await;
             let _ = timeout(pause, excluded.changed()).await;
         }
     }
 }
 
-impl Shared {
-    async fn pursue_goal(self: &Arc<Self>, history: &mut History) {
-        let state = self.state();
-        let goal = VoterGoal::read(state.status(), "");
-        if goal.is_none() && Enrolment::by_node(&state).all(|(_, new)| new.replaces.is_none()) {
-            return history.clear();
+async fn pursue_goal(shared: &Arc<Shared>, history: &mut History) {
+    let core = &shared.core;
+    let state = core.state();
+    let goal = VoterGoal::read(state.status(), "");
+    if goal.is_none() && Enrolment::by_node(&state).all(|(_, new)| new.replaces.is_none()) {
+        return history.clear();
+    }
+    let membership = core.tiers.membership();
+    let members = survey(shared, &membership, history);
+    let deadline = Instant::now() + core.timing.for_commit(STEP_TIMEOUT);
+    // A voter that was excluded for an old disk votes again before any spare is promoted.
+    let excluded = shared.exclusions.members.borrow().clone();
+    let is_readmitting = excluded
+        .iter()
+        .any(|(&id, member)| member.was_voter && core.is_reachable(id));
+    match plan::next_step(goal.filter(|_| !is_readmitting), &members) {
+        None => {}
+        Some(Step::Replaced(id)) => {
+            let id = id.to_string();
+            let done = Enrolment::read(state.status(), &id).map(|old| {
+                Enrolment {
+                    replaces: None,
+                    ..old
+                }
+                .put(&id)
+            });
+            // The next round repeats a failed write.
+            let _ = upkeep::write_documents(shared, None, Vec::from_iter(done), deadline).await;
         }
-        let membership = self.tiers.membership();
-        let members = self.survey(&membership, history);
-        let deadline = Instant::now() + self.timing.for_commit(STEP_TIMEOUT);
-        // A member with an old disk gets its own place back.
-        let excluded = self.exclusions.members.borrow().clone();
-        let is_readmitting = excluded
-            .iter()
-            .any(|(&id, member)| member.was_voter && self.is_reachable(id));
-        match plan::next_step(goal.filter(|_| !is_readmitting), &members) {
-            None => {}
-            Some(Step::Replaced(id)) => {
-                let id = id.to_string();
-                let done = Enrolment::read(state.status(), &id).map(|old| {
-                    Enrolment {
-                        replaces: None,
-                        ..old
-                    }
-                    .put(&id)
-                });
-                // The next round repeats a failed write.
-                let _ = self
-                    .write_documents(None, Vec::from_iter(done), deadline)
-                    .await;
-            }
-            Some(Step::Remove(id)) => match self
-                .change_here(MemberChange::Remove(id), deadline)
-                .await
-            {
-                Ok(_) => self.audit("remove a replaced member", [id]),
+        Some(Step::Remove(id)) => {
+            match membership::change_here(shared, MemberChange::Remove(id), deadline).await {
+                Ok(_) => shared.attached.audit("remove a replaced member", [id]),
                 Err(error) => tracing::warn!(id, %error, "a replaced member was not removed yet"),
-            },
-            Some(Step::Voters(voters)) => {
-                let failure = self.set_voters(&membership, &voters, deadline).await.err();
-                self.failed_promotion.send_replace(
-                    failure
-                        .as_ref()
-                        .map(|error| (Instant::now(), error.to_string())),
-                );
-                if failure.is_some() {
-                    // Another spare gets its turn.
-                    for member in members
-                        .iter()
-                        .filter(|member| !member.is_voter && voters.contains(&member.id))
-                    {
-                        history.remove(&member.id);
-                    }
+            }
+        }
+        Some(Step::Voters(voters)) => {
+            let failure = set_voters(shared, &membership, &voters, deadline)
+                .await
+                .err();
+            shared.promotion.failure.send_replace(
+                failure
+                    .as_ref()
+                    .map(|error| (Instant::now(), error.to_string())),
+            );
+            if failure.is_some() {
+                // The failed learners begin their probation again, so that the next attempt can use others.
+                for member in members
+                    .iter()
+                    .filter(|member| !member.is_voter && voters.contains(&member.id))
+                {
+                    history.remove(&member.id);
                 }
             }
         }
     }
+}
 
-    fn survey(&self, membership: &StoredMembership, history: &mut History) -> Vec<Seen> {
-        let state = self.state();
-        let troubles = self.troubles();
-        history.retain(|id, _| membership.get_node(id).is_some());
-        let observe = |id: NodeId| {
-            let is_voter = membership.voter_ids().any(|voter| voter == id);
-            let works = id == self.node_id()
-                || (self.works(id, &troubles) && (is_voter || self.has_keys(id)));
-            let known = history.get(&id).filter(|(worked, _)| *worked == works);
-            let since = known.map_or_else(Instant::now, |(_, since)| *since);
-            history.insert(id, (works, since));
-            let enrolment = Enrolment::read(state.status(), &id.to_string());
-            Seen {
-                id,
-                is_voter,
-                works,
-                steady_for: since.elapsed(),
-                is_demoted: !is_voter && Demoted::read(state.status(), &id.to_string()).is_some(),
-                zone: self
-                    .member_reports
-                    .report(id)
-                    .map_or_else(|| self.zone(), |report| report.zone().to_owned()),
-                replaces: enrolment.as_ref().and_then(|enrolment| enrolment.replaces),
-                replaces_learner: enrolment.is_some_and(|enrolment| enrolment.replaces_learner),
-            }
-        };
-        self.permanent_members().into_iter().map(observe).collect()
-    }
-
-    fn works(&self, id: NodeId, troubles: &[Trouble]) -> bool {
-        self.is_reachable(id)
-            && self.tiers.matched(id).is_some()
-            && !self.divergence.is_outside(id)
-            && self
+fn survey(shared: &Shared, membership: &StoredMembership, history: &mut History) -> Vec<Seen> {
+    let core = &shared.core;
+    let state = core.state();
+    let troubles = troubles::troubles(shared);
+    history.retain(|id, _| membership.get_node(id).is_some());
+    let observe = |id: NodeId| {
+        let is_voter = membership.voter_ids().any(|voter| voter == id);
+        let works = id == core.node_id()
+            || (works(core, &shared.divergence, id, &troubles)
+                && (is_voter || has_keys(shared, id)));
+        let known = history.get(&id).filter(|(worked, _)| *worked == works);
+        let since = known.map_or_else(Instant::now, |(_, since)| *since);
+        history.insert(id, (works, since));
+        let enrolment = Enrolment::read(state.status(), &id.to_string());
+        Seen {
+            id,
+            is_voter,
+            works,
+            steady_for: since.elapsed(),
+            is_demoted: !is_voter && Demoted::read(state.status(), &id.to_string()).is_some(),
+            zone: core
                 .member_reports
                 .report(id)
-                .is_some_and(|report| report.stands_aside.is_none())
-            && !troubles
-                .iter()
-                .any(|trouble| trouble.node == id && trouble.is_disabling())
-    }
-
-    /// Returns true if member `id` could lead with the keys that it has.
-    fn has_keys(&self, id: NodeId) -> bool {
-        let sealing = self
-            .key_sharing
-            .get()
-            .and_then(|sharing| sharing.keys.keyring().sealing_id());
-        sealing.is_none_or(|key| !self.key_census().lacking(&key).contains(&id))
-            && self
-                .signing_of(id)
-                .is_none_or(|signing| !signing.authority.is_empty())
-    }
-
-    async fn set_voters(
-        self: &Arc<Self>,
-        planned: &StoredMembership,
-        voters: &BTreeSet<NodeId>,
-        deadline: Instant,
-    ) -> Result<(), MemberError> {
-        let raft = self.raft_to_propose()?;
-        if !voters.contains(&self.node_id()) && !self.other_voters().is_empty() {
-            // The next leader plans the same step.
-            self.hand_over(None, deadline).await;
-            return Ok(());
+                .map_or_else(|| shared.attached.zone(), |report| report.zone().to_owned()),
+            replaces: enrolment.as_ref().and_then(|enrolment| enrolment.replaces),
+            replaces_learner: enrolment.is_some_and(|enrolment| enrolment.replaces_learner),
         }
-        let turn = self.turn(deadline).await?;
-        let seen = self.settled(&raft, deadline).await?;
-        // Ephemeral nodes may have come and gone.
-        if seen.get_joint_config() != planned.get_joint_config() {
-            return Ok(());
-        }
-        self.check_voters(&Vec::from_iter(voters.iter().copied()), deadline)
-            .await?;
-        let proposed = Proposed {
-            changes: ChangeMembers::ReplaceAllVoters(voters.clone()),
-            retain: true,
-            seen: *seen.log_id(),
-        };
-        let (_, after) = self
-            .propose_members(&raft, turn, proposed, deadline)
-            .await?;
-        tracing::info!(before = %describe(&seen), %after, "changed the voters automatically");
-        self.audit("set the voters", voters.iter().copied());
-        Ok(())
-    }
+    };
+    core.permanent_members().into_iter().map(observe).collect()
+}
 
-    pub(crate) fn promotion_trouble(&self) -> Option<Trouble> {
-        let (at, reason) = self.failed_promotion.borrow().clone()?;
-        (at.elapsed() < REPORTED_FOR && self.leads_with_quorum()).then(|| {
+fn works(core: &Core, divergence: &Divergence, id: NodeId, troubles: &[Trouble]) -> bool {
+    core.is_reachable(id)
+        && core.tiers.matched(id).is_some()
+        && !divergence.is_outside(id)
+        && core
+            .member_reports
+            .report(id)
+            .is_some_and(|report| report.stands_aside.is_none())
+        && !troubles
+            .iter()
+            .any(|trouble| trouble.node == id && trouble.is_disabling())
+}
+
+/// Returns true if member `id` could lead with its encryption keys and its CA.
+fn has_keys(shared: &Shared, id: NodeId) -> bool {
+    let sealing = shared
+        .attached
+        .keys
+        .sharing
+        .get()
+        .and_then(|sharing| sharing.keys.keyring().sealing_id());
+    sealing.is_none_or(|key| {
+        !shared
+            .attached
+            .keys
+            .key_census(&shared.core)
+            .lacking(&key)
+            .contains(&id)
+    }) && shared
+        .ca
+        .signing_of(&shared.core, id)
+        .is_none_or(|signing| !signing.authority.is_empty())
+}
+
+async fn set_voters(
+    shared: &Arc<Shared>,
+    planned: &StoredMembership,
+    voters: &BTreeSet<NodeId>,
+    deadline: Instant,
+) -> Result<(), MemberError> {
+    let core = &shared.core;
+    let raft = proposals::raft_to_propose(core)?;
+    if !voters.contains(&core.node_id()) && !core.other_voters().is_empty() {
+        // The next leader plans the same step.
+        leader_transfer::hand_over(shared, None, deadline).await;
+        return Ok(());
+    }
+    let turn = shared.turns.turn(deadline).await?;
+    let seen = membership::settled(core, &raft, deadline).await?;
+    // Ephemeral nodes may have joined or left since the step was planned.
+    if seen.get_joint_config() != planned.get_joint_config() {
+        return Ok(());
+    }
+    checks::check_voters(shared, &Vec::from_iter(voters.iter().copied()), deadline).await?;
+    let proposed = Proposed {
+        changes: ChangeMembers::ReplaceAllVoters(voters.clone()),
+        retain: true,
+        seen: *seen.log_id(),
+    };
+    let (_, after) = membership::propose_members(core, &raft, turn, proposed, deadline).await?;
+    tracing::info!(before = %describe(&seen), %after, "changed the voters automatically");
+    shared
+        .attached
+        .audit("set the voters", voters.iter().copied());
+    Ok(())
+}
+
+/// Records an operator's choice of a role, so that the controller does not undo it.
+pub(crate) async fn mark_role(
+    shared: &Arc<Shared>,
+    change: MemberChange,
+    deadline: Instant,
+) -> Result<(), MemberError> {
+    let state = shared.core.state();
+    let (key, mark) = match change {
+        MemberChange::Demote(id) => Demoted {}.put(&id.to_string()),
+        MemberChange::Promote(id) | MemberChange::Remove(id) => Demoted::remove(&id.to_string()),
+        MemberChange::Lead(_) => return Ok(()),
+    };
+    if state.feature_level() < UPKEEP_LEVEL || state.status().get(&key) == mark.as_ref() {
+        return Ok(());
+    }
+    upkeep::write_documents(shared, None, vec![(key, mark)], deadline).await
+}
+
+impl Promotion {
+    pub(crate) fn promotion_trouble(&self, core: &Core) -> Option<Trouble> {
+        let (at, reason) = self.failure.borrow().clone()?;
+        (at.elapsed() < REPORTED_FOR && core.leads_with_quorum()).then(|| {
             Trouble::new(
                 TroubleKind::PromotionFailing,
-                self.node_id(),
+                core.node_id(),
                 format!("It keeps trying: {reason}."),
             )
         })
-    }
-
-    /// Records an operator's choice of a role, so that the controller does not undo it.
-    pub(crate) async fn mark_role(
-        self: &Arc<Self>,
-        change: MemberChange,
-        deadline: Instant,
-    ) -> Result<(), MemberError> {
-        let state = self.state();
-        let (key, mark) = match change {
-            MemberChange::Demote(id) => Demoted {}.put(&id.to_string()),
-            MemberChange::Promote(id) | MemberChange::Remove(id) => {
-                Demoted::remove(&id.to_string())
-            }
-            MemberChange::Lead(_) => return Ok(()),
-        };
-        if state.feature_level() < UPKEEP_LEVEL || state.status().get(&key) == mark.as_ref() {
-            return Ok(());
-        }
-        self.write_documents(None, vec![(key, mark)], deadline)
-            .await
     }
 }

@@ -23,12 +23,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver;
 use parking_lot::{Mutex, MutexGuard};
 use raftgate_model::{Digest, NodeId, Revision, State};
+
+use super::troubles::Trouble;
+use openraft::async_runtime::WatchReceiver;
+use std::sync::OnceLock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::membership::leader_transfer;
+use crate::node_core::Core;
 use crate::shared::Shared;
 use crate::store::{LogId, Membership, Sample, Samples};
 
@@ -111,6 +116,8 @@ pub(crate) struct Divergence {
     inner: Mutex<Inner>,
     /// The reason why this node has isolated itself. It is set at most once.
     isolation_reason: watch::Sender<Option<String>>,
+    /// The finding that this node has committed entries which the leader lacks.
+    pub(crate) further_writes: OnceLock<Trouble>,
 }
 
 #[derive(Debug, Default)]
@@ -337,22 +344,21 @@ fn digest_name(kind: &str) -> &'static str {
     }
 }
 
-impl Shared {
+impl Divergence {
     /// Returns a human-readable description of this node's findings.
-    pub(crate) fn diverged(&self) -> DivergenceReport {
-        self.divergence
-            .report(self.node_id(), self.tiers.membership().membership())
+    pub(crate) fn diverged(&self, core: &Core) -> DivergenceReport {
+        self.report(core.node_id(), core.tiers.membership().membership())
     }
 
     /// Compares the samples from `peer` with this node's own history.
-    pub(crate) fn compare(&self, peer: NodeId, samples: &[Sample]) {
-        let own = self.node_id();
-        let state = self.states.borrow().clone();
+    pub(crate) fn compare(&self, core: &Core, peer: NodeId, samples: &[Sample]) {
+        let own = core.node_id();
+        let state = core.states.borrow().clone();
         let history = History {
-            samples: &self.samples,
+            samples: &core.samples,
             state: &state,
         };
-        let mut inner = self.divergence.inner();
+        let mut inner = self.inner();
         inner.record_samples(peer, samples);
         for sample in samples {
             for point in [
@@ -364,7 +370,7 @@ impl Shared {
                     .is_some_and(|digest| point.digest_in(sample) != Some(digest));
                 if differs && !inner.findings.contains_key(&(peer, point.kind())) {
                     inner.findings.insert((peer, point.kind()), point);
-                    self.metrics
+                    core.metrics
                         .divergences
                         .with_label_values(&[point.kind()])
                         .inc();
@@ -376,7 +382,7 @@ impl Shared {
         for id in differing {
             if inner.is_unsettled(own, id) {
                 let known: BTreeSet<NodeId> = inner.outside.keys().copied().collect();
-                inner.settle(own, id, &history, self.tiers.membership().membership());
+                inner.settle(own, id, &history, core.tiers.membership().membership());
                 for (member, reason) in inner.outside.iter().filter(|(id, _)| !known.contains(id)) {
                     tracing::error!(
                         member,
@@ -390,7 +396,7 @@ impl Shared {
         let isolation_reason = inner.outside.get(&own).cloned();
         drop(inner);
         if let Some(reason) = isolation_reason {
-            self.divergence.isolate(reason);
+            self.isolate(reason);
         }
     }
 }
@@ -400,6 +406,7 @@ impl Shared {
 /// The node may still win an election that was already in progress, so from then on it transfers
 /// leadership whenever it becomes the leader.
 pub(crate) async fn isolate_on_divergence(shared: Arc<Shared>) {
+    let core = &shared.core;
     let isolation = async {
         if shared
             .divergence
@@ -413,7 +420,9 @@ pub(crate) async fn isolate_on_divergence(shared: Arc<Shared>) {
         }
         // The samples came from polling a peer, and a node polls peers only while its core is
         // running.
-        let Some(raft) = shared.raft() else { return };
+        let Some(raft) = core.raft() else {
+            return;
+        };
         raft.runtime_config().elect(false);
         tracing::error!(
             "this node has isolated itself because its data differs from the majority: it will \
@@ -422,20 +431,20 @@ pub(crate) async fn isolate_on_divergence(shared: Arc<Shared>) {
         );
         let mut metrics = raft.server_metrics();
         loop {
-            if metrics.borrow_and_update().current_leader == Some(shared.node_id()) {
-                shared
-                    .hand_over(
-                        None,
-                        Instant::now() + shared.timing.for_commit(HAND_OVER_ATTEMPT_TIMEOUT),
-                    )
-                    .await;
+            if metrics.borrow_and_update().current_leader == Some(core.node_id()) {
+                leader_transfer::hand_over(
+                    &shared,
+                    None,
+                    Instant::now() + core.timing.for_commit(HAND_OVER_ATTEMPT_TIMEOUT),
+                )
+                .await;
                 tokio::time::sleep(HAND_OVER_PAUSE).await;
             } else if metrics.changed().await.is_err() {
                 return;
             }
         }
     };
-    shared.stopping.run_until_cancelled(isolation).await;
+    core.stopping.run_until_cancelled(isolation).await;
 }
 
 #[cfg(test)]

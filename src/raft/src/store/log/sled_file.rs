@@ -12,12 +12,11 @@
 
 use std::fs::{self, File};
 use std::future::ready;
-use std::io;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;

@@ -14,10 +14,9 @@ mod identity;
 mod slots;
 
 use std::fs::{File, TryLockError};
-use std::io;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 pub(crate) use floor::FloorFile;
 pub use identity::{Identity, IdentityFile};

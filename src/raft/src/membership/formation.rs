@@ -1,0 +1,52 @@
+//! The state with which a node forms a new cluster, or finds the one to join.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use raftgate_model::NodeId;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::bootstrap::members_hash;
+use super::join::Invitation;
+use crate::health::troubles::Trouble;
+use crate::options::NodeOptions;
+use crate::store::ClusterId;
+
+/// A node's way into its cluster, and the reasons why it has not found one.
+#[derive(Debug)]
+pub(crate) struct Formation {
+    pub(crate) initial_members: BTreeMap<NodeId, String>,
+    /// The hash of the cluster name and the initial members.
+    pub(super) members_hash: Bytes,
+    /// The time by which the cluster should have its first feature level, if this process has
+    /// helped to form it.
+    pub(crate) first_level_due: OnceLock<Instant>,
+    /// The member to contact in order to join a cluster.
+    pub(super) invitation: watch::Sender<Option<Invitation>>,
+    /// The only cluster that this node may join, if it has been a member before.
+    pub(crate) former_cluster: Option<ClusterId>,
+    /// The error that prevents this node from forming or joining a cluster.
+    pub(crate) failed: watch::Sender<Option<String>>,
+    /// The finding that this node's settings name a node of another cluster.
+    pub(crate) other_cluster: watch::Sender<Option<Trouble>>,
+}
+
+impl Formation {
+    pub(crate) fn new(options: &NodeOptions, former_cluster: Option<ClusterId>) -> Formation {
+        let invitation = options.join.clone().map(|address| Invitation {
+            address,
+            node_id: None,
+        });
+        Formation {
+            initial_members: options.initial_members.clone(),
+            members_hash: members_hash(&options.cluster_name, &options.initial_members),
+            first_level_due: OnceLock::new(),
+            invitation: watch::Sender::new(invitation),
+            former_cluster,
+            failed: watch::Sender::default(),
+            other_cluster: watch::Sender::default(),
+        }
+    }
+}
