@@ -33,13 +33,15 @@ impl Channel {
         UnixStream::from_std(stream).map(Channel::new)
     }
 
-    /// Returns false if the other process has ended or hangs. Most callers learn that from [`Channel::receive`].
+    /// Returns false if the other process has ended or hangs. Most callers ignore the result, because
+    /// [`Channel::receive`] reports an ended process too.
     pub(super) async fn send(&mut self, message: &impl Serialize) -> bool {
         let sending = async { self.0.get_mut().write_all(&line(message)?).await };
         matches!(timeout(RESPONSE_TIMEOUT, sending).await, Ok(Ok(())))
     }
 
-    /// Sends a descriptor with a space, which becomes a part of the next line.
+    /// Sends a descriptor. The kernel requires one byte with it, so this sends a space, which the next
+    /// line's JSON ignores.
     pub(super) async fn send_descriptor(
         &mut self,
         descriptor: BorrowedFd<'_>,

@@ -1,4 +1,5 @@
-//! `raftgate restart`, and its socket in the data directory. A signal would kill an older node.
+//! Implements `raftgate restart`. The command uses a socket in the data directory, because a signal would
+//! kill a node of an older version.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -26,7 +27,7 @@ const IMPOSSIBLE: u8 = 5;
 const NOTE_AFTER: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns a path that fits into a socket's address, however long that of the directory is.
+/// Returns a path that fits into a socket's address, even if the directory's own path is too long.
 fn short_path(dir: &File) -> PathBuf {
     format!("/proc/self/fd/{}/{NAME}", dir.as_raw_fd()).into()
 }
@@ -42,7 +43,7 @@ impl Socket {
     /// Replaces the socket of any earlier process. The caller has locked `dir`.
     pub(in crate::server) fn bind(dir: &Path) -> io::Result<Socket> {
         let path = dir.join(NAME);
-        // If the file stays, binding fails.
+        // If the old file cannot be removed, binding fails and reports that.
         let _ = fs::remove_file(&path);
         let listener = UnixListener::bind(short_path(&File::open(dir)?))?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
@@ -67,7 +68,7 @@ impl Socket {
     }
 
     pub(in crate::server) fn remove(self) {
-        // The next process replaces a remaining file.
+        // A failure is harmless, because the next process replaces the file.
         let _ = fs::remove_file(self.path);
     }
 }
@@ -122,7 +123,7 @@ pub(crate) async fn run(arguments: &RestartArguments) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until the node begins this restart. Each restart before it ends the connection.
+/// Waits until the node begins this restart. An earlier restart closes the connection, so this connects again.
 async fn begin(dir: &Path, request: &Request) -> io::Result<Channel> {
     loop {
         let mut node = Channel::new(UnixStream::connect(short_path(&File::open(dir)?)).await?);
@@ -150,7 +151,7 @@ fn data_dir(arguments: &RestartArguments) -> anyhow::Result<PathBuf> {
         .load()
         .context("nothing has changed")?
         .data_dir;
-    // A relative path depends on the node's working directory, which is often that of its file.
+    // A relative path depends on the node's working directory, which is often the directory of its file.
     let next_to_file = arguments
         .file
         .path()

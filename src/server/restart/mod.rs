@@ -39,7 +39,7 @@ use self::supervisor::Supervision;
 #[derive(Debug)]
 pub(crate) struct Process {
     file: Option<PathBuf>,
-    /// The content of the file at the start, and at the last reload if there was one. A failed restart returns to these.
+    /// The content of the file at the start, and at the last reload if there was one. After a failed restart, the node uses these texts again.
     texts: Vec<String>,
     supervision: Supervision,
     pub(super) socket: Option<Socket>,
@@ -51,7 +51,7 @@ impl Process {
         let mut process = Process {
             file,
             texts: takeover.map(Takeover::former_files).unwrap_or_default(),
-            // The first restart has shown that the node may change its process.
+            // The first restart has already checked the parent, which this process can no longer see.
             supervision: takeover.map_or_else(Supervision::find, |_| Supervision::Harmless),
             socket: None,
         };

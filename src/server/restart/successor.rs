@@ -1,4 +1,4 @@
-//! The new process, as the old one sees it.
+//! Starts, watches and kills the new process from the old one.
 
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -48,7 +48,7 @@ pub(super) enum Program {
     Running,
 }
 
-/// A child process. Dropping this kills it, unless it serves.
+/// A child process. Dropping this value kills the process, unless the process already serves.
 #[derive(Debug)]
 pub(super) struct Successor {
     child: Child,
@@ -95,7 +95,7 @@ impl Successor {
                 .chain(sockets.iter().map(OwnedFd::as_fd))
             {
                 match successor.channel.send_descriptor(descriptor).await {
-                    // The exit status has the reason.
+                    // The new process has ended, and the next step reports its exit status.
                     Err(error)
                         if matches!(
                             error.kind(),

@@ -1,4 +1,4 @@
-//! Notifies systemd, and recognises the parents that do not take the old process's exit for the node's end.
+//! Notifies systemd, and checks that the parent process lets the node run on after the old process exits.
 
 use std::convert::Infallible;
 use std::os::linux::net::SocketAddrExt as _;
@@ -10,7 +10,7 @@ use std::{env, fs, process};
 
 /// The process names of the shells whose interactive jobs may be replaced.
 const SHELLS: [&str; 8] = ["sh", "ash", "dash", "bash", "ksh", "zsh", "fish", "tcsh"];
-/// The link to the PID namespace in which the kernel starts, which is no container's.
+/// The link to the machine's initial PID namespace. A container has another one.
 const FIRST_NAMESPACE: &str = "pid:[4026531836]";
 
 /// Sends a line of `sd_notify(3)`, if systemd expects any.
@@ -29,7 +29,8 @@ pub(in crate::server) fn notify(state: &str) {
     }
 }
 
-/// Lets `systemctl start` return if the node needs other nodes, which the user may have yet to start. Never completes.
+/// Tells systemd after a delay that the node has started, although it has no table yet. Otherwise,
+/// `systemctl start` would wait for nodes that the user has yet to start. The future never completes.
 pub(in crate::server) async fn announce_wait(cold_start_wait: Duration) -> Infallible {
     tokio::time::sleep(cold_start_wait + Duration::from_secs(1)).await;
     notify("READY=1\nSTATUS=waiting for the other nodes");
@@ -43,12 +44,12 @@ pub(super) enum Supervision {
     Harmless,
     /// The parent would end the node, for this reason.
     Fatal(&'static str),
-    /// Only the user knows the reaction.
+    /// The parent is unknown, so the user must confirm that a restart is safe.
     Unknown,
 }
 
 impl Supervision {
-    /// Examines the parent. Call it early, while that is the original one.
+    /// Examines the parent. Call this early, because the process gets another parent if the first one exits.
     pub(super) fn find() -> Supervision {
         let has = |name| env::var_os(name).is_some();
         let is_main = |pid: u32| env::var("SYSTEMD_EXEC_PID") == Ok(pid.to_string());

@@ -1,4 +1,4 @@
-//! Chooses the address at which every node reaches a container. It never guesses.
+//! Chooses the address at which every node reaches a container. An ambiguous address is an error.
 
 use std::net::IpAddr;
 
@@ -32,7 +32,7 @@ pub(super) enum Unreachable {
 pub(super) struct Choice<'a> {
     pub(super) port: Option<u16>,
     pub(super) network: Option<&'a str>,
-    /// Whether it has a route. Otherwise a Service can supply the port.
+    /// Whether the labels declare a route. Without one, the Service that names the container can supply the port.
     pub(super) needs_port: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Choice<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Machine<'a> {
     pub(super) node: NodeId,
-    /// The host at which other nodes reach it, or `None` if it is alone.
+    /// The host at which other nodes reach this machine, or `None` in a cluster of one node.
     pub(super) host: Option<&'a str>,
     pub(super) shared_networks: &'a [String],
     pub(super) containers: &'a [Listed],
@@ -77,7 +77,7 @@ impl<'a> Machine<'a> {
     /// Returns true if the engine has not yet attached a container to its network, or has just detached it.
     pub(super) fn is_detached(&self, listed: &'a Listed) -> bool {
         let carrier = self.carrier_of(listed);
-        // Without root, Podman's containers have only published ports.
+        // The containers of a rootless Podman are reachable only through their published ports.
         let has_network = !matches!(
             &*carrier.network_mode,
             "host" | "none" | "pasta" | "slirp4netns"
@@ -157,13 +157,13 @@ impl<'a> Machine<'a> {
     }
 }
 
-/// Returns the address on `host` that leads to a container's port, or to any if `private` is `None`.
+/// Returns the address on `host` that leads to a container's port, or to any of its ports if `private` is `None`.
 fn published(listed: &Listed, private: Option<u16>, host: &str) -> Option<(String, Option<u16>)> {
     let ports = listed
         .ports
         .iter()
         .filter(|port| private.is_none_or(|private| private == port.private));
-    // The two families can have different ports.
+    // IPv4 and IPv6 can have different published ports.
     let any = if host.contains(':') { "::" } else { "0.0.0.0" };
     let usable = ports
         .flat_map(|port| &port.public)

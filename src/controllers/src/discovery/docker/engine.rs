@@ -22,7 +22,7 @@ use tokio_util::either::Either;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const LIST_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The events that can change the list. Each health check causes others.
+/// The events that can change the list. The filter skips the events that every health check causes.
 const EVENTS: &str =
     r#"{"event":["start","die","pause","unpause","health_status","connect","disconnect"]}"#;
 
@@ -59,10 +59,10 @@ pub(super) struct Listed {
     pub(super) name: String,
     pub(super) created: i64,
     pub(super) labels: BTreeMap<String, String>,
-    /// Whether it runs, and passes its health check if it has one.
+    /// Whether the container runs, and passes its health check if it has one.
     pub(super) is_ready: bool,
     pub(super) ports: Vec<Port>,
-    /// Its address in each network.
+    /// The container's address in each network.
     pub(super) networks: BTreeMap<String, String>,
     /// The value of `--network`, such as `host` or `container:ID`.
     pub(super) network_mode: String,
@@ -116,7 +116,7 @@ impl Listed {
                 .collect(),
             is_ready: entry["State"] == "running"
                 && matches!(health, None | Some("healthy" | "none" | "")),
-            // The engine's order changes with each call.
+            // The engine returns a different order in each call.
             ports: ports.sorted().collect(),
             networks: networks.collect(),
             network_mode: text(&entry["HostConfig"]["NetworkMode"]).to_owned(),

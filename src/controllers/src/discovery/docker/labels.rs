@@ -1,4 +1,5 @@
-//! Reads the labels of a container. A mistake becomes its fault, because it could hide a guard.
+//! Reads the labels of a container. An invalid label makes the container unusable, because
+//! ignoring the label could drop a guard.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,8 @@ pub(super) fn has_labels_of(listed: &Listed, product: &str) -> bool {
         .any(|key| unquoted(key).to_lowercase().starts_with(product))
 }
 
-/// Returns a label of Compose. An image that Compose has built has some too, which do not count.
+/// Returns a label of Compose. Labels that a container has only inherited from an image that Compose
+/// has built are ignored.
 pub(super) fn of_compose<'a>(listed: &'a Listed, name: &str) -> Option<&'a str> {
     let label = |name| listed.labels.get(&format!("com.docker.compose.{name}"));
     label("oneoff")
@@ -79,7 +81,7 @@ impl<'a> Labels<'a> {
                     hint.unwrap_or_else(|| format!("; valid labels are {}", KEYS.join(", ")));
                 labels.fail(format!("the label {key:?} is unknown{hint}"));
             } else if items(value).next().is_none() {
-                // This is usually a variable that was not set.
+                // An empty value usually comes from a variable that was not set.
                 labels.fail(format!("{key} needs a value; set one, or remove the label"));
             } else if value.len() > VALUE_BYTES_MAX {
                 labels.fail(format!(
@@ -136,7 +138,8 @@ fn host(text: &str) -> Option<String> {
         .filter(|host| !host.contains('*'))
 }
 
-/// Returns a prefix in its one normal spelling, so that another project cannot claim it in a second one.
+/// Returns a prefix in its one normal spelling, so that another project cannot claim the same path
+/// with a different spelling.
 fn path(text: &str) -> Option<String> {
     let absolute = format!("/{}", text.trim_matches('/'));
     let normal = normalize(&absolute, EscapedSlashes::Refuse).ok()?;

@@ -1,4 +1,4 @@
-//! Carries out the [plan](super::plan), and drops the reports of silent nodes.
+//! Writes the resources and endpoints of the [plan](super::plan), and removes the reports of unreachable nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::discovery::instances::Counts;
 use crate::discovery::source::{difference, mark_empty_list, show_counts};
 use crate::discovery::{Following, Target};
 
-/// The silence after which a node's containers are removed. It starts again with each leader.
+/// The silence after which a node's containers are removed. A new leader measures it from its election.
 const LEASE: Duration = Duration::from_secs(15);
 /// The shortest and the longest time between two rounds.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -31,7 +31,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const OPERATIONS_MAX: usize = 500;
 const PROBLEMS_MAX: usize = 20;
 
-/// Follows the reports until the future is dropped. `services` has the names that Services use.
+/// Follows the reports until the future is dropped. `services` has the Docker services that Services name.
 pub(in crate::discovery) async fn follow(
     following: Following,
     spec: DockerSpec,
@@ -96,7 +96,8 @@ struct Leader<'a> {
 }
 
 impl Leader<'_> {
-    /// Makes the next write. Endpoints leave before a route loses a policy, and arrive after it has got one.
+    /// Makes the next write. An endpoint is removed before its route loses a policy, and is added only
+    /// after its route has its policies.
     async fn round(&mut self, state: &State) -> Result<(), WriteError> {
         self.expire(state).await?;
         self.update_plan(state);
@@ -223,7 +224,7 @@ impl Leader<'_> {
             .iter()
             .chain(forgotten)
             .filter(|(key, spec)| state.get(key).map(|stored| &stored.spec) != spec.as_ref());
-        // In a large change, a Service precedes its new route, and follows its deleted one.
+        // In a large change, a Service is created before its route, and deleted after that route.
         let changes = changes.k_smallest_by_key(OPERATIONS_MAX, |(key, spec)| {
             (
                 spec.is_none(),
@@ -262,11 +263,12 @@ impl Leader<'_> {
                 service: service.clone(),
             };
             let instances = self.plan.instances.get(service).cloned();
-            // The nodes report unlabelled containers only after a Service has named them, and its requests wait for that.
+            // The nodes report a container without labels only after a Service has named it. The requests of
+            // that Service wait for those reports.
             let instances = instances
                 .or_else(|| (state.endpoints().count_of(&source) > 0).then(BTreeMap::new))?;
             let is_empty = instances.is_empty();
-            // An ID is the whole content of an instance.
+            // Comparing the IDs is enough, because an instance has only the host and the port that form its ID.
             if !is_empty
                 && state
                     .endpoints()

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The routes are stored resources with `managedBy`, so that certificates, the history and the
-//! checks of guards need no special case. They also record which project owns a host and a path.
-//! A node's reports last as long as it responds to the leader, so they need no renewal.
+//! checks of guards need no special case. The routes also record which project owns a host and a path.
+//! A node's reports stay valid while the node responds to the leader, so they need no renewal.
 
 mod address;
 mod engine;
@@ -33,7 +33,7 @@ pub(super) fn spec_of(discovery: &Resource) -> Option<DockerSpec> {
     )
 }
 
-/// Returns the oldest `Discovery` of type Docker. Another one would claim the same containers.
+/// Returns the oldest `Discovery` of type Docker. A second one is unused, because it would claim the same containers.
 fn active(state: &State) -> Option<(&Resource, DockerSpec)> {
     let all = state
         .resources_after(Kind::Discovery, None)

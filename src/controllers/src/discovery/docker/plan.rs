@@ -1,7 +1,7 @@
 //! Derives the resources and endpoints from the reported containers. It has no clock and no network.
 //!
-//! Each Docker service gets a Service, and each pair of a host and a path gets a Route. Their names
-//! depend on nothing else, so the stored resource shows who has claimed them first.
+//! Each Docker service gets a Service, and each pair of a host and a path gets a Route. A resource's name
+//! depends on nothing else, so the stored resource shows which project has claimed it first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::discovery::instances::InstanceSet;
 pub(super) struct Plan {
     /// The specs. `None` stands for a resource that must be deleted.
     pub(super) resources: BTreeMap<ResourceKey, Option<Bytes>>,
-    /// The resources whose service has no containers. They stay for a while.
+    /// The resources whose service has no containers. They are deleted after a delay.
     pub(super) idle: BTreeSet<ResourceKey>,
     /// The instances of each Docker service.
     pub(super) instances: BTreeMap<String, InstanceSet>,
@@ -147,7 +147,7 @@ impl Planner {
                 plan.idle.insert(key.clone());
                 continue;
             }
-            // The fault may be in the label that used to claim this route.
+            // The invalid label may be the one that has claimed this route, so the route must not be deleted.
             let has_wrong_host = |container: &&Container| {
                 container
                     .hosts
@@ -327,8 +327,8 @@ Replicas { owner: own, service: key.name, containers: Vec::new(), is_faulty: fal
         }
     }
 
-    /// Returns a route without its backend, which responds with 500. It keeps its stored policies, so
-    /// that their loss is still noticed after the repair.
+    /// Returns a route without its backend, which responds with 500. The route keeps its stored policies, so
+    /// that a policy which is missing after the repair is still reported as a loss.
     fn refusing(&self, key: &ResourceKey, route: Value) -> Option<Bytes> {
         let policies = self
             .state

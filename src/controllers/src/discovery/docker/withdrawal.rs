@@ -1,4 +1,4 @@
-//! Removes this node's stopped containers from its own table while no leader can do that.
+//! Removes this node's stopped containers from its own table while the cluster has no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use raftgate_model::{EndpointChange, EndpointChanges, EndpointSource, Resource, 
 
 use crate::discovery::Options;
 
-/// A difference between this node's endpoints and the replicated ones. Dropping it ends that.
+/// Keeps stopped containers out of this node's endpoints, until this guard is dropped.
 pub(super) struct Withdrawal<'a> {
     options: &'a Options,
     is_active: bool,
