@@ -103,7 +103,9 @@ impl NodeConfig {
 
     /// Returns the keys whose values differ in `other`, ignoring listeners.
     pub fn differences(&self, other: &NodeConfig) -> Vec<&'static str> {
-        self.internal().differences(&other.internal())
+        let mut keys = self.internal().differences(&other.internal());
+        keys.retain(|key| !key.name.starts_with("listener"));
+        keys.iter().map(|key| key.name).collect()
     }
 
     /// Converts a loaded configuration, unless that would lose a setting.

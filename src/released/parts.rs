@@ -7,7 +7,7 @@ use axum::Router;
 use raftgate_admin::{AuditFile, Callers, Cluster, Listener, Phase, ServingOptions};
 use raftgate_base::limits::Limits;
 use raftgate_base::membership::MembershipLease;
-use raftgate_config::LocalSettings;
+use raftgate_config::Settings;
 use raftgate_controllers::discovery;
 use raftgate_observe::{AuditLog, Metrics, RequestSinks};
 use raftgate_proxy::{BoundListener, ProxyHandle, StartError};
@@ -50,7 +50,7 @@ impl Proxy {
         raftgate_proxy::Proxy::start(copy!(options => raftgate_proxy::ProxyOptions {
             live, metrics, sinks, endpoints, issuer_keys, limits, workers;
             listeners: options.listeners,
-            settings: LocalSettings::default(),
+            settings: Settings::default(),
             membership: MembershipLease::default(),
             shapes: Arc::default(),
             quic_key_file: None,
@@ -106,7 +106,7 @@ pub fn router(admin: AdminState) -> Router {
 pub fn router_with(admin: AdminState, options: RouterOptions) -> Router {
     let admin = copy!(admin => raftgate_admin::AdminState {
         cluster, live, metrics, endpoints, issuer_keys, limits, callers, listeners, phase;
-        settings: LocalSettings::default(),
+        settings: Settings::default(),
         shapes: Arc::default(),
     });
     let options = ServingOptions {
@@ -145,7 +145,7 @@ impl Discovery {
     pub fn start(options: Options) -> io::Result<Discovery> {
         let options = copy!(options => discovery::Options {
             node, live, metrics;
-            settings: LocalSettings::default(),
+            settings: Settings::default(),
         });
         discovery::Discovery::start(options, None).map(|_running| Discovery { _running })
     }

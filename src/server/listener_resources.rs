@@ -215,7 +215,7 @@ impl Server {
         }
         if let Some(proxy) = &self.proxy {
             // Workers that already use a new listener must not wait for the others to get its settings.
-            self.apply_local_settings();
+            self.publish_settings();
             proxy.changes_applied().await;
         }
         self.report_listeners(Some(table.revision), failures);
@@ -250,19 +250,20 @@ impl Server {
         }
     }
 
-    /// Passes the node's own settings to the proxy. They depend on the open listeners.
-    fn apply_local_settings(&self) {
+    /// Publishes the configuration, together with the values that depend on the open listeners.
+    fn publish_settings(&self) {
         let sites = self.sites.iter().chain(self.resources.sites.values());
         let listeners = sites.flat_map(|site| &site.listeners);
         let defaults = listeners
             .clone()
             .filter(|listener| listener.escaped_slashes.is_none());
-        let mut local = self.config.local.clone();
-        local.checks_slashes = defaults.map(|listener| listener.name.clone()).collect();
+        let mut config = self.config.clone();
+        config.local.checks_slashes = defaults.map(|listener| listener.name.clone()).collect();
         let limits = listeners
             .filter_map(|listener| Some((listener.name.clone(), listener.body_bytes_max?)));
-        local.body_limits = limits.collect();
-        super::reload::apply_local(local, &self.settings, &self.endpoints);
+        config.local.body_limits = limits.collect();
+        self.endpoints.allow_sockets(config.local.sockets.clone());
+        self.settings.set(config);
     }
 
     /// Passes the open listeners and the failures to the proxy, the admin API, the log and the metrics.
@@ -272,7 +273,7 @@ impl Server {
         failures: BTreeMap<Name, ListenerFailure>,
     ) {
         let sites = || self.sites.iter().chain(self.resources.sites.values());
-        self.apply_local_settings();
+        self.publish_settings();
         let listeners = || sites().flat_map(|site| &site.listeners);
         let http = listeners().filter(|listener| listener.role.stream.is_none());
         self.admin_listeners

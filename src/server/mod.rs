@@ -57,8 +57,7 @@ use raftgate_base::descriptors;
 use raftgate_base::limits::Limits;
 use raftgate_base::task::Task;
 use raftgate_config::{
-    AcmeConfig, ConfigError, EscapedSlashes, ListenerConfig, LocalSettings, NodeConfig,
-    OnStorageFailure,
+    ConfigError, EscapedSlashes, ListenerConfig, NodeConfig, OnStorageFailure, Settings,
 };
 use raftgate_model::Revision;
 use raftgate_observe::Metrics;
@@ -163,7 +162,7 @@ fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
 /// A node whose admin API and Raft are running. Its proxy starts once there is a table.
 struct Server {
     config: NodeConfig,
-    settings: LocalSettings,
+    settings: Settings,
     shapes: Arc<Shapes>,
     process: Option<Process>,
     /// The process that this one replaces, until this one serves. Dropping the guard cancels `alone`.
@@ -175,7 +174,6 @@ struct Server {
     /// The IDs of the encryption keys in the node's file.
     configured_keys: Vec<String>,
     resources: listener_resources::Resources,
-    acme: watch::Sender<AcmeConfig>,
     node: Node,
     live: Arc<Live>,
     metrics: Metrics,

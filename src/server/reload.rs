@@ -1,4 +1,4 @@
-//! Updates the listeners, the admin tokens, the access log, `shapes`, `[requests]`, `[files]` and `[acme]` from the configuration on SIGHUP.
+//! Applies the configuration again on SIGHUP. [`Key`] declares which keys that includes.
 //!
 //! The steps that can fail (reading, validating, binding) come first, so that an error changes
 //! nothing. Then new listeners start, changed listeners apply their options to new connections, and
@@ -10,13 +10,14 @@
 //! require a restart.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
-use raftgate_config::{ConfigError, LocalConfig, LocalSettings, NodeConfig};
+use raftgate_config::{ConfigError, Key, ListenerConfig, NodeConfig};
 use raftgate_model::Timestamp;
+use raftgate_observe::Metrics;
 use raftgate_proxy::BoundListener;
+use raftgate_table::impact::Shapes;
 use raftgate_table::troubles::Trouble;
-use raftgate_upstream::EndpointRegistry;
 use thiserror::Error;
 use tokio::task;
 use tracing::{error, info, warn};
@@ -47,25 +48,11 @@ enum ReloadError {
     Read(#[from] task::JoinError),
 }
 
-/// Passes the node's directories and sockets to the proxy.
-pub(super) fn apply_local(
-    local: LocalConfig,
-    settings: &LocalSettings,
-    endpoints: &EndpointRegistry,
-) {
-    endpoints.allow_sockets(local.sockets.clone());
-    settings.set(local);
-}
-
-/// Copies the settings that a reload changes.
-pub(super) fn adopt(config: &mut NodeConfig, new: NodeConfig) {
-    config.listeners = new.listeners;
-    config.listener_resources = new.listener_resources;
-    config.admin.tokens = new.admin.tokens;
-    config.acme = new.acme;
-    config.local = new.local;
-    config.shapes = new.shapes;
-    config.access_log = new.access_log;
+/// Applies the keys that say how much the node remembers about its requests.
+pub(super) fn size_recorders(config: &NodeConfig, shapes: &Shapes, metrics: &Metrics) {
+    shapes.set_enabled(config.shapes, Instant::now());
+    let now = Timestamp::of(SystemTime::now());
+    metrics.kept().set_budget(config.request_bytes(), now);
 }
 
 impl Server {
@@ -111,14 +98,35 @@ impl Server {
         let access_log = (self.config.access_log != config.access_log)
             .then(|| open_access_log(&config, &self.metrics))
             .transpose()?;
-        let file = Group::all(&config.listeners);
+        self.reload_listeners(&config.listeners).await?;
+
+        // Nothing fails from here on.
+        size_recorders(&config, &self.shapes, &self.metrics);
+        if let Some(log) = access_log {
+            self.sinks.set_access_log(log);
+            if let Some(proxy) = &self.proxy {
+                proxy.set_access_log(self.sinks.access_log().as_ref());
+            }
+        }
+        if self.config.admin.tokens != config.admin.tokens {
+            self.callers.set_tokens(&config.admin.tokens);
+            info!(count = config.admin.tokens.len(), "admin tokens replaced");
+        }
+        self.process.iter_mut().for_each(Process::remember_file);
+        self.config.reload(&config);
+        self.report_unapplied(&config);
+        Ok(())
+    }
+
+    async fn reload_listeners(&mut self, listeners: &[ListenerConfig]) -> Result<(), ServerError> {
+        let file = Group::all(listeners);
         let mut groups = file.clone();
         for group in &mut groups {
             self.aim_redirects(&mut group.listeners, &file);
             group.options()?;
         }
         if let Some(proxy) = &mut self.proxy {
-            self.resources.make_room(proxy, &config.listeners).await;
+            self.resources.make_room(proxy, listeners).await;
         }
         let Changes {
             sites,
@@ -158,32 +166,17 @@ impl Server {
                 self.listeners.extend(added);
             }
         }
-        self.acme.send_replace(config.acme.clone());
-        self.shapes
-            .set_enabled(config.shapes, std::time::Instant::now());
         self.sites = sites;
-        self.metrics
-            .kept()
-            .set_budget(config.request_bytes(), Timestamp::of(SystemTime::now()));
-        if let Some(log) = access_log {
-            self.sinks.set_access_log(log);
-            self.config.access_log = config.access_log.clone();
-            if let Some(proxy) = &self.proxy {
-                proxy.set_access_log(self.sinks.access_log().as_ref());
-            }
-        }
-        if self.config.admin.tokens != config.admin.tokens {
-            self.callers.set_tokens(&config.admin.tokens);
-            self.config.admin.tokens = config.admin.tokens.clone();
-            info!(
-                count = self.config.admin.tokens.len(),
-                "admin tokens replaced"
-            );
-        }
-        self.process.iter_mut().for_each(Process::remember_file);
+        let (added, changed, gone) = counts;
+        info!(added, changed, gone, "listeners read again");
+        Ok(())
+    }
+
+    /// Reports the keys whose value in `config` needs a restart.
+    fn report_unapplied(&self, config: &NodeConfig) {
         let command = self.process.as_ref().and_then(Process::command);
         let mut waiting = Vec::new();
-        for key in self.config.differences(&config) {
+        for &Key { name: key, .. } in self.config.differences(config) {
             waiting.push(format!("`{key}`"));
             warn!(
                 key,
@@ -200,10 +193,6 @@ impl Server {
         self.live
             .troubles()
             .set(Trouble::Reload, Vec::from_iter(restart));
-        adopt(&mut self.config, config);
-        let (added, changed, gone) = counts;
-        info!(added, changed, gone, "listeners read again");
-        Ok(())
     }
 
     /// Returns true if an admin account has a token that is still valid, or another identity.

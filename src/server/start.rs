@@ -8,9 +8,9 @@ use std::sync::Arc;
 use raftgate_admin::{AdminState, AuditFile, Callers, Phase, Secured, ServingOptions};
 use raftgate_base::limits::Limits;
 use raftgate_base::task::Task;
-use raftgate_config::{LocalSettings, NodeConfig};
+use raftgate_config::{NodeConfig, Settings};
 use raftgate_identity::secrets::{ClusterKeys, Keyring};
-use raftgate_model::{NodeId, Revision, State, Timestamp};
+use raftgate_model::{NodeId, Revision, State};
 use raftgate_observe::{Metrics, SchedulingMonitor, logging};
 use raftgate_proxy::Publisher;
 use raftgate_raft::store::IdentityFile;
@@ -290,8 +290,7 @@ impl Prepared {
     ) -> AdminState {
         let config = &self.config;
         let endpoints = Arc::new(EndpointRegistry::new());
-        let settings = LocalSettings::default();
-        reload::apply_local(config.local.clone(), &settings, &endpoints);
+        endpoints.allow_sockets(config.local.sockets.clone());
         let issuer_keys = Arc::new(IssuerKeys::default());
         if let Some(source) = self.callers.oidc_keys() {
             issuer_keys.pin(source.clone());
@@ -299,9 +298,7 @@ impl Prepared {
         let limits = Arc::new(Limits::default());
         joined.node.share_limits(Arc::clone(&limits));
         let shapes = Arc::new(Shapes::default());
-        shapes.set_enabled(config.shapes, std::time::Instant::now());
-        let now = Timestamp::of(std::time::SystemTime::now());
-        self.metrics.kept().set_budget(config.request_bytes(), now);
+        reload::size_recorders(config, &shapes, &self.metrics);
         AdminState {
             cluster: Arc::new(joined.node.clone()),
             live: Arc::clone(&joined.live),
@@ -311,7 +308,7 @@ impl Prepared {
             endpoints,
             issuer_keys,
             limits,
-            settings,
+            settings: Settings::new(config.clone()),
             listeners,
             phase,
         }
@@ -348,7 +345,6 @@ impl Prepared {
         let (admin, tasks) = started.map_err(system("the admin API's threads"))?;
         let alone = CancellationToken::new();
         let server = Server {
-            acme: watch::Sender::new(self.config.acme.clone()),
             config: self.config,
             resources: self.resources,
             own_sockets: self.own_sockets,

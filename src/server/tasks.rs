@@ -88,7 +88,7 @@ impl Server {
             ]);
             // ACME would remove the certificates that a held revision does not request.
             if self.live.held().is_none() {
-                tasks.push(acme::task(node(), live(), metrics(), self.acme.subscribe()));
+                tasks.push(acme::task(node(), live(), metrics(), self.settings.clone()));
             }
         }
         tasks

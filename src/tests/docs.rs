@@ -6,6 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory as _;
+use itertools::Itertools as _;
+use raftgate_config::{Applied, Key};
 use raftgate_ctl::arguments::Arguments;
 use raftgate_model::Kind;
 use raftgate_model::schema::respell::respelled;
@@ -330,9 +332,28 @@ fn every_call_of_the_admin_api_has_its_line() {
     }
 }
 
-/// After adding a kind, run this test with `RECORD=1`.
+/// Returns the table of the steps that apply each key of the node's file.
+fn table_of_keys() -> String {
+    let row = |step, is_included: fn(Applied) -> bool| {
+        let keys = Key::all().filter(|key| is_included(key.applied));
+        let names = keys.map(|key| format!("`{}`", key.name)).sorted().dedup();
+        format!("| {step} | {} |\n", { names }.join(", "))
+    };
+    [
+        "\n\n| applied by | keys and sections |\n|---|---|\n",
+        &row("a reload", |step| matches!(step, Applied::Reload)),
+        &row("a restart", |step| matches!(step, Applied::Restart)),
+        &row("a stop and a start", |step| {
+            matches!(step, Applied::Stop(_))
+        }),
+        "\n",
+    ]
+    .concat()
+}
+
+/// After adding a kind or a key, run this test with `RECORD=1`.
 #[test]
-fn the_lists_of_kinds_are_current() {
+fn the_lists_of_kinds_and_keys_are_current() {
     let list = |names: &[&str]| {
         let (last, others) = names.split_last().unwrap();
         format!("`{}` or `{last}`", others.join("`, `"))
@@ -340,6 +361,7 @@ fn the_lists_of_kinds_are_current() {
     let lists = [
         ("kinds", list(&Kind::ALL.map(|it| it.as_str()))),
         ("plurals", list(&Kind::ALL.map(|it| it.plural()))),
+        ("keys", table_of_keys()),
     ];
     let mut count = 0;
     for page in pages() {
@@ -363,7 +385,7 @@ fn the_lists_of_kinds_are_current() {
             }
         }
     }
-    assert!(count >= 3);
+    assert!(count >= 4);
 }
 
 #[test]

@@ -108,7 +108,7 @@ pub struct AdminState {
     /// The rate limit counters.
     pub limits: Arc<Limits>,
     /// The node's directories, sockets and login settings.
-    pub settings: raftgate_config::LocalSettings,
+    pub settings: raftgate_config::Settings,
     /// The shapes of the node's recent requests.
     pub shapes: Arc<raftgate_table::impact::Shapes>,
     /// The clients that may call the API.

@@ -49,7 +49,9 @@ pub(crate) fn report(shared: &Weak<Shared>, query: Query) -> Result<Bytes, Strin
             text(&metrics.uses_of(&Name::new(&name).map_err(|error| error.to_string())?))
         }
         Query::Shapes(query) => text(&query.report(shared)?),
-        Query::Roots => text(&Vec::from_iter(shared.admin.settings.get().roots.keys())),
+        Query::Roots => text(&Vec::from_iter(
+            shared.admin.settings.get().local.roots.keys(),
+        )),
         Query::Trial(order) => text(&order.follow(shared)),
         Query::TrialProgress(id) => text(&shared.trials.of(id)),
         Query::Suspects => text(&judge::suspects(shared)),

@@ -19,6 +19,7 @@ pub(crate) fn served(shared: &Shared) -> Option<String> {
         .admin
         .settings
         .get()
+        .local
         .zone
         .clone()
         .filter(|_| !shared.admin.listeners().is_empty())

@@ -1,6 +1,7 @@
 //! The configuration of a single node.
 //!
-//! The configuration is read at startup, and again on SIGHUP for the listeners and tokens. There are
+//! The configuration is read at startup, and again on SIGHUP. [`keys`] declares which keys that
+//! reload applies, and the running parts read the result through [`Settings`]. There are
 //! three sources, each overriding the previous one: a TOML file, `RAFTGATE_...` environment
 //! variables, and flags. [`source`] merges them into one TOML value. [`mod@file`] deserialises that
 //! value and rejects unknown keys by name. [`validate`] converts the result into the types in this
@@ -16,9 +17,9 @@
 mod acme;
 mod addresses;
 mod admin;
-mod differences;
 mod docker;
 mod file;
+mod keys;
 mod kubernetes;
 mod listener_resources;
 mod listener_roles;
@@ -26,6 +27,7 @@ mod listener_tls;
 mod local;
 mod mistakes;
 mod service_links;
+mod settings;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -47,9 +49,11 @@ pub use self::docker::DockerSocket;
 pub use acme::{AcmeConfig, AwsIdentity, OutboundProxy, ProviderCredentials, Route53Identity};
 pub use addresses::{TLS_OF_HTTP3, disagreement};
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
+pub use keys::{Applied, Key};
 pub use kubernetes::KubernetesConnection;
 pub use listener_resources::ListenerResources;
-pub use local::{ConsoleLogin, LocalConfig, LocalSettings};
+pub use local::{ConsoleLogin, LocalConfig};
+pub use settings::Settings;
 pub use source::{Overrides, gives_key};
 pub use upkeep::{BackupConfig, RenewalConfig};
 
@@ -98,7 +102,7 @@ pub struct NodeConfig {
     pub shapes: bool,
     /// The `acme` section.
     pub acme: AcmeConfig,
-    /// The settings that the running parts of a node read through [`LocalSettings`].
+    /// The keys that describe this machine's resources, such as its directories, sockets and zone.
     pub local: LocalConfig,
     /// The renewal of this node's certificate, if it is automatic.
     pub renewal: Option<RenewalConfig>,
@@ -215,11 +219,6 @@ impl NodeConfig {
     /// extension or parses as TOML.
     pub fn is_in(path: &Path) -> bool {
         source::is_configuration(path)
-    }
-
-    /// Returns the keys whose values differ in `other`, among those that need a restart.
-    pub fn differences(&self, other: &NodeConfig) -> Vec<&'static str> {
-        differences::of(self, other)
     }
 }
 

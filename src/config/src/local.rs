@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
 
-use arc_swap::ArcSwap;
 use raftgate_model::Name;
 use raftgate_observe::kept::KEPT_BYTES_DEFAULT;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
@@ -14,23 +12,7 @@ use super::file::FilesFile;
 use super::validate::Checked;
 use super::{ConfigError, KubernetesConnection, NodeConfig};
 
-/// A handle to the current [`LocalConfig`], which a reload replaces. Clones share it.
-#[derive(Debug, Clone, Default)]
-pub struct LocalSettings(Arc<ArcSwap<LocalConfig>>);
-
-impl LocalSettings {
-    /// Returns the current settings.
-    pub fn get(&self) -> Arc<LocalConfig> {
-        self.0.load_full()
-    }
-
-    /// Replaces the settings.
-    pub fn set(&self, config: LocalConfig) {
-        self.0.store(Arc::new(config));
-    }
-}
-
-/// The settings that the proxy, the admin API and the controllers read while they run.
+/// The keys that describe this machine's resources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalConfig {
     /// The directories from which services may serve files, by name.

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn apply(leader: Leadership, options: Options) {
     let mut problems = BTreeMap::new();
     loop {
-        for (name, connection) in &options.settings.get().kubernetes {
+        for (name, connection) in &options.settings.get().local.kubernetes {
             let Some(path) = &connection.discovery else {
                 continue;
             };

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use super::channel::{Channel, RESPONSE_TIMEOUT};
-use super::messages::{FromNew, FromOld, LastTable, Offer, Reply, Request, fixed_settings};
+use super::messages::{FromNew, FromOld, LastTable, Offer, Reply, Request};
 use super::successor::{Failure, Program, Successor};
 use super::{Process, supervisor};
 use crate::server::preflight::absolute;
@@ -34,7 +34,8 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
 const CALLS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const USAGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The time after which the admin API ends its watches. Its last calls of `/readyz` must still pass.
+/// The time after which the admin API ends its watches. Until then, `/readyz` reports this process as
+/// ready, because the node is.
 const ADMIN_GRACE: Duration = Duration::from_secs(1);
 
 /// A restart whose new process has passed its checks.
@@ -43,7 +44,8 @@ pub(in crate::server) struct Handover {
     successor: Successor,
 }
 
-/// Waits for a command. There is one restart at a time, so this first waits until the process is `alone`.
+/// Waits for a command. Only one restart runs at a time, so this first waits for `alone`, which is
+/// cancelled once the process of the previous restart has ended.
 pub(in crate::server) async fn requested(
     process: Option<&Process>,
     alone: &CancellationToken,
@@ -52,7 +54,7 @@ pub(in crate::server) async fn requested(
     Some(process?.socket.as_ref()?.accept().await)
 }
 
-/// Returns a command's request, unless the user has cancelled it while it was waiting.
+/// Returns a command's request, unless the user has cancelled the command while it was queued.
 async fn begin(command: &mut Channel) -> Option<Request> {
     let request: Request = timeout(RESPONSE_TIMEOUT, command.receive()).await.ok()??;
     command.send(&Reply::Begun).await.then_some(request)
@@ -123,7 +125,7 @@ impl Server {
             pid: std::process::id().cast_signed(),
             addresses: self.addresses.clone(),
             feature_level: state.feature_level(),
-            fixed: fixed_settings(&self.config),
+            fixed: self.config.fixed_values(),
             keys: needed
                 .filter(|key| self.configured_keys.contains(key))
                 .collect(),
@@ -180,7 +182,7 @@ impl Server {
         let mut shutdown = shutdown.fuse();
         let mut usage_due = interval(USAGE_INTERVAL);
         let quiet_from = Instant::now() + Succession::GRACE;
-        let mut must_be_quiet = false;
+        let mut is_outdated = false;
         let outcome = loop {
             tokio::select! {
                 _ = &mut drained => break Ok(()),
@@ -188,16 +190,16 @@ impl Server {
                 Some(()) = hangups.recv() => successor.signal(Signal::HUP),
                 _ = usage_due.tick() => pass_usage(&self.live, &mut last_report, &mut successor).await,
                 Some((logout, _)) = logouts.recv() => pass_logout(logout, &mut successor).await,
-                () = sleep_until(quiet_from), if must_be_quiet => {
-                    must_be_quiet = false;
+                () = sleep_until(quiet_from), if is_outdated => {
+                    is_outdated = false;
                     succession.refuse_requests().await;
                     successor.channel.send(&FromOld::Quiet).await;
                 }
                 message = successor.channel.receive() => match message {
-                    Some(FromNew::Outdated) => must_be_quiet = true,
+                    Some(FromNew::Outdated) => is_outdated = true,
                     Some(FromNew::Revoked) => succession.revoke_all().await,
                     Some(_) => {}
-                    // systemd notices that crash only once this process has ended.
+                    // The new process has crashed. systemd restarts the node only after this process has ended too.
                     None => break Err(io::Error::other("it has ended during the drain")),
                 },
             }
@@ -223,14 +225,14 @@ impl Server {
             .set_cluster(self.node.status().members.len(), true);
         self.leave_raft().await;
         if self.node.is_ephemeral() {
-            // No purge waits for a node that has left, so it must not use its cache.
+            // A purge does not wait for a node that has left the cluster, so this process must stop using its cache.
             self.node
                 .membership_lease()
                 .renew(0, std::time::Instant::now(), Duration::ZERO);
         }
     }
 
-    /// Waits until some process serves, and returns it with the reply for the command.
+    /// Waits until the new process serves, or a replacement for it. Returns that process, and the reply for the command.
     async fn replace(&self, successor: Successor, command: &mut Channel) -> (Successor, Reply) {
         let table = || LastTable::of(&self.live.load());
         let start = async |program, limit| {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raftgate_config::NodeConfig;
 use raftgate_model::login::{Logout, ProviderLogout};
 use raftgate_model::usage::Report;
 use raftgate_model::{Digest, Stored as _};
@@ -12,7 +11,6 @@ use raftgate_table::Snapshot;
 use serde::{Deserialize, Serialize};
 
 use crate::server::addresses::Addresses;
-use crate::server::preflight::absolute;
 
 /// The command's request.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,35 +42,13 @@ pub(super) struct Offer {
     pub(super) pid: i32,
     pub(super) addresses: Addresses,
     pub(super) feature_level: u32,
-    /// The result of [`fixed_settings`].
+    /// The result of [`raftgate_config::NodeConfig::fixed_values`].
     pub(super) fixed: BTreeMap<String, String>,
     /// The IDs of the configured encryption keys that secrets need.
     pub(super) keys: BTreeSet<String>,
     pub(super) drain_timeout: Duration,
     /// The texts to use instead of the node's file, if any: one for the start, and perhaps one for a reload.
     pub(super) files: Vec<String>,
-}
-
-/// Returns the settings that cannot change in place.
-pub(super) fn fixed_settings(config: &NodeConfig) -> BTreeMap<String, String> {
-    let all = [
-        ("data_dir", absolute(&config.data_dir).display().to_string()),
-        ("cluster.name", config.cluster.name.clone()),
-        (
-            "cluster.peer_address",
-            config.cluster.peer_address.to_string(),
-        ),
-        ("cluster.ephemeral", config.cluster.ephemeral.to_string()),
-    ];
-    // The ports of resources are bound too late for a refusal.
-    let resources = config
-        .listener_resources
-        .iter()
-        .map(|section| ("listener_resources.address", section.address.to_string()));
-    all.into_iter()
-        .chain(resources)
-        .map(|(key, value)| (key.to_owned(), value))
-        .collect()
 }
 
 /// A later message from the old process.
@@ -90,7 +66,8 @@ pub(super) enum FromOld {
 /// A message from the new process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromNew {
-    /// The process reads its stdin. Sockets that were sent to any other program might never be closed.
+    /// The process reads its stdin. The old process waits for this message before it sends the sockets,
+    /// because another program might keep them open.
     Started,
     Checked,
     Serving {
@@ -99,7 +76,7 @@ pub(super) enum FromNew {
     Failed(String),
     /// The process was asked to stop, which applies to the whole node.
     Stopped,
-    /// There is a table after the [`LastTable`]. The response is [`FromOld::Quiet`].
+    /// The new process has a later table than the [`LastTable`]. The response is [`FromOld::Quiet`].
     Outdated,
     /// A credential may have been revoked since the [`LastTable`].
     Revoked,

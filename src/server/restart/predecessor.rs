@@ -1,4 +1,5 @@
-//! The steps of the new process: it takes the sockets, waits for the store, and accompanies the old one's drain.
+//! The steps of the new process: it receives the sockets, waits for the store, and supervises the old
+//! process while that drains.
 
 use std::ffi::CString;
 use std::io::{self, Write as _};
@@ -21,12 +22,12 @@ use tokio::time::{Instant, interval, sleep_until};
 use tokio_util::sync::DropGuard;
 
 use super::channel::{self, Channel, RESPONSE_TIMEOUT};
-use super::messages::{FromNew, FromOld, LastTable, Offer, fixed_settings};
+use super::messages::{FromNew, FromOld, LastTable, Offer};
 use crate::server::inherited::Inherited;
 
 const REVOCATION_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The connection to the old process, before there is a runtime.
+/// The connection to the old process, before the new process has started its runtime.
 #[derive(Debug)]
 pub(crate) struct Takeover {
     stream: UnixStream,
@@ -60,7 +61,7 @@ impl Takeover {
             Ok(_) => FromNew::Stopped,
             Err(error) => FromNew::Failed(raftgate_ctl::chain(error)),
         };
-        // The old process has usually ended long ago.
+        // The write usually fails, because the old process has ended by now.
         let _ = stream.write_all(&channel::line(&last)?);
         outcome
     }
@@ -82,7 +83,7 @@ impl Takeover {
             .map(|text| NodeConfig::load_text(text, path, overrides.clone()));
         configs.reduce(|first, reloaded| {
             let mut config = first?;
-            crate::server::reload::adopt(&mut config, reloaded?);
+            config.reload(&reloaded?);
             Ok(config)
         })
     }
@@ -125,7 +126,8 @@ fn objection(offer: &Offer, config: &NodeConfig, keys: &[String]) -> Option<Stri
             "secrets still need the encryption key {key}; list its file in `secrets.previous_key_files`"
         ));
     }
-    let (key, _) = fixed_settings(config)
+    let (key, _) = config
+        .fixed_values()
         .into_iter()
         .find(|(key, value)| offer.fixed.get(key).is_some_and(|old| old != value))?;
     Some(format!(
@@ -143,7 +145,18 @@ pub(in crate::server) struct Predecessor {
     pub(in crate::server) confirmed: watch::Sender<Published>,
 }
 
-/// The parts of the new process that the drain concerns.
+/// The state of the table with which the old process drains.
+#[derive(Clone, Copy, PartialEq)]
+enum OldTable {
+    /// The table equals that of the new process.
+    Current,
+    /// The table is outdated. The old process must stop starting requests by this time.
+    InUse(Instant),
+    /// The old process starts no further request.
+    Unused,
+}
+
+/// The parts of the new process that follow the old process's drain.
 pub(in crate::server) struct Parts {
     pub(in crate::server) node: Node,
     pub(in crate::server) live: Arc<Live>,
@@ -153,7 +166,8 @@ pub(in crate::server) struct Parts {
 }
 
 impl Predecessor {
-    /// Lets the old process drain, and drops `overlap` at its end. Then confirms each table immediately.
+    /// Lets the old process drain, and drops `overlap` once that process has ended. Until then, a new
+    /// table is confirmed only if the old process starts no further request with its own table.
     pub(in crate::server) async fn relieve(mut self, parts: Parts, overlap: DropGuard) {
         let mut published = parts.live.published();
         self.channel
@@ -173,27 +187,30 @@ impl Predecessor {
         let mut published = parts.live.published();
         let mut checks = interval(REVOCATION_INTERVAL);
         let end = Instant::now() + self.offer.drain_timeout + RESPONSE_TIMEOUT;
-        let mut quiet_by = None;
-        let mut is_quiet = false;
         let mut has_revoked = false;
         let mut table = parts.live.load();
-        let mut is_same = LastTable::of(&table) == self.table;
+        let began_equal = LastTable::of(&table) == self.table;
+        let mut old = OldTable::Current;
         loop {
             let former = std::mem::replace(&mut table, parts.live.load());
-            is_same = is_same && LastTable::is_unchanged(&former, &table);
-            if is_quiet || is_same {
-                self.confirmed.send_replace(table.identity());
-            } else if quiet_by.is_none() {
-                quiet_by = Some(Instant::now() + RESPONSE_TIMEOUT);
+            let is_same = LastTable::is_unchanged(&former, &table) && began_equal;
+            if old == OldTable::Current && !is_same {
+                old = OldTable::InUse(Instant::now() + RESPONSE_TIMEOUT);
                 self.channel.send(&FromNew::Outdated).await;
             }
+            let deadline = if let OldTable::InUse(deadline) = old {
+                deadline
+            } else {
+                self.confirmed.send_replace(table.identity());
+                end
+            };
             tokio::select! {
                 biased;
                 message = self.channel.receive() => match message {
-                    Some(FromOld::Quiet) => is_quiet = true,
+                    Some(FromOld::Quiet) => old = OldTable::Unused,
                     Some(FromOld::Usage(report)) => {
                         parts.live.meters().restore(&report);
-                        // The reporter stops only after the old process.
+                        // This cannot fail, because the reporter runs until the old process has ended.
                         let _ = parts.usage.send(report).await;
                     }
                     Some(FromOld::Logout(logout)) => {
@@ -204,7 +221,7 @@ impl Predecessor {
                     Some(FromOld::Released(_)) => {}
                     None => return,
                 },
-                () = sleep_until(quiet_by.filter(|_| !is_quiet).unwrap_or(end)) => return self.kill(),
+                () = sleep_until(deadline) => return self.kill(),
                 _ = checks.tick(), if !has_revoked => {
                     has_revoked = self.misses_revocation(&parts) && self.channel.send(&FromNew::Revoked).await;
                 }

@@ -41,7 +41,7 @@ pub(super) fn routes() -> Router<Arc<Shared>> {
 }
 
 fn settings(shared: &Shared) -> Option<(ConsoleLogin, &Arc<JwtMethod>)> {
-    let login = shared.admin.settings.get().console_login.clone();
+    let login = shared.admin.settings.get().local.console_login.clone();
     login.zip(shared.admin.callers.oidc_tokens())
 }
 

@@ -36,7 +36,7 @@ pub(super) async fn run(weak: Weak<Shared>, node: Node) {
     let mut was_rotating = false;
     let mut is_urgent = false;
     while let Some(shared) = weak.upgrade() {
-        let config = shared.admin.settings.get().backup.clone();
+        let config = shared.admin.settings.get().local.backup.clone();
         if config != scheduled {
             scheduled.clone_from(&config);
             due = Instant::now();

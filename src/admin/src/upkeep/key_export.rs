@@ -25,7 +25,7 @@ pub(super) fn exported(shared: &Shared) -> Vec<String> {
 
 /// Returns the ID of the current key, if this node's backups need its export.
 fn needed(shared: &Shared) -> Option<String> {
-    shared.admin.settings.get().backup.as_ref()?;
+    shared.admin.settings.get().local.backup.as_ref()?;
     let key = shared.admin.live.keyring().sealing_id()?;
     (shared.admin.cluster.state().feature_level() >= UPKEEP_LEVEL
         && !exported(shared).contains(&key))

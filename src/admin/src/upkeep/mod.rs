@@ -68,7 +68,7 @@ struct Process(Weak<Shared>);
 
 impl Host for Process {
     fn zone(&self) -> Option<String> {
-        self.0.upgrade()?.admin.settings.get().zone.clone()
+        self.0.upgrade()?.admin.settings.get().local.zone.clone()
     }
 
     fn troubles(&self) -> Vec<(TroubleKind, String)> {

@@ -72,7 +72,7 @@ pub(crate) fn present<'s>(shared: &Shared, state: &'s State) -> Present<'s> {
 /// Returns a warning for each root of files that no member has.
 async fn missing_roots(shared: &Shared, mut roots: BTreeMap<String, ResourceKey>) -> Vec<Finding> {
     let own = shared.admin.settings.get();
-    roots.retain(|root, _| own.roots.keys().all(|name| name.as_str() != root));
+    roots.retain(|root, _| own.local.roots.keys().all(|name| name.as_str() != root));
     if roots.is_empty() {
         return Vec::new();
     }

@@ -157,9 +157,11 @@ fn kubernetes_variables_are_ignored_but_misspelt_keys_are_not() {
 }
 
 #[test]
-fn differences_name_changed_keys_except_listeners() {
+fn differences_name_the_changed_keys_and_a_reload_applies_its_own() {
     let present = read(GOOD, &[], Overrides::default()).unwrap();
-    assert_eq!(present.differences(&present), Vec::<&str>::new());
+    let names =
+        |old: &NodeConfig, new| Vec::from_iter(old.differences(&new).iter().map(|key| key.name));
+    assert_eq!(names(&present, present.clone()), [""; 0]);
     let changes = [
         (
             "[cluster]",
@@ -179,12 +181,23 @@ fn differences_name_changed_keys_except_listeners() {
         (
             "[[listener]]",
             "[[listener]]\nbody_rate_min = \"1KiB\"",
-            vec![],
+            vec!["listener"],
         ),
     ];
     for (from, to, expected) in changes {
         let changed = read(&GOOD.replacen(from, to, 1), &[], Overrides::default()).unwrap();
-        assert_eq!(present.differences(&changed), expected);
+        assert_eq!(names(&present, changed.clone()), expected);
+        let mut reloaded = present.clone();
+        reloaded.reload(&changed);
+        let needs_restart = matches!(expected[0], "workers" | "tracing");
+        assert_eq!(
+            reloaded,
+            if needs_restart {
+                present.clone()
+            } else {
+                changed
+            }
+        );
     }
 }
 

@@ -9,7 +9,7 @@ use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error};
-use raftgate_config::AcmeConfig;
+use raftgate_config::Settings;
 use raftgate_model::Timestamp;
 use raftgate_model::acme::RETRY_AFTER_MAX;
 use raftgate_model::spec::{RegistryServers, ServerAddress, ServiceTls};
@@ -47,7 +47,7 @@ pub(super) struct Sender {
     id: ServiceId,
     tls: Arc<ServiceTls>,
     live: Arc<Live>,
-    config: watch::Receiver<AcmeConfig>,
+    settings: Settings,
     recent: watch::Sender<Recent>,
 }
 
@@ -56,7 +56,7 @@ impl Sender {
         issuer: &Issuer,
         tls: &Arc<ServiceTls>,
         live: &Arc<Live>,
-        config: watch::Receiver<AcmeConfig>,
+        settings: Settings,
     ) -> Sender {
         Sender {
             id: ServiceId {
@@ -65,7 +65,7 @@ impl Sender {
             },
             tls: Arc::clone(tls),
             live: Arc::clone(live),
-            config,
+            settings,
             recent: watch::Sender::default(),
         }
     }
@@ -79,7 +79,7 @@ impl Sender {
             },
             tls: Arc::default(),
             live: Arc::new(Live::with_keyring(Arc::default())),
-            config: watch::Sender::default().subscribe(),
+            settings: Settings::default(),
             recent: watch::Sender::default(),
         }
     }
@@ -117,7 +117,7 @@ impl Sender {
             .cloned()
             .map(Uri::from)
             .unwrap_or_default();
-        let proxy = self.config.borrow().proxy_for(&address).cloned();
+        let proxy = self.settings.get().acme.proxy_for(&address).cloned();
         let servers = RegistryServers {
             addresses: vec![address],
             tls: Arc::clone(&self.tls),

@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use raftgate_base::clock::now;
 use raftgate_base::task::Task;
-use raftgate_config::AcmeConfig;
+use raftgate_config::Settings;
 use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::acme::SealedCopies;
 use raftgate_model::spec::{Secret, ServiceTls};
@@ -58,7 +58,7 @@ use raftgate_raft::Node;
 use raftgate_raft::controller::{self, Controller, Leadership, WriteError};
 use raftgate_table::Live;
 use raftgate_table::acme::{Issuer, open_copies, secret_location};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use zeroize::Zeroizing;
 
 use self::failure::Failure;
@@ -69,17 +69,12 @@ use self::work::Changes;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the task that orders certificates while `node` is the leader.
-pub fn task(
-    node: Node,
-    live: Arc<Live>,
-    metrics: Metrics,
-    config: watch::Receiver<AcmeConfig>,
-) -> Task {
+pub fn task(node: Node, live: Arc<Live>, metrics: Metrics, settings: Settings) -> Task {
     controller::task(node.clone(), || AcmeController {
         node,
         live,
         metrics,
-        config,
+        settings,
     })
 }
 
@@ -87,7 +82,7 @@ struct AcmeController {
     node: Node,
     live: Arc<Live>,
     metrics: Metrics,
-    config: watch::Receiver<AcmeConfig>,
+    settings: Settings,
 }
 
 impl Controller for AcmeController {
@@ -98,7 +93,7 @@ impl Controller for AcmeController {
             leader,
             live: Arc::clone(&self.live),
             metrics: self.metrics.clone(),
-            config: self.config.clone(),
+            settings: self.settings.clone(),
             turns: RefCell::default(),
         };
         Planner::new(Rc::new(context), self.node.clone())
@@ -112,7 +107,7 @@ struct Context {
     leader: Leadership,
     live: Arc<Live>,
     metrics: Metrics,
-    config: watch::Receiver<AcmeConfig>,
+    settings: Settings,
     /// The permits for the accounts and DNS records that jobs are changing.
     turns: RefCell<BTreeMap<String, Arc<Semaphore>>>,
 }
@@ -127,7 +122,7 @@ impl Context {
     }
 
     fn sender(&self, issuer: &Issuer, tls: &Arc<ServiceTls>) -> Sender {
-        Sender::new(issuer, tls, &self.live, self.config.clone())
+        Sender::new(issuer, tls, &self.live, self.settings.clone())
     }
 
     /// Waits until no other job uses the account or DNS record with this name.

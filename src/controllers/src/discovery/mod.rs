@@ -46,7 +46,7 @@ pub struct Options {
     /// This node's metrics.
     pub metrics: Metrics,
     /// The node's connections to Kubernetes.
-    pub settings: raftgate_config::LocalSettings,
+    pub settings: raftgate_config::Settings,
 }
 
 /// A handle to service discovery, which follows the registries while this node is the leader.

@@ -14,7 +14,7 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use itertools::Itertools as _;
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use raftgate_config::{KubernetesConnection, LocalSettings};
+use raftgate_config::{KubernetesConnection, Settings};
 use raftgate_controllers::discovery::Options;
 use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::spec::{ApiAccess, Secret};
@@ -116,7 +116,7 @@ impl Call {
 pub(crate) struct Client {
     id: ServiceId,
     live: Arc<Live>,
-    settings: LocalSettings,
+    settings: Settings,
     transport: Transport,
 }
 
@@ -232,6 +232,7 @@ impl Client {
             } => {
                 let config = self.settings.get();
                 let from = config
+                    .local
                     .kubernetes
                     .get(name)
                     .ok_or_else(|| format!("this node's file has no [kubernetes.{name}]"))?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 use raftgate_base::descriptors;
-use raftgate_config::LocalConfig;
+use raftgate_config::NodeConfig;
 use raftgate_model::spec::{Fallback, Files};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, openat2};
 use rustix::io::Errno;
@@ -23,7 +23,7 @@ const RACES_MAX: usize = 8;
 pub(crate) struct Lookup {
     pub(crate) root: PathBuf,
     pub(crate) files: Files,
-    config: Arc<LocalConfig>,
+    config: Arc<NodeConfig>,
     /// The length of the start of `files.path` that links must not leave.
     confined: usize,
     /// The decoded path without outer slashes, or `None` if no file may have it.
@@ -101,7 +101,7 @@ fn decoded(path: &str) -> Option<Vec<u8>> {
 impl Lookup {
     /// Returns `None` if the node lacks the root. `confinement` is a start of `files.path`.
     pub(crate) fn new(
-        config: Arc<LocalConfig>,
+        config: Arc<NodeConfig>,
         files: &Files,
         confinement: &str,
         path: &str,
@@ -109,7 +109,7 @@ impl Lookup {
         let whole = Cow::from(percent_decode_str(path));
         Some(Lookup {
             is_hidden: whole.split(|byte| *byte == b'/').any(is_hidden),
-            root: config.roots.get(&files.root)?.clone(),
+            root: config.local.roots.get(&files.root)?.clone(),
             config,
             confined: confinement.len(),
             files: files.clone(),
@@ -173,7 +173,7 @@ impl Lookup {
             real.as_os_str().as_encoded_bytes(),
             ResolveFlags::NO_SYMLINKS,
         )?;
-        if let Some(description) = self.config.overlap(&real) {
+        if let Some(description) = self.config.local.overlap(&real) {
             return Err(LookupError::Private(description));
         }
         let root = Root::new(
@@ -434,10 +434,9 @@ mod tests {
             extensions: vec![".gz".to_owned()],
             fallback: None,
         };
-        let config = Arc::new(LocalConfig {
-            roots: [(files.root.clone(), at("root"))].into(),
-            ..LocalConfig::default()
-        });
+        let mut config = NodeConfig::standalone(Default::default()).unwrap();
+        config.local.roots = [(files.root.clone(), at("root"))].into();
+        let config = Arc::new(config);
         let parts = [
             "a",
             "x",

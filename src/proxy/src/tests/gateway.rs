@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftgate_base::membership::MembershipLease;
 use raftgate_base::testing::TestClock;
-use raftgate_config::LocalSettings;
+use raftgate_config::Settings;
 use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
@@ -73,7 +73,7 @@ pub(super) struct Gateway {
     pub(super) endpoints: Arc<EndpointRegistry>,
     pub(super) queued_logouts: tokio::sync::mpsc::Receiver<QueuedLogout>,
     pub(super) issuer_keys: Arc<IssuerKeys>,
-    pub(super) settings: LocalSettings,
+    pub(super) settings: Settings,
     pub(super) membership: MembershipLease,
     pub(super) address: SocketAddr,
     pub(super) handle: Option<ProxyHandle>,
@@ -155,7 +155,7 @@ impl Gateway {
         let endpoints = Arc::default();
         let issuer_keys = Arc::default();
         let (logouts, queued_logouts) = LogoutQueue::new();
-        let settings = LocalSettings::default();
+        let settings = Settings::default();
         let membership = MembershipLease::default();
         let options = ProxyOptions {
             listeners: vec![bound],

@@ -110,8 +110,8 @@ impl Gateway {
     }
 
     fn configure(&self, change: impl FnOnce(&mut LocalConfig)) {
-        let mut config = LocalConfig::clone(&self.settings.get());
-        change(&mut config);
+        let mut config = raftgate_config::NodeConfig::clone(&self.settings.get());
+        change(&mut config.local);
         self.settings.set(config);
     }
 

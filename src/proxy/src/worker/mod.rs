@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raftgate_base::membership::MembershipLease;
 use raftgate_base::time;
-use raftgate_config::LocalSettings;
+use raftgate_config::Settings;
 use raftgate_model::Name;
 use raftgate_observe::{AccessLog, Metrics, RequestSinks, Traces};
 use raftgate_script::{Runner, STACK_BYTES};
@@ -73,7 +73,7 @@ pub(super) struct Setup {
     pub(super) live: Arc<Live>,
     pub(super) metrics: Metrics,
     pub(super) sinks: RequestSinks,
-    pub(super) settings: LocalSettings,
+    pub(super) settings: Settings,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
     pub(super) renewals: Arc<Renewals>,
@@ -155,7 +155,7 @@ pub(super) struct Worker {
     pub(super) counters: Counters,
     pub(super) access_log: RefCell<Option<AccessLog>>,
     pub(super) traces: Option<Traces>,
-    pub(super) settings: LocalSettings,
+    pub(super) settings: Settings,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
     pub(super) renewals: Arc<Renewals>,
@@ -192,7 +192,7 @@ impl Worker {
     pub(crate) fn follow(&self, service: &Arc<Service>, table: &Snapshot) {
         self.upstreams.follow_starts(service, table);
         self.upstreams
-            .follow_zones(service, table, || self.settings.get().zone.clone());
+            .follow_zones(service, table, || self.settings.get().local.zone.clone());
     }
 
     fn new(setup: &Setup) -> Worker {
@@ -264,7 +264,10 @@ impl Worker {
 
     /// Returns the store of the response cache.
     pub(super) fn cache(&self) -> Arc<Store> {
-        let current = || self.shared_cache.get(self.settings.get().cache_bytes());
+        let current = || {
+            self.shared_cache
+                .get(self.settings.get().local.cache_bytes())
+        };
         Arc::clone(self.cache.borrow_mut().get_or_insert_with(current))
     }
 

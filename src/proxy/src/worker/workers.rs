@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftgate_base::limits::Limits;
 use raftgate_base::membership::MembershipLease;
-use raftgate_config::LocalSettings;
+use raftgate_config::Settings;
 use raftgate_observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_table::impact::Shapes;
 use raftgate_table::policy::{Checks, IssuerKeys, LogoutQueue};
@@ -44,7 +44,7 @@ pub struct ProxyOptions {
     /// The rate limit buckets.
     pub limits: Arc<Limits>,
     /// The node's directories, and the size of its cache.
-    pub settings: LocalSettings,
+    pub settings: Settings,
     /// The node's knowledge that it is a member, without which it does not use its cache.
     pub membership: MembershipLease,
     /// The store for the shapes of requests.

@@ -59,7 +59,7 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
     let question = Question::read(
         &question,
         &shared.admin.listeners(),
-        &shared.admin.settings.get(),
+        &shared.admin.settings.get().local,
     )
     .map_err(Problem::invalid)?;
     if let Some(scope) = &call.principal.scope {

@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use raftgate_checks::{Cause, Finding, codes};
-use raftgate_config::LocalConfig;
+use raftgate_config::{LocalConfig, NodeConfig};
 use raftgate_model::spec::{Fallback, Files, socket_path};
 use raftgate_model::{Kind, Name};
 use raftgate_table::Snapshot;
@@ -24,15 +24,15 @@ fn unusable(service: &Name, problem: &str) -> Finding {
         .caused_by(Cause::Service(service.to_string()))
 }
 
-pub(super) fn of(config: Arc<LocalConfig>, table: &Snapshot) -> Vec<Finding> {
-    let of_kernel = config.problem_of_kernel();
+pub(super) fn of(config: Arc<NodeConfig>, table: &Snapshot) -> Vec<Finding> {
+    let of_kernel = config.local.problem_of_kernel();
     let mut findings = Vec::new();
     let mut needs: Vec<Need> = Vec::new();
     for (name, options) in table.services_with_options() {
         if let Some(files) = &options.files {
             let confinement = table.confinement(name, files).to_owned();
             let (config, files) = (Arc::clone(&config), files.clone());
-            match (config.roots.contains_key(&files.root), &of_kernel) {
+            match (config.local.roots.contains_key(&files.root), &of_kernel) {
                 (false, _) => findings.push(unusable(
                     name,
                     &format!("needs `files.roots.{}`", files.root),
@@ -43,7 +43,7 @@ pub(super) fn of(config: Arc<LocalConfig>, table: &Snapshot) -> Vec<Finding> {
                 (true, None) => {
                     let name = name.clone();
                     needs.push(Box::new(move || {
-                        problem_of(&name, &config, &files, &confinement)
+                        problem_of(&name, &config.local, &files, &confinement)
                     }));
                 }
             }
@@ -53,7 +53,7 @@ pub(super) fn of(config: Arc<LocalConfig>, table: &Snapshot) -> Vec<Finding> {
             .into_iter()
             .flat_map(|it| &it.spec.endpoints);
         for path in endpoints.filter_map(|it| socket_path(&it.address)) {
-            match config.sockets.contains(path) {
+            match config.local.sockets.contains(path) {
                 true => {
                     let path = path.to_owned();
                     let missing = unusable(name, &format!("lacks the socket {path}"));

@@ -119,7 +119,7 @@ impl NodeReport {
                 .chain(crate::zones::own_warning(shared))
                 .collect(),
             last_backup: shared.schedule.borrow().succeeded_at,
-            zone: shared.admin.settings.get().zone.clone(),
+            zone: shared.admin.settings.get().local.zone.clone(),
             origins: shared.admin.metrics.error_origins(Instant::now()),
             lost_guards: guards::losses(shared),
             suspects: crate::judge::suspects(shared),

@@ -45,7 +45,7 @@ impl<'a> Cloudflare<'a> {
                 url.clone(),
             ),
             Credentials::Named(name) => {
-                let entry = context.config.borrow().cloudflare.get(name).cloned();
+                let entry = context.settings.get().acme.cloudflare.get(name).cloned();
                 read_credentials("cloudflare", name, entry).await?
             }
         };

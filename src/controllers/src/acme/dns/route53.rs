@@ -122,7 +122,7 @@ impl<'a> Route53<'a> {
                 (key, url.clone())
             }
             Credentials::Named(name) => {
-                let config = context.config.borrow().clone();
+                let config = context.settings.get().acme.clone();
                 named_key(&config, name, &|name| std::env::var(name).ok(), &sender).await?
             }
         };

@@ -1,8 +1,8 @@
-//! Keeps this node's status documents equal to its engine's list.
+//! Keeps this node's status documents equal to the list of containers in its Docker engine.
 //!
-//! An unreachable engine keeps its last list. It may be restarting, and then gives its containers
-//! other addresses, so an address is withdrawn once it accepts no connection. For the same reason,
-//! a node that starts trusts no address from an earlier process.
+//! If the engine is unreachable, the node keeps the last list. The engine may be restarting, and would
+//! then give its containers other addresses, so the node withdraws each address that accepts no
+//! connection. For the same reason, a starting node trusts no address that an earlier process has reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +32,7 @@ use super::withdrawal::Withdrawal;
 use crate::discovery::Options;
 use crate::discovery::sources::wanted;
 
-/// The time between two lists. Events make the next one earlier, but a proxy may forbid them.
+/// The time between two lists. An event triggers a list earlier, but a proxy of the socket may forbid events.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two comparisons with the state, and between two probes.
 const STEP: Duration = Duration::from_millis(250);
@@ -51,6 +51,29 @@ struct Seen {
     listed_at: Option<Instant>,
 }
 
+/// The trust in the addresses that the state has for this node's containers.
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    /// The addresses may be from an earlier process, and the node's state may be outdated.
+    Starting,
+    /// The state is up to date, so a report that changes nothing confirms the addresses.
+    Confirming,
+    /// This process has confirmed all addresses.
+    Settled,
+}
+
+impl Phase {
+    async fn current(options: &Options, settled: &CancellationToken) -> Phase {
+        if settled.is_cancelled() {
+            Phase::Settled
+        } else if options.node.has_leader() && is_up_to_date(options).await {
+            Phase::Confirming
+        } else {
+            Phase::Starting
+        }
+    }
+}
+
 /// Reports this node's containers until the future is dropped. Cancels `settled` once the state has no
 /// address that this process has not confirmed.
 pub fn task(options: Options, settled: CancellationToken) -> Task {
@@ -59,7 +82,7 @@ pub fn task(options: Options, settled: CancellationToken) -> Task {
 }
 
 async fn report(options: Options, settled: CancellationToken) {
-    while options.settings.get().docker.is_none() {
+    while options.settings.get().local.docker.is_none() {
         settled.cancel();
         write(&options, BTreeMap::new()).await;
         sleep(POLL_INTERVAL).await;
@@ -72,6 +95,7 @@ async fn run(options: Options, settled: CancellationToken) {
         options
             .settings
             .get()
+            .local
             .docker
             .clone()
             .filter(|_| active(&options.node.state()).is_some())
@@ -100,7 +124,7 @@ async fn run(options: Options, settled: CancellationToken) {
     }
 }
 
-/// Returns true if this node's state has all changes. That on its disk may lack some.
+/// Returns true if a quorum confirms that this node's state has all changes.
 async fn is_up_to_date(options: &Options) -> bool {
     options
         .node
@@ -112,7 +136,7 @@ async fn is_up_to_date(options: &Options) -> bool {
 async fn read(socket: &DockerSocket, seen: &watch::Sender<Seen>) {
     let changed = Notify::new();
     let on_event = |stopped: Option<&str>| {
-        // The next list may be slow, or hang.
+        // A stopped container is withdrawn immediately, because the next list may be slow or hang.
         seen.send_if_modified(|seen| {
             let found = seen
                 .list
@@ -142,7 +166,7 @@ async fn read(socket: &DockerSocket, seen: &watch::Sender<Seen>) {
                     seen.listed_at = Some(Instant::now());
                 }
             });
-            // The list can lag behind its event.
+            // The engine's list can lag behind its event, so the next list waits briefly.
             if timeout(POLL_INTERVAL, changed.notified()).await.is_ok() {
                 sleep(STEP / 5).await;
             }
@@ -170,11 +194,10 @@ async fn publish(options: &Options, mut seen: watch::Receiver<Seen>, settled: &C
             stopped.clear();
         }
         let is_doubtful = has_failed || listed_at.elapsed() >= DOUBT_AFTER;
-        let may_settle =
-            !settled.is_cancelled() && options.node.has_leader() && is_up_to_date(options).await;
+        let phase = Phase::current(options, settled).await;
         let state = options.node.state();
-        let is_due =
-            seen.borrow().list.is_some() && (may_settle || services.0 != Some(state.revision()));
+        let is_due = seen.borrow().list.is_some()
+            && (phase == Phase::Confirming || services.0 != Some(state.revision()));
         let Some((discovery, spec)) = active(&state).filter(|_| is_new || is_doubtful || is_due)
         else {
             continue;
@@ -200,11 +223,11 @@ async fn publish(options: &Options, mut seen: watch::Receiver<Seen>, settled: &C
         if !options.node.has_leader() {
             withdrawal.update(discovery, &containers);
         } else if write(options, all.collect()).await
-            && (may_settle || withdrawal.is_active())
+            && (phase == Phase::Confirming || withdrawal.is_active())
             && has_only_reported(&options.node.state(), &discovery.key.name)
         {
             withdrawal.end();
-            if may_settle {
+            if phase == Phase::Confirming {
                 settled.cancel();
             }
         }
@@ -311,7 +334,7 @@ pub(super) async fn probe(
     stopped.extend(probes.join_all().await.into_iter().flatten());
 }
 
-/// Makes this node's documents equal to `wanted`. Returns true if they already are.
+/// Makes this node's documents equal to `wanted`. Returns true if no write was necessary.
 async fn write(options: &Options, mut wanted: BTreeMap<String, Option<Bytes>>) -> bool {
     let Options { node, .. } = options;
     let state = node.state();

@@ -130,6 +130,7 @@ fn unusual_path(
         .worker()
         .settings
         .get()
+        .local
         .checks_slashes
         .contains(&options.name)
     {
