@@ -13,16 +13,16 @@
 //! | `server` | connections, TLS, origin checks |
 //! | `access` | authentication, roles and scopes, the audit log |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
-//! | `responder` | this node's reports for the queries of members |
-//! | `upkeep` | invitations, the goal of voters, rotations and scheduled backups |
+//! | `queries`, `responder` | the queries to the members, and this node's reports for them |
+//! | `upkeep` | invitations, the goal of voters, and rotations |
 //! | `handlers` | one module per group of calls |
-//! | `judge` | the real effect of each revision on requests |
+//! | `judge` | notices and verdicts about the real effect of each revision |
 //! | `impact` | the predicted effect of a change on requests |
 //! | `trials` | tries a change on a share of the requests, and promotes or aborts it |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
-//! | `members` | queries to all members |
 //!
-//! Each folder imports only from the folders below it in this table. The bodies of requests and
+//! The controller of trials is in this crate, because a promotion is a client's write, with all its
+//! checks. Other background work is in `raftgate_controllers`. The bodies of requests and
 //! responses are declared in `raftgate_api`. Configurations are streamed, so they can be of any size:
 //! `config_upload` receives them, and `config_reader` turns them into operations.
 //!
@@ -38,14 +38,13 @@ mod handlers;
 mod impact;
 mod judge;
 mod listeners;
-mod members;
 mod protocol;
+mod queries;
 mod responder;
 mod server;
 mod trials;
 mod upkeep;
 mod write;
-mod zones;
 
 #[cfg(test)]
 mod tests;
@@ -60,14 +59,18 @@ use axum::routing::post;
 use raftgate_api::openapi::Right;
 use raftgate_base::limits::Limits;
 use raftgate_base::task::{Running, Task};
-use raftgate_model::{Kind, Timestamp};
-use raftgate_observe::Metrics;
+use raftgate_controllers::backups::{self, Backups};
+use raftgate_controllers::judge::Judge;
+use raftgate_controllers::members::Members;
+use raftgate_controllers::zones;
+use raftgate_model::Kind;
+use raftgate_observe::{Machine, Metrics};
 use raftgate_table::Live;
 use raftgate_table::policy::{Checks, IssuerKeys};
 use raftgate_upstream::EndpointRegistry;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::sync::watch::{Receiver, Sender};
+use tokio::sync::watch::Receiver;
 use tokio_util::task::TaskTracker;
 
 pub use self::access::audit::AuditFile;
@@ -78,7 +81,7 @@ pub use self::cluster::Listener;
 pub use self::cluster::Phase;
 pub use self::handlers::health::starting_router;
 pub use self::server::{Secured, serve};
-pub use cluster::Cluster;
+pub use raftgate_raft::Cluster;
 pub use write::offline::{check_resources, lint_resources};
 
 use self::access::audit::Audit;
@@ -86,7 +89,6 @@ use self::access::budget::Budget;
 use self::access::identities::Overlaps;
 use self::handlers::overview::losses::{self, Losses};
 use self::handlers::overview::status::CountCache;
-use self::members::Members;
 use self::protocol::backlog::Backlog;
 use self::protocol::problem::Problem;
 use self::responder::Responder;
@@ -126,12 +128,31 @@ pub const BLOCKING_THREADS_MAX: usize = handlers::config_upload::CONFIGURATIONS_
     + handlers::backup::BACKUPS_MAX
     + protocol::body::OFFLOADED_MAX;
 
-/// The maximum number of in-flight calls. Additional calls are rejected with 503.
-const CALLS_MAX: usize = 1024;
-
 /// The state shared by all handlers.
 struct Shared {
     admin: AdminState,
+    options: ServingOptions,
+    budgets: Budgets,
+    /// The credential and limit checks that `/v1/explain` uses.
+    checks: Checks,
+    machine: Machine,
+    audit: Audit,
+    members: Arc<Members>,
+    judge: Arc<Judge>,
+    backups: Arc<Backups>,
+    counts: CountCache,
+    /// The lock that keeps calls of `status` from blocking one thread each during a long check of the guards.
+    guard_turn: Arc<tokio::sync::Mutex<()>>,
+    losses: Losses,
+    trials: trials::controller::Figures,
+    arrival: handlers::health::Arrival,
+    key_check: handlers::overview::keys::StartCheck,
+    turns: Turns,
+    overlaps: Overlaps,
+}
+
+/// The limits on the work of all clients together.
+struct Budgets {
     /// One permit per in-flight call.
     calls: Arc<Budget>,
     /// One permit per byte of memory that request bodies may use.
@@ -141,35 +162,27 @@ struct Shared {
     configurations: Arc<Budget>,
     /// One permit per backup in progress.
     backups: Arc<Semaphore>,
-    /// The time at which this node last sent a complete backup.
-    last_backup: Sender<Option<Timestamp>>,
-    /// The credential and limit checks that `/v1/explain` uses.
-    checks: Checks,
-    schedule: Sender<upkeep::backups::Outcome>,
-    data_dir: Option<std::path::PathBuf>,
-    shares_cluster_ca: bool,
-    certificate_lifetime: Option<std::time::Duration>,
-    machine: raftgate_observe::Machine,
     /// One permit per watch.
     watches: Arc<Budget>,
     /// One permit per call that waits for the latest accounts.
     refreshes: Semaphore,
-    audit: Audit,
-    members: Members,
-    counts: CountCache,
-    running: TaskTracker,
-    /// The lock that keeps calls of `status` from blocking one thread each during a long check of the guards.
-    guard_turn: Arc<tokio::sync::Mutex<()>>,
-    losses: Losses,
-    watch: parking_lot::Mutex<raftgate_checks::judge::watch::Watch>,
-    trials: trials::controller::Figures,
-    arrival: handlers::health::Arrival,
-    key_check: handlers::overview::keys::StartCheck,
-    turns: Turns,
-    overlaps: Overlaps,
-    lacks_peer_tls: bool,
-    /// The warnings about the node's configuration.
-    warnings: Vec<String>,
+}
+
+impl Budgets {
+    /// The maximum number of in-flight calls. Additional calls are rejected with 503.
+    const CALLS_MAX: usize = 1024;
+
+    fn new() -> Budgets {
+        Budgets {
+            calls: Budget::new(Budgets::CALLS_MAX),
+            bodies: Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX)),
+            backlog: Backlog::default(),
+            configurations: Budget::new(handlers::config_upload::CONFIGURATIONS_MAX),
+            backups: Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX)),
+            watches: Budget::new(handlers::watch::WATCHES_MAX),
+            refreshes: Semaphore::new(access::accounts::REFRESHES_MAX),
+        }
+    }
 }
 
 impl Shared {
@@ -231,66 +244,74 @@ pub fn router_with_tasks(admin: AdminState, options: ServingOptions) -> (Router,
 }
 
 /// Returns the background work, which also ends once the router is dropped.
+///
+/// This list is separate from that in `server`, because the released [`router`] must start it too.
 fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
     let weak = || Arc::downgrade(shared);
+    let AdminState {
+        cluster,
+        live,
+        metrics,
+        ..
+    } = &shared.admin;
+    let verdicts = raftgate_controllers::judge::run(Arc::downgrade(&shared.judge), metrics.clone());
     let mut tasks = vec![
-        Task::on_admin("verdicts", judge::run(weak())),
-        Task::on_admin("zones", zones::run(weak())),
+        Task::on_admin("verdicts", verdicts),
         Task::on_admin("trials", trials::controller::run(weak())),
         Task::on_admin("guards", impact::guards::run(weak())),
         Task::on_admin("key-check", handlers::overview::keys::check_start(weak())),
         Task::on_admin("losses", losses::run(weak())),
     ];
-    tasks.extend(upkeep::tasks(shared));
+    if let Some(node) = cluster.node().filter(|node| !node.is_ephemeral()) {
+        node.set_host(Box::new(upkeep::Process(weak())));
+        let members = Arc::downgrade(&shared.members);
+        let schedule = Arc::downgrade(&shared.backups);
+        tasks.extend([
+            Task::on_admin("zones", zones::run(node.clone(), Arc::clone(live), members)),
+            Task::on_admin("backups", backups::run(schedule, node.clone())),
+            Task::on_admin("exports", upkeep::record_files(weak(), node.clone())),
+        ]);
+    }
     tasks
 }
 
-fn share(admin: AdminState, options: ServingOptions) -> Arc<Shared> {
+fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
     let refusals = admin.metrics.admin_refusals.clone();
-    let audit = Audit::new(options.audit_file, refusals, options.has_restarted);
-    let bodies = Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX));
-    let configurations = Budget::new(handlers::config_upload::CONFIGURATIONS_MAX);
-    let backups = Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX));
-    let watches = Budget::new(handlers::watch::WATCHES_MAX);
+    let audit = Audit::new(options.audit_file.take(), refusals, options.has_restarted);
     let checks = Checks::new(Arc::clone(&admin.issuer_keys), Arc::clone(&admin.limits));
-    Arc::new_cyclic(|shared: &Weak<Shared>| Shared {
-        members: Members {
-            cluster: Arc::clone(&admin.cluster),
-            own_report: {
-                let shared = shared.clone();
-                Box::new(move |query| responder::report(&shared, query))
-            },
-            rounds: Default::default(),
-        },
-        admin,
-        calls: Budget::new(CALLS_MAX),
-        bodies,
-        backlog: Backlog::default(),
-        configurations,
-        backups,
-        last_backup: Sender::new(None),
-        checks,
-        watches,
-        refreshes: Semaphore::new(access::accounts::REFRESHES_MAX),
-        audit,
-
-        counts: CountCache::default(),
-        losses: Losses::default(),
-        watch: Default::default(),
-        trials: Default::default(),
-        arrival: handlers::health::Arrival::start(),
-        key_check: handlers::overview::keys::StartCheck::new(),
-        turns: Turns::default(),
-        overlaps: Overlaps::default(),
-        lacks_peer_tls: options.lacks_peer_tls,
-        warnings: options.warnings,
-        schedule: Sender::default(),
-        data_dir: options.data_dir.clone(),
-        shares_cluster_ca: options.shares_cluster_ca,
-        certificate_lifetime: options.certificate_lifetime,
-        machine: raftgate_observe::Machine::new(options.data_dir),
-        guard_turn: Arc::default(),
-        running: options.running,
+    let AdminState {
+        cluster,
+        live,
+        shapes,
+        settings,
+        ..
+    } = admin.clone();
+    let data_dir = options.data_dir.clone();
+    let backups = Backups::new(Arc::clone(&cluster), Arc::clone(&live), settings, data_dir);
+    Arc::new_cyclic(|shared: &Weak<Shared>| {
+        let shared = shared.clone();
+        let members = Arc::new(Members::new(cluster, move |query| {
+            responder::report(&shared, query)
+        }));
+        Shared {
+            admin,
+            budgets: Budgets::new(),
+            checks,
+            machine: Machine::new(options.data_dir.clone()),
+            options,
+            audit,
+            judge: Arc::new(Judge::new(Arc::clone(&members), live, shapes)),
+            members,
+            backups: Arc::new(backups),
+            counts: CountCache::default(),
+            guard_turn: Arc::default(),
+            losses: Losses::default(),
+            trials: Default::default(),
+            arrival: handlers::health::Arrival::start(),
+            key_check: handlers::overview::keys::StartCheck::new(),
+            turns: Turns::default(),
+            overlaps: Overlaps::default(),
+        }
     })
 }
 

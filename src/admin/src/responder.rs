@@ -1,12 +1,14 @@
-//! Builds this node's report for each [`Query`].
+//! Builds this node's report for each query of a member.
 
 use std::sync::Weak;
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftgate_controllers::judge::{Evidence, Rivals, Suspects};
+use raftgate_controllers::members::{Query as _, RawReport, Received};
+use raftgate_controllers::zones::Zone;
 use raftgate_model::Name;
-use raftgate_observe::RequesterFilter;
 use raftgate_raft::Inspector;
 use tokio::runtime::Handle;
 
@@ -14,68 +16,70 @@ use crate::Shared;
 use crate::handlers::endpoints;
 use crate::handlers::overview::report::NodeReport;
 use crate::handlers::overview::{ports, requests};
-use crate::judge;
-use crate::members::Query;
-use crate::protocol::render::{now, text};
+use crate::protocol::render::now;
+use crate::queries::*;
 
 /// Returns this node's report as JSON.
-pub(crate) fn report(shared: &Weak<Shared>, query: Query) -> Result<Bytes, String> {
+pub(crate) fn report(shared: &Weak<Shared>, query: &[u8]) -> RawReport {
     let shared = &*shared.upgrade().ok_or("it is stopping")?;
     let metrics = &shared.admin.metrics;
     let poll_tail = |id, filter, requester| {
         let polled = metrics
             .tails
             .poll_with_options(id, filter, requester, Instant::now());
-        polled
-            .map(|lines| text(&lines))
-            .map_err(|error| error.to_string())
+        let (entries, skipped) = polled.map_err(|error| error.to_string())?;
+        let objects = serde_json::to_value(entries).and_then(serde_json::from_value);
+        Ok((objects.map_err(|error| error.to_string())?, skipped))
     };
-    let report = match query {
-        Query::Status => text(&NodeReport::of(shared)),
-        Query::Series(filters, range) => {
+    let query = Received::decode(query);
+    match &*query.name {
+        Status::NAME => query.respond(|Status| Ok(NodeReport::of(shared))),
+        Series::NAME => query.respond(|Series(filters, range)| {
             let traffic = metrics.traffic_at(now());
             let series = filters.iter().map(|filter| traffic.series(filter, range));
-            text(&series.collect::<Vec<_>>())
-        }
-        Query::Endpoints(service) => {
+            Ok(series.collect())
+        }),
+        Endpoints::NAME => query.respond(|Endpoints(service)| {
             let view = endpoints::view(shared, service);
-            text(&view.map_err(|problem| problem.detail().to_owned())?.1)
+            Ok(view.map_err(|problem| problem.detail().to_owned())?.1)
+        }),
+        Audit::NAME => query.respond(|Audit(limit)| Ok(shared.audit.latest(limit))),
+        AuditGap::NAME => query.respond(|AuditGap| Ok(shared.audit.gap())),
+        Ports::NAME => query.respond(|Ports| Ok(ports::of_this_node(shared))),
+        Cache::NAME => query.respond(|Cache(route)| Ok(metrics.cache_results(&route))),
+        Errors::NAME => {
+            query.respond(|Errors(filter)| Ok(metrics.error_groups(&filter, Instant::now())))
         }
-        Query::Audit(limit) => text(&shared.audit.latest(limit)),
-        Query::Ports => text(&ports::of_this_node(shared)),
-        Query::Cache(route) => text(&metrics.cache_results(&route)),
-        Query::Errors(filter) => text(&metrics.error_groups(&filter, Instant::now())),
-        Query::Consumer(name) => {
-            text(&metrics.uses_of(&Name::new(&name).map_err(|error| error.to_string())?))
+        Consumer::NAME => query.respond(|Consumer(name)| {
+            Ok(metrics.uses_of(&Name::new(&name).map_err(|error| error.to_string())?))
+        }),
+        Shapes::NAME => query.respond(|Shapes(wanted)| wanted.report(shared)),
+        Roots::NAME => query.respond(|Roots| {
+            let config = shared.admin.settings.get();
+            Ok(config.local.roots.keys().map(Name::to_string).collect())
+        }),
+        Trial::NAME => query.respond(|Trial(order)| Ok(order.follow(shared))),
+        TrialProgress::NAME => query.respond(|TrialProgress(id)| Ok(shared.trials.of(id))),
+        Suspects::NAME => query.respond(|Suspects| Ok(shared.judge.suspects())),
+        Rivals::NAME => query.respond(|Rivals(revision)| Ok(shared.judge.rivals(revision))),
+        Evidence::NAME => query.respond(|Evidence(revisions)| shared.judge.evidence(&revisions)),
+        Held::NAME => query.respond(|Held| Ok(shared.admin.live.held())),
+        Zone::NAME => query.respond(|Zone| Ok(shared.admin.served_zone())),
+        Requests::NAME => {
+            query.respond(|Requests(wanted)| Ok(requests::of_this_node(shared, &wanted)?))
         }
-        Query::Shapes(query) => text(&query.report(shared)?),
-        Query::Roots => text(&Vec::from_iter(
-            shared.admin.settings.get().local.roots.keys(),
-        )),
-        Query::Trial(order) => text(&order.follow(shared)),
-        Query::TrialProgress(id) => text(&shared.trials.of(id)),
-        Query::Suspects => text(&judge::suspects(shared)),
-        Query::Evidence(revisions) => {
-            let watch = judge::watch(shared).ok_or("its file has `shapes = false`")?;
-            text(&watch.evidence(&revisions, &shared.admin.live.load(), Instant::now()))
+        PollTail::NAME => {
+            query.respond(|PollTail(id, filter)| poll_tail(id, filter, Default::default()))
         }
-        Query::Rivals(revision) => text(
-            &judge::watch(shared)
-                .map(|watch| watch.rivals(revision))
-                .unwrap_or_default(),
-        ),
-        Query::Held => text(&shared.admin.live.held()),
-        Query::Zone => text(&crate::zones::served(shared)),
-        Query::AuditGap => text(&shared.audit.gap()),
-        Query::Requests(query) => text(&requests::of_this_node(shared, &query)?),
-        Query::PollTail(id, filter) => poll_tail(id, filter, RequesterFilter::default())?,
-        Query::PollTailOf(id, filter, requester) => poll_tail(id, filter, requester)?,
-        Query::EndTail(id) => {
+        PollTailOf::NAME => {
+            query.respond(|PollTailOf(id, filter, requester)| poll_tail(id, filter, requester))
+        }
+        EndTail::NAME => query.respond(|EndTail(id)| {
             metrics.tails.end(id);
-            text(&())
-        }
-    };
-    Ok(report.into())
+            Ok(())
+        }),
+        _ => Err(Received::UNKNOWN.to_owned()),
+    }
 }
 
 /// Responds to the queries of other members on the admin API's threads, so that they cannot delay
@@ -89,11 +93,7 @@ pub(crate) struct Responder {
 impl Inspector for Responder {
     fn report(&self, query: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let shared = Weak::clone(&self.shared);
-        let task = self.runtime.spawn(async move {
-            let query: Query = serde_json::from_slice(&query)
-                .map_err(|_| "its version is too old for this call")?;
-            report(&shared, query)
-        });
+        let task = self.runtime.spawn(async move { report(&shared, &query) });
         Box::pin(async { task.await.map_err(|_| "it is stopping")? })
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgate_model::Revision;
+use raftgate_model::step_verdict::{StepResult, StepVerdict};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -260,21 +261,20 @@ pub struct PolicyStep {
     /// The section of the policy, such as `rateLimit`, or null if the policy is missing.
     pub section: Option<String>,
     /// The result as `KEYWORDS` or `KEYWORDS: DETAILS`. The first keyword is `passes`, `refuses`, `switched` or `not`.
-    pub verdict: String,
+    #[schemars(with = "String")]
+    pub verdict: StepVerdict,
 }
 
 impl PolicyStep {
     /// Returns true if the step ends the request.
     pub fn refuses(&self) -> bool {
-        self.verdict.starts_with("refuses")
+        self.verdict.result == StepResult::Refuses
     }
 
     /// Removes the details of a step that has run, because they describe its policy.
     pub fn hide_details(&mut self) {
-        if let Some(end) = self.verdict.find(':')
-            && !self.verdict.starts_with("not ")
-        {
-            self.verdict.truncate(end);
+        if self.verdict.result != StepResult::NotRun {
+            self.verdict.details = None;
         }
     }
 }

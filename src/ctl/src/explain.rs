@@ -262,7 +262,7 @@ fn policy_line(step: &PolicyStep) -> String {
         step.managed_by.as_ref().unwrap_or(&step.policy),
         section.unwrap_or_default(),
         step.from,
-        styled(colour, &step.verdict)
+        styled(colour, String::from(step.verdict.clone()))
     )
 }
 

@@ -50,6 +50,7 @@ pub mod spelling;
 mod staging;
 mod state;
 mod status;
+pub mod step_verdict;
 pub mod template;
 #[cfg(test)]
 mod tests;

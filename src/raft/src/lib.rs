@@ -30,6 +30,7 @@
 //! [`store`] is the data directory.
 
 mod attached;
+mod cluster;
 pub mod controller;
 mod election;
 mod ephemeral;
@@ -57,6 +58,7 @@ pub(crate) mod tests;
 mod tiers;
 mod upkeep;
 
+pub use self::cluster::Cluster;
 pub use self::membership::MemberChange;
 pub use self::membership::key_census::KeyCensus;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};

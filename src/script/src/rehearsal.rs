@@ -12,6 +12,8 @@ use raftgate_model::Name;
 use raftgate_model::client_info::{ClientInfo, set_forwarded};
 use raftgate_model::path::{EscapedSlashes, normalize};
 use raftgate_model::spec::{Example, ExampleMessage, Script, Secret};
+use raftgate_model::step_verdict::StepResult::{NotRun, Passes, Refuses};
+use raftgate_model::step_verdict::StepVerdict;
 
 use crate::engine::Engine;
 use crate::engines::Engines;
@@ -312,12 +314,15 @@ fn compare_parts(field: &str, expected: &ExampleMessage, found: &Message) -> Res
 
 /// Runs a job's request function up to its first call, and describes the result. Returns the changed
 /// request if it passes. This blocks.
-pub fn explain(job: Box<Job>) -> (String, Option<Message>) {
+pub fn explain(job: Box<Job>) -> (StepVerdict, Option<Message>) {
     let before = job.message.clone();
     let (job, step) = match isolated(move || Engines::default().step(job)) {
         Ok((job, Ok(step))) => (job, step),
         Ok((_, Err(failure))) | Err(failure) => {
-            return (format!("refuses: the script fails: {failure}"), None);
+            return (
+                Refuses.because(format!("the script fails: {failure}")),
+                None,
+            );
         }
     };
     let after = &job.message;
@@ -338,12 +343,12 @@ pub fn explain(job: Box<Job>) -> (String, Option<Message>) {
     let (verdict, last) = match &step {
         Step::Responds(response) => {
             return (
-                format!("refuses: responds with {}", response.status().as_str()),
+                Refuses.because(format!("responds with {}", response.status().as_str())),
                 None,
             );
         }
         Step::Calls(call) => (
-            "not asked",
+            NotRun.with("asked"),
             Some(format!(
                 "calls {} with {} {}, and only real requests go on",
                 call.service,
@@ -352,19 +357,13 @@ pub fn explain(job: Box<Job>) -> (String, Option<Message>) {
             )),
         ),
         Step::Done | Step::NeedsBody => (
-            "passes",
+            Passes.with(""),
             job.needs_response()
                 .then(|| "runs again for the response".to_owned()),
         ),
     };
     let details = Vec::from_iter(changes.chain(body).chain(last)).join("; ");
-    let text = if details.is_empty() {
-        verdict.to_owned()
-    } else {
-        format!("{verdict}: {details}")
-    };
-    (
-        printable(&job.script, &text),
-        matches!(step, Step::Done).then_some(job.message),
-    )
+    let details = (!details.is_empty()).then(|| printable(&job.script, &details));
+    let request = matches!(step, Step::Done).then_some(job.message);
+    (StepVerdict { details, ..verdict }, request)
 }

@@ -117,7 +117,7 @@ async fn find_client(
 
 /// Returns an up-to-date state, unless that takes long.
 async fn latest(shared: &Shared) -> Option<State> {
-    let _permit = shared.refreshes.try_acquire().ok()?;
+    let _permit = shared.budgets.refreshes.try_acquire().ok()?;
     let cluster = &shared.admin.cluster;
     cluster.status().leader?;
     cluster.read(Instant::now() + REFRESH_TIMEOUT).await.ok()

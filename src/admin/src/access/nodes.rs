@@ -74,7 +74,7 @@ pub(crate) fn check_authority(
         |(key, certificate): (Arc<raftgate_identity::tls::SigningKey>, &ClientCertificate)| {
             key.retires(&certificate.0.0)
         };
-    if shared.shares_cluster_ca
+    if shared.options.shares_cluster_ca
         && matches!(client.proof, super::Proof::Certificate(_))
         && key.zip(certificate).is_some_and(is_retired)
     {

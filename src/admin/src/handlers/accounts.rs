@@ -244,7 +244,7 @@ impl<'a> Write<'a> {
         request: Request,
     ) -> Result<(Write<'a>, Value), Problem> {
         let (parts, body) = request.into_parts();
-        let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+        let received = Received::read(&parts, body, &shared.budgets.bodies, call.deadline).await?;
         let write = Write::new(shared, call, &parts, &received.bytes)?;
         Ok((write, received.json().await?.0))
     }

@@ -13,10 +13,7 @@ use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderValue, header};
-use raftgate_model::limits::ACME_LEVEL;
-use raftgate_model::{Stored, Timestamp};
 use raftgate_raft::store::write_backup;
-use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -28,7 +25,7 @@ use crate::protocol::call::Admitted;
 use crate::protocol::consistency::state_for;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::{Reply, now};
+use crate::protocol::render::Reply;
 
 /// The maximum number of concurrent backups on a node.
 pub(crate) const BACKUPS_MAX: usize = 4;
@@ -42,51 +39,9 @@ const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 /// The time limit for a whole backup, so that slow clients cannot block other backups.
 const TIME_MAX: Duration = Duration::from_secs(600);
 
-/// The time for which the end of a backup waits until its time is stored.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The status document with the time of the last backup, which thus survives restarts.
-#[derive(Debug, Serialize, Deserialize)]
-struct LastBackup {
-    at: Timestamp,
-}
-
-impl Stored for LastBackup {
-    const PREFIX: &'static str = "transient/last-backup";
-}
-
-/// Returns the time at which a member last sent a complete backup.
-pub(crate) fn last(shared: &Shared) -> Option<Timestamp> {
-    let stored = LastBackup::read(shared.admin.cluster.state().status(), "");
-    stored
-        .map(|backup| backup.at)
-        // A clock that has since been corrected may have written it.
-        .filter(|at| *at < now().plus_millis(60_000))
-        .max(*shared.last_backup.borrow())
-}
-
-/// Records a complete backup on this node and, if this node can write, in the cluster.
-pub(crate) async fn record(shared: &Shared) {
-    let at = now();
-    shared.last_backup.send_replace(Some(at));
-    let cluster = &shared.admin.cluster;
-    if cluster.is_ephemeral()
-        || !cluster.status().quorum
-        || cluster.state().feature_level() < ACME_LEVEL
-    {
-        return;
-    }
-    if let Err(error) =
-        crate::write::proposal::write_own(shared, vec![LastBackup { at }.put("")], RECORD_TIMEOUT)
-            .await
-    {
-        tracing::warn!(%error, "other members may not learn the time of this backup");
-    }
-}
-
 /// `GET /v1/backup`
 pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
-    let Ok(permit) = Arc::clone(&shared.backups).try_acquire_owned() else {
+    let Ok(permit) = Arc::clone(&shared.budgets.backups).try_acquire_owned() else {
         return Err(Problem::unavailable(
             "too many backups are in progress on this node; retry later",
         ));
@@ -144,7 +99,7 @@ async fn next(
     match receiver.recv().await {
         Some(Piece::Data(data)) => Some((Ok(data), receiver)),
         Some(Piece::End) => {
-            record(&shared).await;
+            shared.backups.record().await;
             None
         }
         None => Some((

@@ -127,7 +127,7 @@ async fn only_field(
     names: &'static [&'static str],
 ) -> Result<String, Problem> {
     let (parts, body) = request.into_parts();
-    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+    let received = Received::read(&parts, body, &shared.budgets.bodies, call.deadline).await?;
     let (body, _share) = received.json().await?;
     let fields = Fields::read(&body, "", names).map_err(Problem::invalid)?;
     let text = fields.string(names[0]).map(str::to_owned);

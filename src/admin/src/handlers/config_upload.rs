@@ -72,7 +72,7 @@ pub(crate) async fn put(Admitted(shared, call): Admitted, request: Request) -> R
     let options = WriteOptions::without_key(&call)?;
     let requested = call.parameters.selection()?;
     let pruned = prune.then(|| prunable(&call, &requested)).transpose()?;
-    let Some(_place) = shared.configurations.take(&call.principal) else {
+    let Some(_place) = shared.budgets.configurations.take(&call.principal) else {
         return Err(Problem::unavailable(
             "too many configuration uploads are in progress on this node; retry later",
         ));

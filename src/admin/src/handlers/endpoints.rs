@@ -12,12 +12,12 @@ use raftgate_upstream::{EndpointStatus, Exclusion};
 use serde_json::Value;
 
 use crate::Shared;
-use crate::members::Query;
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, now, ok_at, system_time, time};
 use crate::protocol::target::Segments;
+use crate::queries;
 
 /// `GET /v1/services/{service}/endpoints?nodes=`
 pub(crate) async fn list(
@@ -33,7 +33,7 @@ pub(crate) async fn list(
         ..api::EndpointViews::default()
     };
     if of_all {
-        let reports = shared.members.all(&Query::Endpoints(service)).await;
+        let reports = shared.members.all(&queries::Endpoints(service)).await;
         body.nodes = Some(reports.received.into_iter().map(|(_, it)| it).collect());
         body.missing = Some(reports.missing);
     }

@@ -95,7 +95,7 @@ pub(crate) async fn readyz_voter(State(shared): State<Arc<Shared>>, parts: Parts
         deadline,
         is_complete,
     } = &shared.arrival;
-    if shared.running.is_closed() {
+    if shared.options.running.is_closed() {
         return proxy_readiness(
             &shared,
             &parts,

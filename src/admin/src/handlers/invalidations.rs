@@ -22,13 +22,13 @@ use raftgate_table::{CompiledRule, Snapshot};
 use serde_json::Value;
 
 use crate::Shared;
-use crate::members::Query;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, table_of};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, now, ok_at};
 use crate::protocol::target::Segments;
+use crate::queries;
 use crate::write::proposal::write_status;
 use crate::write::write_result::Served;
 
@@ -188,10 +188,7 @@ pub(crate) async fn cache_use(
     if !has_route(&table, &name) {
         return Err(no_route(&name));
     }
-    let reports = shared
-        .members
-        .all::<BTreeMap<String, u64>>(&Query::Cache(name))
-        .await;
+    let reports = shared.members.all(&queries::Cache(name)).await;
     let mut body = api::CacheUse {
         missing: reports.missing,
         ..api::CacheUse::default()

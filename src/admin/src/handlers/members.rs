@@ -180,7 +180,7 @@ async fn apply_change(
 async fn body(shared: &Shared, call: &Call, request: Request) -> Result<Value, Problem> {
     let (parts, body) = request.into_parts();
     check(&parts.headers)?;
-    let (value, _) = Received::read(&parts, body, &shared.bodies, call.deadline)
+    let (value, _) = Received::read(&parts, body, &shared.budgets.bodies, call.deadline)
         .await?
         .json()
         .await?;

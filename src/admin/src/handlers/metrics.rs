@@ -82,7 +82,7 @@ fn sample_cluster(shared: &Shared, metrics: &Metrics) {
     }
     metrics
         .last_backup
-        .set(super::backup::last(shared).map_or(0, Timestamp::seconds));
+        .set(shared.backups.last().map_or(0, Timestamp::seconds));
     let state = shared.admin.cluster.state();
     for (account, id, end) in lasting_tokens(&state).take(SERIES_MAX) {
         let gauge = (metrics.token_expiry).with_label_values(&[account.as_str(), id]);

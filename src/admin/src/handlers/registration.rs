@@ -41,7 +41,7 @@ pub(crate) async fn put(
     let waits = waits_for_all(&call)?;
     call.principal.check_name(Kind::Service, &service)?;
     check_id(&id)?;
-    let (document, _) = Received::read(&parts, body, &shared.bodies, call.deadline)
+    let (document, _) = Received::read(&parts, body, &shared.budgets.bodies, call.deadline)
         .await?
         .json()
         .await?;

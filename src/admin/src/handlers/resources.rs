@@ -66,7 +66,7 @@ pub(crate) async fn put(
     let (parts, body) = request.into_parts();
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
     let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
-    let mut received = Received::read_any(body, &shared.bodies, call.deadline).await?;
+    let mut received = Received::read_any(body, &shared.budgets.bodies, call.deadline).await?;
     let options = WriteOptions::read(&parts, &call, &received.bytes)?;
     if format == Format::Yaml {
         let yaml = received.bytes.clone();

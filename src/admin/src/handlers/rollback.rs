@@ -38,7 +38,7 @@ pub(crate) async fn post(
 ) -> Reply {
     let (parts, body) = request.into_parts();
     let expected = state_condition(&parts.headers)?;
-    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+    let received = Received::read(&parts, body, &shared.budgets.bodies, call.deadline).await?;
     let options = WriteOptions::read(&parts, &call, &received.bytes)?;
     let (body, _share) = received.json().await?;
     let target = Target::read(&body).map_err(Problem::invalid)?;
@@ -48,7 +48,7 @@ pub(crate) async fn post(
         call.message
             .get_or_insert_with(|| format!("Undo revision {revision}"));
     }
-    let Some(_place) = shared.configurations.take(&call.principal) else {
+    let Some(_place) = shared.budgets.configurations.take(&call.principal) else {
         return Err(Problem::unavailable(
             "too many configuration uploads are in progress on this node; retry later",
         ));

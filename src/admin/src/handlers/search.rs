@@ -15,16 +15,16 @@ use raftgate_model::{Kind, Name, Resource, ResourceKey, Selection, State};
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
 
-use super::overview::report::{NodeReport, endpoint_count};
+use super::overview::report::endpoint_count;
 use super::route_path::protection;
 use crate::Shared;
-use crate::members::Query;
 use crate::protocol::body::offload;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::state_for;
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::protocol::render::{Detail, Reply, ok_at, shown_value, time};
+use crate::queries;
 
 /// The time after which a search returns the hits so far.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(200);
@@ -77,8 +77,8 @@ async fn add_health(shared: &Shared, hits: &mut [SearchHit]) {
     if !hits.iter().any(is_service) {
         return;
     }
-    let reports = shared.members.all::<NodeReport>(&Query::Status).await;
-    let excluded = reports.excluded_counts();
+    let reports = shared.members.all(&queries::Status).await;
+    let excluded = super::overview::report::excluded_counts(&reports);
     let table = shared.admin.live.load();
     for hit in hits.iter_mut().filter(|hit| is_service(hit)) {
         let name = Name::new(&hit.name).ok();

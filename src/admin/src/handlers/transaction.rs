@@ -29,7 +29,7 @@ use crate::write::{WriteOptions, transact};
 pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let (parts, body) = request.into_parts();
     no_conditions(&parts.headers)?;
-    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+    let received = Received::read(&parts, body, &shared.budgets.bodies, call.deadline).await?;
     let options = WriteOptions::read(&parts, &call, &received.bytes)?;
     let Received {
         bytes,

@@ -7,9 +7,10 @@ use itertools::Itertools as _;
 use raftgate_api as api;
 use raftgate_checks::{Finding, codes};
 use raftgate_model::spec::Cost;
+use raftgate_model::step_verdict::StepResult::{Passes, Refuses};
 use raftgate_model::usage::{Amount, Callers, ENTRY_ACCOUNTS_MAX, Entry, Totals, split_label};
 use raftgate_model::{Kind, Name, Status, Stored as _};
-use raftgate_table::policy::{Caller, Step};
+use raftgate_table::policy::{Caller, CheckedStep};
 use raftgate_table::{AttachedPolicy, Snapshot};
 
 use crate::Shared;
@@ -209,7 +210,7 @@ pub(super) fn steps(
     table: &Snapshot,
     chain: &[AttachedPolicy],
     callers: &[Caller],
-) -> Vec<Step> {
+) -> Vec<CheckedStep> {
     let steps = chain.iter().enumerate().filter_map(|(policy, attached)| {
         let quota = attached.spec().and(table.quotas().get(&attached.name))?;
         let verdict =
@@ -219,15 +220,15 @@ pub(super) fn steps(
                 .meters()
                 .admit(table, &attached.name, quota, callers, now())
             {
-                Ok((_, Some(state))) => format!(
-                    "passes: {} of {} would be left",
+                Ok((_, Some(state))) => Passes.because(format!(
+                    "{} of {} would be left",
                     state.left, state.quota.requests
-                ),
-                Ok(_) => "passes: it is only counted".to_owned(),
-                Err(denial) if quota.can_refuse() => format!("refuses: {}", denial.detail()),
-                Err(denial) => format!("passes uncounted: {}", denial.detail()),
+                )),
+                Ok(_) => Passes.because("it is only counted"),
+                Err(denial) if quota.can_refuse() => Refuses.because(denial.detail()),
+                Err(denial) => Passes.with("uncounted").because(denial.detail()),
             };
-        Some(Step {
+        Some(CheckedStep {
             policy,
             section: None,
             verdict,

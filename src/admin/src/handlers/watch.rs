@@ -70,7 +70,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted, request: Request) -> R
     if let Some(latest) = latest_before(&shared, seen).await {
         return Err(Problem::gone(from_the_future(seen, latest)).at(latest));
     }
-    let Some(place) = shared.watches.take(&call.principal) else {
+    let Some(place) = shared.budgets.watches.take(&call.principal) else {
         return Err(Problem::unavailable(
             "too many clients are watching this node; retry later",
         ));

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
 use raftgate_api as api;
+use raftgate_controllers::members::Reports;
 use raftgate_model::hostname::intersect;
 use raftgate_model::{Kind, ResourceKey, State};
 use raftgate_table::RouteOutline;
@@ -18,10 +19,10 @@ use raftgate_table::impact::{
 use super::wording::{former_route, predicted, sees, sees_requests, subject};
 use crate::Shared;
 use crate::access::Principal;
-use crate::members::{Query, Reports, ShapeQuery};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
+use crate::queries;
 
 /// The number of shapes from all members together, which is about 16 MiB of JSON.
 const SHAPES_MAX: usize = 32_000;
@@ -62,6 +63,15 @@ impl Period {
     }
 }
 
+/// A request for a member's shapes.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct ShapeQuery {
+    seconds: u64,
+    /// The hosts and wildcards that the write can affect, or `None` for all.
+    hosts: Option<BTreeSet<String>>,
+    count_max: usize,
+}
+
 impl ShapeQuery {
     /// Returns this node's shapes.
     pub(crate) fn report(&self, shared: &Shared) -> Result<Samples, String> {
@@ -96,12 +106,12 @@ pub(crate) async fn predict(
         });
     }
     let members = shared.admin.cluster.status().members.len().max(1);
-    let query = Query::Shapes(ShapeQuery {
+    let query = queries::Shapes(ShapeQuery {
         seconds: period.seconds,
         hosts: affected_hosts(&before, &after),
         count_max: MEMBER_SHAPES_MAX.min(SHAPES_MAX / members),
     });
-    let reports = shared.members.unshared::<Samples>(&query).await;
+    let reports = shared.members.unshared(&query, &[]).await;
     let live = shared.admin.live.load();
 
     let client = Arc::clone(&call.principal);
@@ -159,7 +169,7 @@ fn gaps(reports: &Reports<Samples>, period: Period, changed: &[ResourceKey]) -> 
         .map(|(id, samples)| (*id, samples.recorded_seconds))
         .unzip();
     let restart = seconds.into_iter().min().map(|seconds| {
-        let nodes = crate::members::node_list(&ids);
+        let nodes = crate::protocol::render::node_list(&ids);
         format!(
             "the records of {nodes} do not cover the period; the shortest covers only {}",
             humantime::format_duration(Duration::from_secs(seconds))

@@ -5,7 +5,6 @@ use raftgate_checks::judge::harm::Harm;
 use raftgate_checks::judge::suspect::{is_managed, undo_risk};
 use raftgate_checks::{Cause, Finding, codes};
 use raftgate_model::access::Role;
-use raftgate_model::managed::ManagedBy;
 use raftgate_model::trial::{Class, Sender, Symptom};
 use raftgate_model::{Kind, Revision, State};
 use raftgate_table::impact::Way;
@@ -122,20 +121,6 @@ pub(crate) fn advice(harm: &Harm, state: &State, client: &Principal) -> (Option<
 fn risk(state: &State, revision: Revision, client: &Principal) -> Option<String> {
     undo_risk(state, revision)
         .map(|(phrase, key)| format!("{phrase} {}", named(key.kind, key.name.as_str(), client)))
-}
-
-/// Returns the messages for the Kubernetes objects behind a harm. They name nothing of another namespace.
-pub(super) fn events(harm: &Harm) -> impl Iterator<Item = (ManagedBy, String)> {
-    harm.objects.iter().map(|object| {
-        let effect = harm.symptom.describe(&harm.example);
-        (
-            object.clone(),
-            format!(
-                "since the change of {object}, {} {effect}",
-                harm.cohort.0.audience()
-            ),
-        )
-    })
 }
 
 /// Returns one notice for each revision that harms requests which the client may see.

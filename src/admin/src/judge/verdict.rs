@@ -6,10 +6,10 @@ use raftgate_checks::judge::evidence::{Counts, Coverage, Evidence};
 use raftgate_checks::judge::harm::{Harm, SAMPLES_MIN, is_comparable};
 use raftgate_checks::judge::suspect::undone_by;
 use raftgate_checks::judge::{SERIES, outcomes};
+use raftgate_controllers::judge::Hearing;
 use raftgate_model::trial::Outcome;
 use raftgate_model::{Revision, State};
 
-use super::Hearing;
 use super::report::{EFFECTS_MAX, advice, detail, is_visible, other_cause, sees, summary};
 use crate::access::Principal;
 use crate::protocol::call::Admitted;
@@ -84,7 +84,7 @@ pub(crate) async fn get(
         mut cases,
         harms,
         missing,
-    } = Hearing::of_all(&shared, Some(revision)).await;
+    } = shared.judge.hear_all(Some(revision)).await;
     let evidence = cases.remove(&revision).unwrap_or_default();
     let own = harms
         .iter()

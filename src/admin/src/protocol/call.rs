@@ -107,7 +107,7 @@ pub(crate) async fn finish(
     }
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if is_http1 && shared.running.is_closed() {
+    if is_http1 && shared.options.running.is_closed() {
         headers.insert(http::header::CONNECTION, HeaderValue::from_static("close"));
     }
     let cache_control = headers.entry(CACHE_CONTROL);
@@ -147,8 +147,8 @@ pub(crate) async fn admit(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let _running = shared.running.token();
-    if shared.running.is_closed() && right != Right::Metrics {
+    let _running = shared.options.running.token();
+    if shared.options.running.is_closed() && right != Right::Metrics {
         return Problem::restarting().into_response();
     }
     let refresh = match right {
@@ -181,7 +181,7 @@ pub(crate) async fn admit(
     if is_write(&request) && *shared.admin.phase.borrow() == Phase::Draining {
         return Problem::unavailable("this node is stopping").into_response();
     }
-    let Some(_place) = shared.calls.take(&principal) else {
+    let Some(_place) = shared.budgets.calls.take(&principal) else {
         return Problem::unavailable("too many calls are in progress; retry later").into_response();
     };
     let is_of_team = principal.scope.is_some();
@@ -191,7 +191,7 @@ pub(crate) async fn admit(
         Some(known) => begin(&shared, &known, request, next).await,
         None => next.run(request).await,
     };
-    shared.backlog.admit(response, is_write, is_of_team)
+    shared.budgets.backlog.admit(response, is_write, is_of_team)
 }
 
 fn ephemeral_refusal(shared: &Shared) -> Problem {

@@ -20,7 +20,7 @@ pub(crate) async fn read<T: DeserializeOwned>(
     request: Request,
 ) -> Result<T, Problem> {
     let (parts, body) = request.into_parts();
-    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+    let received = Received::read(&parts, body, &shared.budgets.bodies, call.deadline).await?;
     let (body, _share) = received.json().await?;
     Fields::read(&body, "", field_names::<T>()).map_err(Problem::invalid)?;
     T::deserialize(&body).map_err(|error| Problem::invalid(vec![at("", error.to_string())]))

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use raftgate_api as api;
+use raftgate_model::NodeId;
 use raftgate_model::schema::walk::{mask, redact};
 use raftgate_model::{Kind, Resource, Revision, Timestamp};
 use serde::{Serialize, Serializer};
@@ -14,6 +15,7 @@ use serde_json::Value;
 use serde_json::ser::Formatter;
 
 use super::headers::REVISION;
+use itertools::Itertools as _;
 
 /// The result of a handler.
 pub(crate) type Reply = Result<Response, super::problem::Problem>;
@@ -157,6 +159,14 @@ pub(crate) fn system_time(at: SystemTime) -> String {
 }
 
 pub(crate) use raftgate_base::clock::now;
+
+/// Names members, as in `node 3` or `nodes 1, 2`.
+pub(crate) fn node_list(ids: &[NodeId]) -> String {
+    match ids {
+        [id] => format!("node {id}"),
+        _ => format!("nodes {}", ids.iter().format(", ")),
+    }
+}
 
 #[cfg(test)]
 mod tests {

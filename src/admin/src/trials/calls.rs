@@ -12,12 +12,12 @@ use raftgate_model::{State, Stored as _};
 use super::conclusion::{Decision, check_scope, conclude};
 use crate::Shared;
 use crate::access::Principal;
-use crate::members::Query;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::consistency::{current_state, state_for};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at, time};
 use crate::protocol::target::Segments;
+use crate::queries;
 
 /// The number of requests below which a promotion warns.
 const FEW_REQUESTS: u64 = 1_000;
@@ -72,7 +72,7 @@ fn find_visible(state: &State, id: &str, client: &Principal) -> Result<Known, Pr
 /// Fetches the figures of a running trial from the leader.
 async fn progress(shared: &Shared, id: TrialId) -> Option<Progress> {
     let status = shared.admin.cluster.status();
-    let query = Query::TrialProgress(id);
+    let query = queries::TrialProgress(id);
     shared
         .members
         .one(status.node_id, status.leader?, query)

@@ -17,7 +17,7 @@ use super::conclusion::{Decision, conclude, conflict, discard};
 use super::member::Report;
 use super::run::Run;
 use crate::Shared;
-use crate::members::Query;
+use crate::queries;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval until the first node is ready.
@@ -240,7 +240,7 @@ async fn query_all(shared: &Shared, run: &Run) -> Vec<(NodeId, Report)> {
     let query = async |node| {
         let report = shared
             .members
-            .one(status.node_id, node, Query::Trial(run.order(node, now)));
+            .one(status.node_id, node, queries::Trial(run.order(node, now)));
         Some((node, report.await?))
     };
     let queries = Vec::from_iter(BTreeSet::from_iter(nodes).into_iter().map(query));

@@ -3,17 +3,28 @@
 use std::time::{Duration, Instant};
 
 use raftgate_model::trial::Tally;
+use raftgate_model::trial::TrialId;
 use raftgate_table::Snapshot;
 use raftgate_upstream::Exclusion;
 use serde::{Deserialize, Serialize};
 
 use crate::Shared;
 use crate::cluster::Phase;
-use crate::members::Order;
 use crate::protocol::render::now;
 
 /// The time for which a trial waits for a new issuer. After that, its requests show the failure.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The leader's query about one trial.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Order {
+    pub(crate) trial: TrialId,
+    pub(crate) slow_after: Duration,
+    /// The process that is to compile the trial. A restarted node therefore does not crash twice.
+    pub(crate) process: Option<u64>,
+    /// The percentage for each group, and the time in the member's previous report.
+    pub(crate) grant: Option<(u8, u64)>,
+}
 
 /// A member's response to an [`Order`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -42,7 +53,7 @@ impl Order {
         let process = live.trials().process;
         let is_serving = *shared.admin.phase.borrow() == Phase::Serving
             && live.held().is_none()
-            && !shared.running.is_closed();
+            && !shared.options.running.is_closed();
         let is_ordered = self.process == Some(process);
         let state = match (is_ordered, is_serving, live.has_publisher_failed()) {
             (true, _, true) => MemberState::Failed("its publisher has panicked".to_owned()),

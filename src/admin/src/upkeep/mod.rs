@@ -1,6 +1,6 @@
-//! The calls and tasks with which a cluster runs itself. The Raft node carries out what the calls store.
+//! The calls and tasks with which a cluster runs itself. The calls store an operator's wishes, and the
+//! Raft node carries them out.
 
-pub(crate) mod backups;
 pub(crate) mod invitations;
 pub(crate) mod key_export;
 pub(crate) mod rotation;
@@ -11,7 +11,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftgate_base::task::Task;
 use raftgate_identity::tls::SigningKey;
 use raftgate_model::limits::UPKEEP_LEVEL;
 use raftgate_model::{State, units};
@@ -22,39 +21,23 @@ use crate::Shared;
 use crate::protocol::call::Call;
 use crate::protocol::consistency::current_state;
 use crate::protocol::problem::Problem;
-use crate::write::proposal::{write_own, write_status};
+use crate::write::proposal::write_status;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 type Documents = Vec<(String, Option<Bytes>)>;
 
-/// Connects a permanent node to `shared`, and returns its tasks.
-pub(crate) fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
-    let Some(node) = shared
-        .admin
-        .cluster
-        .node()
-        .filter(|node| !node.is_ephemeral())
-    else {
-        return Vec::new();
-    };
-    node.set_host(Box::new(Process(Arc::downgrade(shared))));
-    vec![
-        Task::on_admin(
-            "backups",
-            backups::run(Arc::downgrade(shared), node.clone()),
-        ),
-        Task::on_admin("exports", publish(Arc::downgrade(shared), node.clone())),
-    ]
-}
-
 /// Records the exports of keys and the revoked tokens that only this node's files show.
-async fn publish(shared: Weak<Shared>, node: Node) {
+pub(crate) async fn record_files(shared: Weak<Shared>, node: Node) {
     while let Some(shared) = shared.upgrade() {
-        let mut documents = key_export::unrecorded(&shared).await;
+        let mut documents = shared.backups.unrecorded_exports().await;
         documents.extend(invitations::orphaned(&shared, node.node_id()));
         if !documents.is_empty()
-            && let Err(error) = write_own(&shared, documents, 5 * INTERVAL).await
+            && let Err(error) = shared
+                .admin
+                .cluster
+                .write_own(documents, 5 * INTERVAL)
+                .await
         {
             tracing::debug!(%error, "an export or a revocation was not recorded yet");
         }
@@ -63,8 +46,9 @@ async fn publish(shared: Weak<Shared>, node: Node) {
     }
 }
 
+/// The services that the Raft node needs from the admin API.
 #[derive(Debug)]
-struct Process(Weak<Shared>);
+pub(crate) struct Process(pub(crate) Weak<Shared>);
 
 impl Host for Process {
     fn zone(&self) -> Option<String> {
@@ -75,10 +59,9 @@ impl Host for Process {
         let Some(shared) = self.0.upgrade() else {
             return Vec::new();
         };
-        let failure = shared.schedule.borrow().failure.clone();
         let all = [
-            (TroubleKind::BackupFailing, failure),
-            (TroubleKind::KeyNotExported, key_export::notice(&shared)),
+            (TroubleKind::BackupFailing, shared.backups.failure()),
+            (TroubleKind::KeyNotExported, shared.backups.export_notice()),
         ];
         all.into_iter()
             .filter_map(|(kind, detail)| Some((kind, detail?)))

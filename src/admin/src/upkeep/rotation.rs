@@ -12,10 +12,10 @@ use raftgate_model::upkeep::{Rotation, SoleAuthority};
 use raftgate_raft::{Node, RotationStep};
 
 use super::{checked_state, invitations, signing_node, write};
-use crate::members::node_list;
 use crate::protocol::call::Admitted;
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
+use crate::protocol::render::node_list;
 use crate::protocol::render::{Reply, json_at, ok_at};
 
 pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {

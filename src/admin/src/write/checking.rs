@@ -10,10 +10,10 @@ use raftgate_table::Snapshot;
 use tokio::time::Instant;
 
 use crate::Shared;
-use crate::members::Query;
 use crate::protocol::body::offload;
 use crate::protocol::call::{Call, wait_published};
 use crate::protocol::render::now;
+use crate::queries;
 
 /// Returns the findings about a write to `state`. The table is loaded immediately, so the future can run
 /// while the write is committed.
@@ -76,7 +76,7 @@ async fn missing_roots(shared: &Shared, mut roots: BTreeMap<String, ResourceKey>
     if roots.is_empty() {
         return Vec::new();
     }
-    let reports = shared.members.all::<Vec<String>>(&Query::Roots).await;
+    let reports = shared.members.all(&queries::Roots).await;
     roots.retain(|root, _| {
         reports
             .received

@@ -9,8 +9,8 @@ use raftgate_raft::MemberLive;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Shared;
-use crate::members::Query;
 use crate::protocol::call::Call;
+use crate::queries;
 
 /// The maximum time to wait for registries.
 const WAIT_MAX: Duration = Duration::from_secs(3);
@@ -83,11 +83,13 @@ async fn name_held_revisions(shared: &Shared, members: &mut [MemberLive]) {
     );
     for (id, held) in shared
         .members
-        .unshared_except::<Revision>(&Query::Held, &skipped)
+        .unshared(&queries::Held, &skipped)
         .await
         .received
     {
-        if let Some(member) = members.iter_mut().find(|member| member.id == id) {
+        if let Some(held) = held
+            && let Some(member) = members.iter_mut().find(|member| member.id == id)
+        {
             member.reason = Some(format!(
                 "it holds revision {held}; restart it without --hold-revision"
             ));

@@ -78,28 +78,6 @@ pub(crate) async fn write_status(
     Ok(result_of(outcome, Shape::Single)?.revision)
 }
 
-/// Writes status documents in the node's own name.
-pub(crate) async fn write_own(
-    shared: &Shared,
-    documents: Vec<(String, Option<bytes::Bytes>)>,
-    timeout: std::time::Duration,
-) -> Result<(), ProposeError> {
-    let command = Command {
-        proposed_at: crate::protocol::render::now(),
-        actor: "raftgate".to_owned(),
-        body: CommandBody::ChangeStatus(StatusChanges {
-            term: None,
-            documents,
-        }),
-    };
-    shared
-        .admin
-        .cluster
-        .propose(command, tokio::time::Instant::now() + timeout)
-        .await
-        .map(drop)
-}
-
 /// Runs the checks that the writes of all accounts must pass.
 pub(crate) fn check_command(state: &State, body: &CommandBody) -> Result<(), Problem> {
     fallbacks::check(state, body)?;

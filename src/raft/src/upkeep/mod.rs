@@ -101,11 +101,15 @@ pub(crate) async fn write_documents(
     documents: Vec<(String, Option<Bytes>)>,
     deadline: Instant,
 ) -> Result<(), MemberError> {
-    let command = Command {
+    proposals::propose(shared, own_command(term, documents), deadline).await?;
+    Ok(())
+}
+
+/// Returns a command that writes status documents in the node's own name.
+pub(crate) fn own_command(term: Option<u64>, documents: Vec<(String, Option<Bytes>)>) -> Command {
+    Command {
         proposed_at: raftgate_base::clock::now(),
         actor: "raftgate".to_owned(),
         body: CommandBody::ChangeStatus(StatusChanges { term, documents }),
-    };
-    proposals::propose(shared, command, deadline).await?;
-    Ok(())
+    }
 }

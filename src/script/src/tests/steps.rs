@@ -110,6 +110,7 @@ fn an_explanation_describes_the_changes_up_to_the_first_call() {
         ),
     ] {
         let (text, request) = explain(job(statements));
+        let text = String::from(text);
         assert!(text.starts_with(expected), "{statements}: {text}");
         assert_eq!(request.is_some(), passes, "{statements}");
     }

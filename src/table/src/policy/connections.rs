@@ -6,8 +6,9 @@ use std::sync::LazyLock;
 use http::{HeaderMap, Method};
 use raftgate_model::Name;
 use raftgate_model::spec::PolicySpec;
+use raftgate_model::step_verdict::StepResult::Refuses;
 
-use super::{Checks, NoAuthService, Question, Section, Step, decide, explain_with};
+use super::{CheckedStep, Checks, NoAuthService, Question, Section, decide, explain_passed};
 use crate::{AttachedPolicy, Matched};
 
 /// The reason why a section that needs a request closes a connection.
@@ -101,14 +102,16 @@ impl<'a> Connection<'a> {
     }
 
     /// Returns the steps of [`Connection::decide`], without counting the connection.
-    pub async fn explain(self, chain: &[AttachedPolicy], checks: &Checks) -> Vec<Step> {
+    pub async fn explain(self, chain: &[AttachedPolicy], checks: &Checks) -> Vec<CheckedStep> {
         if let Some((policy, section)) = self.first_for_requests(chain) {
-            return vec![Step {
+            return vec![CheckedStep {
                 policy,
                 section,
-                verdict: format!("refuses: {NEEDS_REQUEST}"),
+                verdict: Refuses.because(NEEDS_REQUEST),
             }];
         }
-        explain_with(chain, &self.question(), checks, false).await
+        explain_passed(chain, &self.question(), checks, false)
+            .await
+            .0
     }
 }

@@ -1,5 +1,10 @@
 //! Describes how the policies of a chain treat a request, step by step.
 
+use raftgate_model::step_verdict::StepResult::{NotRun, Passes, Refuses, SwitchedOff};
+use raftgate_model::step_verdict::StepVerdict;
+
+use super::AuthService;
+use super::rate_limits;
 use super::{
     Checks, Confinement, Evaluation, NoAuthService, Passed, Question, Reason, Section, Verdict,
     steps,
@@ -17,42 +22,47 @@ pub struct Step {
     pub verdict: String,
 }
 
+/// A [`Step`] whose verdict is a type.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckedStep {
+    /// The index of the step's policy in the chain.
+    pub policy: usize,
+    /// The section, or `None` if the policy is missing.
+    pub section: Option<Section>,
+    /// The result.
+    pub verdict: StepVerdict,
+}
+
 /// Runs the same steps as [`decide`](super::decide) and describes each one, including those after a rejection.
 pub async fn explain(
     chain: &[AttachedPolicy],
     question: &Question<'_>,
     checks: &Checks,
 ) -> Vec<Step> {
-    explain_with(chain, question, checks, true).await
+    let (steps, _) = explain_passed(chain, question, checks, true).await;
+    let steps = steps.into_iter().map(|step| Step {
+        policy: step.policy,
+        section: step.section,
+        verdict: step.verdict.into(),
+    });
+    steps.collect()
 }
 
-/// Like [`explain`], but skips the steps that depend on credentials unless `tests_credentials` is
-/// set, so that the caller cannot use it to guess passwords.
-pub async fn explain_with(
-    chain: &[AttachedPolicy],
-    question: &Question<'_>,
-    checks: &Checks,
-    tests_credentials: bool,
-) -> Vec<Step> {
-    explain_passed(chain, question, checks, tests_credentials)
-        .await
-        .0
-}
-
-/// Like [`explain_with`], and also returns the result unless a step refuses the request.
+/// Like [`explain`], and also returns the result unless a step refuses the request. Skips the steps that
+/// depend on credentials unless `tests_credentials` is set, so that the caller cannot guess passwords.
 pub async fn explain_passed(
     chain: &[AttachedPolicy],
     question: &Question<'_>,
     checks: &Checks,
     tests_credentials: bool,
-) -> (Vec<Step>, Option<Passed>) {
-    let refuses = |reason: &Reason| format!("refuses: {}", reason.detail());
+) -> (Vec<CheckedStep>, Option<Passed>) {
+    let refuses = |reason: &Reason| Refuses.because(reason.detail());
     let missing = chain
         .iter()
         .enumerate()
         .filter(|(_, attached)| attached.is_missing());
-    let mut explanation: Vec<Step> = missing
-        .map(|(policy, _)| Step {
+    let mut explanation: Vec<CheckedStep> = missing
+        .map(|(policy, _)| CheckedStep {
             policy,
             section: None,
             verdict: refuses(&Reason::Missing),
@@ -77,22 +87,22 @@ pub async fn explain_passed(
             Section::Authentication | Section::Access | Section::CallerRateLimit
         );
         let verdict = match is_refused {
-            true => "not reached".to_owned(),
-            false if needs_credentials && !tests_credentials && attached.spec().is_some() => {
-                "not checked: only an editor without a scope can test credentials".to_owned()
-            }
+            true => NotRun.with("reached"),
+            false if needs_credentials && !tests_credentials && attached.spec().is_some() => NotRun
+                .with("checked")
+                .because("only an editor without a scope can test credentials"),
             false => match evaluation.ask(attached, section).await {
                 Verdict::SwitchedOff if attached.is_outside() => {
-                    "passes: the request is outside `appliesTo`".to_owned()
+                    Passes.because("the request is outside `appliesTo`")
                 }
                 Verdict::SwitchedOff => match attached.switched_off_by {
-                    Some(filter) => format!("switched off by filter {filter} of the rule"),
-                    None => "switched off by `enabled: false` in the policy".to_owned(),
+                    Some(filter) => SwitchedOff.with(format!("off by filter {filter} of the rule")),
+                    None => SwitchedOff.with("off by `enabled: false` in the policy"),
                 },
-                Verdict::Exempt(why) => format!("passes: {why}"),
-                Verdict::NotAsked => {
-                    "not asked: an authorization service decides on each request".to_owned()
-                }
+                Verdict::Exempt(why) => Passes.because(why),
+                Verdict::NotAsked => NotRun
+                    .with("asked")
+                    .because("an authorization service decides on each request"),
                 Verdict::Passes => evaluation.passes(section, attached),
                 Verdict::Refuses(reason) => {
                     is_refused = true;
@@ -100,11 +110,35 @@ pub async fn explain_passed(
                 }
             },
         };
-        explanation.push(Step {
+        explanation.push(CheckedStep {
             policy,
             section: Some(section),
             verdict,
         });
     }
     (explanation, (!is_refused).then_some(evaluation.passed))
+}
+
+impl<S: AuthService> Evaluation<'_, S> {
+    /// Describes why a step let the request pass.
+    fn passes(&self, section: Section, attached: &AttachedPolicy) -> StepVerdict {
+        let limit = attached.spec().and_then(|spec| spec.rate_limit.as_ref());
+        if let (Section::RateLimit | Section::CallerRateLimit, Some(state), Some(limit)) =
+            (section, self.passed.limits.last(), limit)
+        {
+            let bucket =
+                rate_limits::described(limit, self.question, &self.callers_for(&attached.name));
+            return Passes.because(format!(
+                "{} of {} left for {bucket}",
+                state.left, state.quota.burst
+            ));
+        }
+        match (section, self.question.client, self.passed.callers.last()) {
+            (Section::Addresses, Some(address), _) => Passes.because(format!("address {address}")),
+            (Section::Authentication | Section::Access, _, Some(caller)) => {
+                Passes.because(caller.described())
+            }
+            _ => Passes.with(""),
+        }
+    }
 }

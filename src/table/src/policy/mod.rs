@@ -77,8 +77,8 @@ pub use self::client::{ClientCertificate, client_address};
 pub use self::confinement::Confinement;
 pub use self::connections::{Closed, Connection, section_for_requests};
 pub use self::credentials::{cookie_value, cookie_values, parameter_value};
+pub use self::explanation::{CheckedStep, explain_passed};
 pub use self::explanation::{Step, explain};
-pub use self::explanation::{explain_passed, explain_with};
 pub use self::grants::Grant;
 pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet, Provider};
 pub use self::key_owner::key_owner;
@@ -577,28 +577,6 @@ impl<S: AuthService> Evaluation<'_, S> {
             Verdict::Passes
         } else {
             Verdict::Refuses(Reason::Forbidden { is_nobody })
-        }
-    }
-
-    /// Describes why a step let the request pass.
-    fn passes(&self, section: Section, attached: &AttachedPolicy) -> String {
-        let limit = attached.spec().and_then(|spec| spec.rate_limit.as_ref());
-        if let (Section::RateLimit | Section::CallerRateLimit, Some(state), Some(limit)) =
-            (section, self.passed.limits.last(), limit)
-        {
-            let bucket =
-                rate_limits::described(limit, self.question, &self.callers_for(&attached.name));
-            return format!(
-                "passes: {} of {} left for {bucket}",
-                state.left, state.quota.burst
-            );
-        }
-        match (section, self.question.client, self.passed.callers.last()) {
-            (Section::Addresses, Some(address), _) => format!("passes: address {address}"),
-            (Section::Authentication | Section::Access, _, Some(caller)) => {
-                format!("passes: {}", caller.described())
-            }
-            _ => "passes".to_owned(),
         }
     }
 }

@@ -2,9 +2,10 @@
 
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use raftgate_model::spec::Filter;
+use raftgate_model::step_verdict::StepResult::{NotRun, Passes};
 use raftgate_table::policy::{
-    Passed, Step, cache_bypass, has_unkeyed_cookie, identity_by_rule, keeping_needed_headers,
-    may_be_credential, remove_ignored,
+    CheckedStep, Passed, cache_bypass, has_unkeyed_cookie, identity_by_rule,
+    keeping_needed_headers, may_be_credential, remove_ignored,
 };
 use raftgate_table::{AttachedPolicy, Matched, Service};
 
@@ -17,7 +18,7 @@ pub(super) fn step(
     question: &Question,
     passed: Option<&Passed>,
     service: Option<&Service>,
-) -> Option<Step> {
+) -> Option<CheckedStep> {
     let table = &matched.snapshot;
     let (policy, settings) = table.cache_of(chain)?;
     let rule = &matched.rule.rule;
@@ -80,21 +81,17 @@ pub(super) fn step(
         cache_bypass(&question.method, headers, has_body).or(of_files),
         identity,
     ) {
-        _ if passed.is_none() => "not reached".to_owned(),
-        (Some(reason), _) => format!("passes: bypasses the cache, because {reason}"),
-        (_, Some(reason)) => format!(
-            "passes: shares only responses with `public` or `s-maxage`, because {reason}{otherwise}"
-        ),
-        _ if has_unkeyed_cookie(&settings.key, headers) => format!(
-            "passes: stores only responses with `public` or `s-maxage`, because the request has cookies{otherwise}"
-        ),
+        _ if passed.is_none() => NotRun.with("reached"),
+        (Some(reason), _) => Passes.because(format!("bypasses the cache, because {reason}")),
+        (_, Some(reason)) => Passes.because(format!("shares only responses with `public` or `s-maxage`, because {reason}{otherwise}")),
+        _ if has_unkeyed_cookie(&settings.key, headers) => Passes.because(format!("stores only responses with `public` or `s-maxage`, because the request has cookies{otherwise}")),
         _ if settings.ttl_for(200).is_none_or(|it| it.is_zero()) => {
-            format!("passes: uses the cache for responses that state a lifetime{of_scripts}")
+            Passes.because(format!("uses the cache for responses that state a lifetime{of_scripts}"))
         }
-        _ => format!("passes: uses the cache{of_scripts}"),
+        _ => Passes.because(format!("uses the cache{of_scripts}")),
     };
 
-    Some(Step {
+    Some(CheckedStep {
         policy,
         section: None,
         verdict,

@@ -46,7 +46,7 @@ const ONLY_FOR_LOGINS: &str = "the gateway accepts only the return from a login 
 /// `POST /v1/explain`
 pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let (parts, body) = request.into_parts();
-    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+    let received = Received::read(&parts, body, &shared.budgets.bodies, call.deadline).await?;
     let (question, _share) = received.json().await?;
     if stream::is_asked(&question) {
         let mut report = stream::explain(&shared, &call.principal, &question).await?;
@@ -357,8 +357,10 @@ async fn policies(
         let login = chain
             .get(step.policy)
             .and_then(|it| snapshot.login(&it.name));
-        if login.is_some() && step.verdict.ends_with(policy::NO_CREDENTIAL) {
-            step.verdict += "; a browser is sent to the provider instead";
+        if let Some(details) = step.verdict.details.as_mut().filter(|_| login.is_some())
+            && details.ends_with(policy::NO_CREDENTIAL)
+        {
+            *details += "; a browser is sent to the provider instead";
         }
     }
     let of_quotas = result
@@ -389,7 +391,7 @@ async fn policies(
 
 /// Describes the steps of the policies in `chain`, which belong to these services and this listener.
 fn policy_steps(
-    steps: Vec<policy::Step>,
+    steps: Vec<policy::CheckedStep>,
     chain: &[AttachedPolicy],
     passed: &[&Service],
     listener: &str,

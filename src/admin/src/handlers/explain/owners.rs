@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raftgate_api::Explanation;
 use raftgate_model::managed::{ManagedBy, backend_policy};
+use raftgate_model::step_verdict::StepResult::Refuses;
 use raftgate_model::{Kind, Name, ResourceKey, State};
 
 /// Adds the objects of the route that handles the request, and of its policies and backends.
@@ -24,9 +25,7 @@ pub(super) fn name(state: &State, report: &mut Explanation) {
             route.as_ref().and_then(|it| object(it, &step.policy))
         {
             step.managed_by = Some(format!("RequestPolicy {namespace}/{name}"));
-            step.verdict = format!(
-                "refuses with 500: the object is missing or not valid; see `kubectl -n {namespace} describe requestpolicy {name}`"
-            );
+            step.verdict = Refuses.with("with 500").because(format!("the object is missing or not valid; see `kubectl -n {namespace} describe requestpolicy {name}`"));
         }
     }
     for backend in &mut report.backends {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use http::Uri;
 use raftgate_api::openapi::Right;
 use raftgate_model::spec::Filter;
+use raftgate_model::step_verdict::StepResult::NotRun;
 use raftgate_script::{self as script, Facts, Job, Message};
-use raftgate_table::policy::{IdentityHeaders, Passed, Step, hide};
+use raftgate_table::policy::{CheckedStep, IdentityHeaders, Passed, hide};
 use raftgate_table::{AttachedPolicy, Matched, Service};
 
 use super::Question;
@@ -55,7 +56,7 @@ pub(super) async fn steps(
     question: &Question,
     passed: Option<Passed>,
     client: &Principal,
-) -> Vec<Step> {
+) -> Vec<CheckedStep> {
     let identity = IdentityHeaders::of(&matched.snapshot, chain, service);
     let mut request = passed
         .as_ref()
@@ -78,10 +79,12 @@ pub(super) async fn steps(
         let is_editor =
             Right::Write.roles().contains(&client.role) && client.sees(attached.name.as_str());
         let verdict = match request.take() {
-            None => "not reached".to_owned(),
+            None => NotRun.with("reached"),
             Some(message) if !is_editor => {
                 request = Some(message);
-                "not checked: only an editor of the policy can run its script".to_owned()
+                NotRun
+                    .with("checked")
+                    .because("only an editor of the policy can run its script")
             }
             Some(message) => {
                 let job = Job::new(
@@ -92,8 +95,9 @@ pub(super) async fn steps(
                 );
                 let explained = offload(usize::MAX, move || Ok(script::explain(job))).await;
                 let verdict;
-                (verdict, request) = explained
-                    .unwrap_or_else(|_| ("not checked: the node is stopping".to_owned(), None));
+                (verdict, request) = explained.unwrap_or_else(|_| {
+                    (NotRun.with("checked").because("the node is stopping"), None)
+                });
                 verdict
             }
         };
@@ -101,7 +105,7 @@ pub(super) async fn steps(
             .iter()
             .position(|it| it.name == attached.name)
             .unwrap_or_default();
-        steps.push(Step {
+        steps.push(CheckedStep {
             policy,
             section: None,
             verdict,

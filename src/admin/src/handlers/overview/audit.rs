@@ -1,20 +1,19 @@
 //! `GET /v1/audit`: the latest audit lines of all members.
 
 use raftgate_api::{AuditGap, AuditLine, AuditLines};
-use raftgate_observe::AuditRecord;
 
-use crate::members::Query;
 use crate::protocol::call::Admitted;
 use crate::protocol::query::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::protocol::render::{Reply, ok_at};
+use crate::queries;
 
 /// `GET /v1/audit?limit=`
 pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
     let limit = (call.parameters).number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
-    let query = Query::Audit(limit);
+    let query = queries::Audit(limit);
     let (reports, gaps) = tokio::join!(
-        shared.members.all::<Vec<AuditRecord>>(&query),
-        shared.members.all::<Option<AuditGap>>(&Query::AuditGap)
+        shared.members.all(&query),
+        shared.members.all(&queries::AuditGap)
     );
     let mut items = Vec::new();
     for (node, entries) in reports.received {

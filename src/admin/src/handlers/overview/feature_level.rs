@@ -4,7 +4,7 @@ use itertools::Itertools as _;
 use raftgate_model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
 use raftgate_model::{EPHEMERAL_IDS, NodeId};
 
-use crate::members::node_list;
+use crate::protocol::render::node_list;
 
 /// The main feature of each level that has one. `docs/operate/upgrades.md` has the full list.
 const FEATURES: [(u32, &str); 23] = [

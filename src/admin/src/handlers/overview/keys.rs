@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::expiry::{DAY_MILLIS, expiry_phrase, is_near};
 use crate::Shared;
 use crate::cluster::Phase;
-use crate::members::node_list;
+use crate::protocol::render::node_list;
 use crate::protocol::render::now;
 
 /// The time for which a starting node waits to learn whether the others have a key that it lacks.

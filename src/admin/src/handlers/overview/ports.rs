@@ -5,14 +5,15 @@ use std::sync::Arc;
 use axum::response::Response;
 use raftgate_api::{FileListener, NodePorts, PortFailure, Ports};
 use raftgate_checks::{Fact, Finding, codes};
+use raftgate_controllers::members::Reports;
 use raftgate_model::{Kind, Name};
 use raftgate_table::{NodeListeners, OpenListener, Snapshot, UdpProblem, UdpState};
 
 use super::report::NodeReport;
 use crate::Shared;
-use crate::members::{Query, Reports};
 use crate::protocol::call::Admitted;
 use crate::protocol::render::ok_at;
+use crate::queries;
 
 /// The maximum number of failures in a report, so that its size does not grow with the listeners.
 const FAILURES_MAX: usize = 64;
@@ -41,9 +42,11 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Response {
 /// Queries all members. If `may_reuse`, reports can be a second old, unless the configuration has
 /// changed since.
 pub(crate) async fn of_members(shared: &Shared, may_reuse: bool) -> Ports {
-    let reports = match may_reuse {
-        true => shared.members.all::<NodePorts>(&Query::Ports).await,
-        false => shared.members.unshared(&Query::Ports).await,
+    let reports = if may_reuse {
+        // The states of listeners must not predate the listeners that they are shown with.
+        shared.members.all_since_revision(&queries::Ports).await
+    } else {
+        shared.members.unshared(&queries::Ports, &[]).await
     };
     Ports {
         nodes: reports.received.into_iter().map(|(_, it)| it).collect(),

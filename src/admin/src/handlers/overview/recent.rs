@@ -8,15 +8,15 @@ use raftgate_api as api;
 use raftgate_api::openapi::Right;
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::{Kind, Name, ResourceKey, Timestamp};
-use raftgate_observe::{CredentialUses, ErrorExample, ErrorGroup};
+use raftgate_observe::{ErrorExample, ErrorGroup};
 
 use super::traffic::route_filter;
 use crate::access::Principal;
-use crate::members::Query;
 use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, ok_at, time};
 use crate::protocol::target::Segments;
+use crate::queries;
 
 const GROUPS_MAX: usize = 50;
 const REQUESTS_MAX: usize = 10;
@@ -26,7 +26,7 @@ pub(crate) async fn errors(Admitted(shared, call): Admitted) -> Reply {
     let client = &call.principal;
     let reports = shared
         .members
-        .all::<Vec<ErrorGroup>>(&Query::Errors(route_filter(&call)?))
+        .all(&queries::Errors(route_filter(&call)?))
         .await;
     let all = reports
         .received
@@ -135,10 +135,7 @@ pub(crate) async fn consumer_use(
             "Consumer {name:?} does not exist; see `raftgate get consumers`"
         )));
     }
-    let reports = shared
-        .members
-        .all::<CredentialUses>(&Query::Consumer(name))
-        .await;
+    let reports = shared.members.all(&queries::Consumer(name)).await;
     let mut totals: BTreeMap<Box<str>, (u64, Timestamp)> = BTreeMap::new();
     for (credential, count, at) in reports.received.into_iter().flat_map(|(_, uses)| uses) {
         let (total, last) = totals.entry(credential).or_insert((0, at));

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use raftgate_api::{Alert, Process, Stretch};
 use raftgate_checks::{Cause, Fact, Finding, codes, listeners_without_certificate, reason_of};
+use raftgate_controllers::members::Reports;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Kind, NodeId, Revision, Timestamp};
 use raftgate_observe::{ErrorOrigins, Machine, RecentTraffic};
@@ -16,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use super::expiry::{CERTIFICATE_WARNING_DAYS, expiry_phrase, is_near};
 use crate::Shared;
 use crate::impact::guards;
-use crate::members::Reports;
 use crate::protocol::render::{now, system_time};
 
 /// The maximum number of excluded endpoints, and of resources that are not served, in a report.
@@ -116,13 +116,13 @@ impl NodeReport {
                 .collect(),
             warnings: warnings(shared)
                 .into_iter()
-                .chain(crate::zones::own_warning(shared))
+                .chain(shared.admin.zone_warning())
                 .collect(),
-            last_backup: shared.schedule.borrow().succeeded_at,
+            last_backup: shared.backups.last_scheduled(),
             zone: shared.admin.settings.get().local.zone.clone(),
             origins: shared.admin.metrics.error_origins(Instant::now()),
             lost_guards: guards::losses(shared),
-            suspects: crate::judge::suspects(shared),
+            suspects: shared.judge.suspects(),
             opens_resources: Some(shared.admin.node_listeners().opens_resources),
             feature_level_max: Some(FEATURE_LEVEL_MAX),
             process: Some(process(&shared.machine)),
@@ -148,9 +148,9 @@ fn process(machine: &Machine) -> Process {
 
 fn warnings(shared: &Shared) -> Vec<String> {
     let state = shared.admin.cluster.state();
-    let mut warnings = shared.warnings.clone();
+    let mut warnings = shared.options.warnings.clone();
     warnings.extend(super::keys::unused(shared));
-    if shared.lacks_peer_tls && state.access().is_initialized() {
+    if shared.options.lacks_peer_tls && state.access().is_initialized() {
         warnings.push(
             "accounts are on, but the peer port has no TLS, so any host that reaches it can join \
              the cluster, and read and change everything; set `cluster.tls`"
@@ -188,7 +188,7 @@ fn node_problems(shared: &Shared) -> Vec<Finding> {
         let expiry = Timestamp::of_seconds(gauge.get());
         // A short certificate that the node renews in time is always near its end.
         let is_renewed = gauge.get() == metrics.peer_certificate_expiry.get()
-            && shared.certificate_lifetime.is_some_and(|lifetime| {
+            && shared.options.certificate_lifetime.is_some_and(|lifetime| {
                 expiry > Timestamp::of(std::time::SystemTime::now() + lifetime / 4)
             });
         if gauge.get() > 0 && !is_renewed && is_near(expiry, CERTIFICATE_WARNING_DAYS) {
@@ -242,25 +242,23 @@ fn serving_problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
 /// The nodes that exclude each endpoint of a service.
 pub(super) type Exclusions<'a> = BTreeMap<&'a str, Vec<(NodeId, &'a Excluded)>>;
 
-impl Reports<NodeReport> {
-    /// Returns the excluded endpoints by service.
-    pub(super) fn exclusions(&self) -> BTreeMap<&str, Exclusions<'_>> {
-        let mut services: BTreeMap<&str, Exclusions<'_>> = BTreeMap::new();
-        for (id, report) in &self.received {
-            for excluded in &report.excluded {
-                let endpoints = services.entry(&excluded.service).or_default();
-                let nodes = endpoints.entry(&excluded.endpoint).or_default();
-                nodes.push((*id, excluded));
-            }
+/// Returns the excluded endpoints by service.
+pub(super) fn exclusions(reports: &Reports<NodeReport>) -> BTreeMap<&str, Exclusions<'_>> {
+    let mut services: BTreeMap<&str, Exclusions<'_>> = BTreeMap::new();
+    for (id, report) in &reports.received {
+        for excluded in &report.excluded {
+            let endpoints = services.entry(&excluded.service).or_default();
+            let nodes = endpoints.entry(&excluded.endpoint).or_default();
+            nodes.push((*id, excluded));
         }
-        services
     }
+    services
+}
 
-    /// Returns the number of each service's endpoints that any node excludes.
-    pub(crate) fn excluded_counts(&self) -> BTreeMap<&str, usize> {
-        let services = self.exclusions().into_iter();
-        services.map(|(name, it)| (name, it.len())).collect()
-    }
+/// Returns the number of each service's endpoints that any node excludes.
+pub(crate) fn excluded_counts(reports: &Reports<NodeReport>) -> BTreeMap<&str, usize> {
+    let services = exclusions(reports).into_iter();
+    services.map(|(name, it)| (name, it.len())).collect()
 }
 
 /// Returns the number of a service's endpoints that have a weight.

@@ -14,14 +14,14 @@ use raftgate_observe::kept::{Fault, KEPT_MILLIS, KeptQuery, KeptReport, KeptRequ
 use super::filters::{filters, parsed};
 use crate::Shared;
 use crate::access::Principal;
-use crate::members::Query;
 use crate::protocol::call::Admitted;
 use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::protocol::render::{Reply, ok_at, time};
+use crate::queries;
 
 const ITEMS_DEFAULT: usize = 40;
 
-type Report = KeptReport<api::KeptRequest>;
+pub(crate) type Report = KeptReport<api::KeptRequest>;
 
 /// `GET /v1/requests`
 pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
@@ -39,13 +39,13 @@ pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
         .parameters
         .number("limit", ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
     call.confirm(&shared).await?;
-    let query = Query::Requests(KeptQuery {
+    let query = queries::Requests(KeptQuery {
         filter,
         requester,
         millis,
         limit,
     });
-    let mut reports = shared.members.unshared::<Report>(&query).await;
+    let mut reports = shared.members.unshared(&query, &[]).await;
     if shared.admin.cluster.is_ephemeral() {
         reports
             .missing

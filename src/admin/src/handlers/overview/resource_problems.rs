@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use itertools::Itertools as _;
 use raftgate_checks::judge::harm::Harm;
 use raftgate_checks::{Cause, Fact, Finding, codes};
+use raftgate_controllers::members::Reports;
 use raftgate_model::kinds::columns::joined;
 use raftgate_model::schema::walk::references_in;
 use raftgate_model::trial::{Class, Ended, Running, Symptom, TrialId};
@@ -17,7 +18,7 @@ use super::report::{Exclusions, NodeReport, endpoint_count};
 use crate::Shared;
 use crate::access::Principal;
 use crate::handlers::certificates::fallback_note;
-use crate::members::{Reports, node_list};
+use crate::protocol::render::node_list;
 use crate::protocol::render::{now, time};
 
 /// The number of 5xx responses below which a route does not count as failing.
@@ -228,7 +229,7 @@ pub(super) fn of_services(
     reports: &Reports<NodeReport>,
     table: &Snapshot,
 ) -> Vec<Finding> {
-    let services = reports.exclusions().into_iter();
+    let services = super::report::exclusions(reports).into_iter();
     let alerts = services.filter_map(|(name, endpoints)| {
         let service = table.service(&Name::in_effect(name).ok()?)?;
         let total = endpoint_count(shared, service);

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use raftgate_api::{self as api, Alert};
 use raftgate_checks::judge::harm::Harm;
 use raftgate_checks::{Finding, Rendered, codes, merged};
+use raftgate_controllers::members::Reports;
 use raftgate_model::access::Role;
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::upkeep::{Demoted, VoterGoal};
@@ -22,11 +23,12 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::handlers::reads::member;
 use crate::impact::guards;
-use crate::judge::{self, Hearing};
-use crate::members::{Query, Reports, node_list};
+use crate::judge;
 use crate::protocol::body::offload;
 use crate::protocol::call::Admitted;
+use crate::protocol::render::node_list;
 use crate::protocol::render::{Reply, ok_at, time};
+use crate::queries;
 
 const PROBLEMS_MAX: usize = 100;
 
@@ -51,7 +53,7 @@ impl CountCache {
 
 /// `GET /v1/status`
 pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
-    let reports = shared.members.all::<NodeReport>(&Query::Status);
+    let reports = shared.members.all(&queries::Status);
     let (reports, (), are_guards_checked) = tokio::join!(
         reports,
         shared.admin.cluster.refresh_status(),
@@ -62,7 +64,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
         .iter()
         .flat_map(|(_, report)| report.suspects.clone())
         .collect();
-    let hearing = Hearing::of(&shared, suspects, reports.missing.clone()).await;
+    let hearing = shared.judge.hear(suspects, reports.missing.clone()).await;
     offload(usize::MAX, move || {
         let status = status(
             &shared,
@@ -149,7 +151,7 @@ fn status(
         .fold(state.revision(), Ord::max);
     api::Status {
         oldest_revision,
-        last_backup: crate::handlers::backup::last(shared).map(time),
+        last_backup: shared.backups.last().map(time),
         history_since: next.map(|entry| time(entry.at)),
         warnings: warnings.iter().map(Finding::text).collect(),
         findings: merged(problems.iter().cloned().chain(rendered(warnings, client))),

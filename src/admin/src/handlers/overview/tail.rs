@@ -12,6 +12,7 @@ use axum::response::IntoResponse as _;
 use futures_util::{StreamExt as _, stream};
 use itertools::Itertools as _;
 use raftgate_api::{JsonObject, TailNotice};
+use raftgate_controllers::members::Reports;
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::{Kind, NodeId};
 use raftgate_observe::{POLL_TIMEOUT, RequesterFilter, TailFilter};
@@ -24,18 +25,18 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::is_current;
 use crate::cluster::Phase;
-use crate::members::{Query, Reports};
 use crate::protocol::call::Admitted;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, text};
+use crate::queries;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DURATION_MAX: Duration = Duration::from_secs(600);
 /// The idle time after which an empty line is sent, so that proxies keep the connection open.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A member's new entries, and the number of requests that it skipped.
-type Polled = (Vec<JsonObject>, u64);
+/// A member's new entries as JSON objects, which keep the fields of later versions, and the number of requests that it skipped.
+pub(crate) type Polled = (Vec<JsonObject>, u64);
 
 /// `GET /v1/tail`
 pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
@@ -125,12 +126,14 @@ impl Tail {
 
     async fn poll(&self) -> Reports<Polled> {
         let filter = self.filter.clone();
-        let query = if self.requester.is_all() {
-            Query::PollTail(self.id, filter)
-        } else {
-            Query::PollTailOf(self.id, filter, self.requester.clone())
-        };
-        self.shared.members.unshared(&query).await
+        let members = &self.shared.members;
+        if self.requester.is_all() {
+            return members
+                .unshared(&queries::PollTail(self.id, filter), &[])
+                .await;
+        }
+        let query = queries::PollTailOf(self.id, filter, self.requester.clone());
+        members.unshared(&query, &[]).await
     }
 
     fn lines(&mut self, reports: Reports<Polled>) -> String {
@@ -189,10 +192,10 @@ impl Drop for Tail {
     fn drop(&mut self) {
         self.shared.admin.metrics.tails.end(self.id);
         let shared = Arc::clone(&self.shared);
-        let query = Query::EndTail(self.id);
+        let query = queries::EndTail(self.id);
         // The task ends within a second. Without it, the members would wait for the tail to expire.
         if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(async move { shared.members.unshared::<()>(&query).await });
+            runtime.spawn(async move { shared.members.unshared(&query, &[]).await });
         }
     }
 }

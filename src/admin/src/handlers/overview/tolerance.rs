@@ -5,7 +5,7 @@ use raftgate_checks::{Finding, codes};
 use raftgate_model::NodeId;
 use raftgate_raft::{ClusterStatus, MemberStatus, Role, Trouble};
 
-use crate::members::node_list;
+use crate::protocol::render::node_list;
 
 /// The number of voters up to which a promotion is suggested. Further learners are likely intended.
 const SUGGESTED_VOTERS_MAX: usize = 5;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use itertools::Itertools as _;
 use raftgate_api as api;
+use raftgate_controllers::members::Reports;
 use raftgate_model::{Kind, Name, NodeId, ResourceKey, Timestamp};
 use raftgate_observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
 use raftgate_table::Snapshot;
@@ -12,11 +13,11 @@ use raftgate_table::Snapshot;
 use super::report::NodeReport;
 use crate::Shared;
 use crate::access::Principal;
-use crate::members::{Query, Reports};
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::PAGE_ITEMS_MAX;
 use crate::protocol::render::{Reply, now, ok_at, time};
+use crate::queries;
 
 const TOP_DEFAULT: usize = 10;
 /// The number of routes whose history is included.
@@ -33,10 +34,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
     let by_errors = call.parameters.choice("order", "errors", "requests")?;
     let mut skipped = other_nodes(&shared, &call)?;
 
-    let reports = shared
-        .members
-        .except::<NodeReport>(&Query::Status, &skipped)
-        .await;
+    let reports = shared.members.except(&queries::Status, &skipped).await;
     let ranking = Ranking {
         reports: &reports,
         filter: &filter,
@@ -67,7 +65,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
         route: Some((*name).to_owned()),
         ..filter.clone()
     });
-    let query = Query::Series([filter.clone()].into_iter().chain(charted).collect(), range);
+    let query = queries::Series([filter.clone()].into_iter().chain(charted).collect(), range);
     // A silent member must not delay the response twice.
     skipped.extend(reports.missing.iter().map(|node| node.id));
     let histories = shared.members.except(&query, &skipped).await;

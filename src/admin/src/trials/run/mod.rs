@@ -20,8 +20,8 @@ use raftgate_model::trial::{
 use raftgate_table::trial::GRANT_TIME;
 
 use super::conclusion::Decision;
+use super::member::Order;
 use super::member::{MemberState, Report};
-use crate::members::Order;
 
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which a briefly paused follower can still become the first node.

@@ -9,7 +9,7 @@ use raftgate_model::spec::{Guard, Sections};
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
 use raftgate_table::impact::{Amount, Comparison, Effect, Shape, Source};
-use raftgate_table::policy::{Checks, Question, Section, Step, explain_passed};
+use raftgate_table::policy::{CheckedStep, Checks, Question, Section, explain_passed};
 use raftgate_table::witness::{Class, Finding, Findings};
 use raftgate_table::{AcceptedRoutes, AttachedPolicy, Matched, Snapshot};
 use serde_json::{Value, json};
@@ -121,7 +121,7 @@ impl Exchange<'_> {
     }
 
     /// Returns the verdicts of `explain` on a chain of policies.
-    fn steps(&self, matched: &Matched, chain: &[AttachedPolicy]) -> Vec<Step> {
+    fn steps(&self, matched: &Matched, chain: &[AttachedPolicy]) -> Vec<CheckedStep> {
         let question = Question {
             method: &self.request.method,
             headers: &self.request.headers,
@@ -148,7 +148,7 @@ impl Exchange<'_> {
         let steps = self.steps(matched, chain);
         let refusal = steps
             .iter()
-            .find(|step| step.verdict.starts_with("refuses"))
+            .find(|step| String::from(step.verdict.clone()).starts_with("refuses"))
             .map(|step| {
                 let guard = match step.section {
                     None => return 500,
@@ -189,7 +189,7 @@ impl Exchange<'_> {
         };
         if steps
             .iter()
-            .any(|step| step.verdict.starts_with("not asked"))
+            .any(|step| String::from(step.verdict.clone()).starts_with("not asked"))
         {
             return (agrees || *outcome == Outcome::Own(403))
                 .then_some("explain is unknown, because a service decides");
@@ -353,7 +353,7 @@ impl Exchange<'_> {
         let refuses = |(index, attached): &(usize, &AttachedPolicy)| {
             let has_verdict = |start| {
                 let mut own = steps.iter().filter(|step| step.policy == *index);
-                own.any(|step| step.verdict.starts_with(start))
+                own.any(|step| String::from(step.verdict.clone()).starts_with(start))
             };
             // The authorization service and the script refuse exactly the stranger.
             let has_script = !self.table.scripts(slice::from_ref(attached)).is_empty();

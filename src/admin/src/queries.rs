@@ -1,0 +1,57 @@
+//! Declares the admin API's queries to the members. `responder` builds the reports.
+
+use std::collections::HashMap;
+
+use raftgate_api::{AuditGap as Gap, NodePorts, ServiceEndpoints};
+use raftgate_model::Revision;
+use raftgate_model::trial::{Progress, TrialId};
+use raftgate_observe::kept::KeptQuery;
+use raftgate_observe::{
+    AuditRecord, Counts, CredentialUses, ErrorGroup, Range, RequesterFilter, RouteFilter,
+    TailFilter,
+};
+use raftgate_table::impact::Samples;
+
+use crate::handlers::overview::report::NodeReport;
+use crate::handlers::overview::{requests, tail};
+use crate::impact::prediction::ShapeQuery;
+use crate::trials::member;
+
+raftgate_controllers::queries! {
+    /// Requests the member's traffic and problems.
+    pub(crate) Status -> NodeReport;
+    /// Requests the slots of each filter.
+    pub(crate) Series(Vec<RouteFilter>, Range) -> Vec<Vec<(u64, Counts)>>;
+    /// Requests the endpoints of a service.
+    pub(crate) Endpoints(String) -> ServiceEndpoints;
+    /// Requests up to this many audit lines.
+    pub(crate) Audit(usize) -> Vec<AuditRecord>;
+    /// Requests the period whose audit lines are gone.
+    pub(crate) AuditGap -> Option<Gap>;
+    /// Starts a tail if necessary, and requests its new entries and the number of skipped ones.
+    pub(crate) PollTail(u64, TailFilter) -> tail::Polled;
+    /// Works like `PollTail`. It is a query of its own, because an older member must not ignore a filter.
+    pub(crate) PollTailOf(u64, TailFilter, RequesterFilter) -> tail::Polled;
+    /// Ends a tail.
+    pub(crate) EndTail(u64) -> ();
+    /// Requests the failed and slow requests.
+    pub(crate) Requests(KeptQuery) -> requests::Report;
+    /// Requests the state of the `Listener` resources.
+    pub(crate) Ports -> NodePorts;
+    /// Requests a route's counts of cached requests.
+    pub(crate) Cache(String) -> HashMap<String, u64>;
+    /// Requests the recent 4xx and 5xx responses.
+    pub(crate) Errors(RouteFilter) -> Vec<ErrorGroup>;
+    /// Requests the use of a consumer's credentials.
+    pub(crate) Consumer(String) -> CredentialUses;
+    /// Requests the shapes of recent requests.
+    pub(crate) Shapes(ShapeQuery) -> Samples;
+    /// Requests the names in `files.roots`.
+    pub(crate) Roots -> Vec<String>;
+    /// Has the member take part in a trial, and requests its counts.
+    pub(crate) Trial(member::Order) -> member::Report;
+    /// Requests the leader's figures of a trial.
+    pub(crate) TrialProgress(TrialId) -> Option<Progress>;
+    /// Requests the revision that the member holds, if any.
+    pub(crate) Held -> Option<Revision>;
+}
