@@ -144,7 +144,7 @@ impl ClientConnection {
         let mut up = Direction::default();
         let mut down = Direction::default();
         let mut is_backend_mute = true;
-        self.worker().note_rest(self.worker().now());
+        self.worker().connections.note_rest(self.worker().now());
         poll_fn(|cx| {
             down.is_sender_reset = up.is_receiver_reset();
             let polled_down = down.poll(cx, backend, client);
@@ -153,7 +153,7 @@ impl ClientConnection {
                 && (matches!(polled_down, Poll::Ready(Err(_)))
                     || (down.has_read_all && is_backend_mute))
             {
-                self.has_backend_failed.set(true);
+                self.exchange.has_backend_failed.set(true);
             }
             up.is_sender_reset = down.is_receiver_reset();
             let polled = [polled_down, up.poll(cx, client, backend)];

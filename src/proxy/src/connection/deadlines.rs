@@ -27,7 +27,7 @@ impl ClientConnection {
     /// Replaces the listener's `stream_idle_timeout` for the current exchange and its tunnel.
     pub(in super::super) fn set_idle_timeout(&self, timeout: Duration) {
         let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        self.idle_millis.set(NonZeroU32::new(millis));
+        self.exchange.idle_millis.set(NonZeroU32::new(millis));
     }
 
     /// Closes the connection or stream if a timeout has expired.
@@ -36,6 +36,7 @@ impl ClientConnection {
     /// HTTP/2 connection gets a GOAWAY first.
     pub(in super::super) fn check_deadlines(&self, now: Instant) {
         if self
+            .exchange
             .progress
             .borrow()
             .as_ref()
@@ -49,7 +50,7 @@ impl ClientConnection {
         if self.is_too_slow(now) {
             self.worker().metrics.slow_clients.inc();
             // Once the response has started, closing is the only way to report an error.
-            return if self.has_response_started.get() {
+            return if self.exchange.has_response_started.get() {
                 self.close()
             } else {
                 self.stall_or_close(now)
@@ -58,13 +59,13 @@ impl ClientConnection {
         let inactive_for = now.saturating_duration_since(self.since.get());
         if self.phase.get() == Phase::Idle
             && inactive_for >= REST_AFTER
-            && !self.should_rest.replace(true)
+            && !self.http1.should_rest.replace(true)
         {
-            self.worker().note_rest(now);
+            self.worker().connections.note_rest(now);
             self.wake();
         }
         let options = &self.listener().options;
-        if self.block_since.get().is_some_and(|since| {
+        if self.http2.block_since.get().is_some_and(|since| {
             now.saturating_duration_since(since) >= options.header_read_timeout
         }) {
             return self.end_for("header_read_timeout");
@@ -75,8 +76,8 @@ impl ClientConnection {
             }),
             Phase::Head => options.header_read_timeout,
             // Each stream has its own deadlines.
-            Phase::Exchange if self.streams.get() > 0 => return,
-            Phase::Exchange => match self.idle_millis.get() {
+            Phase::Exchange if self.http2.streams.get() > 0 => return,
+            Phase::Exchange => match self.exchange.idle_millis.get() {
                 Some(millis) => Duration::from_millis(millis.get().into()),
                 None => options.stream_idle_timeout,
             },
@@ -88,7 +89,7 @@ impl ClientConnection {
         match self.phase.get() {
             Phase::Exchange => self.stall_or_close(now),
             Phase::Head => self.end_for("header_read_timeout"),
-            Phase::Idle if self.is_leaving.get() => self.close(),
+            Phase::Idle if self.http2.is_leaving.get() => self.close(),
             Phase::Idle if self.protocol.get().has_streams() => {
                 self.count_end("idle_timeout");
                 self.leave();
@@ -124,7 +125,7 @@ impl ClientConnection {
     /// Marks the exchange as stalled, so that it sends an error response. Closes the connection
     /// instead if it was already marked or the response has started.
     fn stall_or_close(&self, now: Instant) {
-        if self.is_stalled.replace(true) || self.has_response_started.get() {
+        if self.is_stalled.replace(true) || self.exchange.has_response_started.get() {
             return self.end_for("stream_idle_timeout");
         }
         self.since.set(now);
@@ -137,7 +138,7 @@ impl ClientConnection {
         let Some(min_rate) = &self.min_rate else {
             return false;
         };
-        let progress = self.progress.borrow();
+        let progress = self.exchange.progress.borrow();
         let sent = progress
             .as_ref()
             .map_or(0, |progress| progress.take_bytes());
@@ -150,11 +151,11 @@ impl ClientConnection {
     /// Updates the timer for HTTP/2 header blocks after a read. `is_open` is true within a block,
     /// and `has_ended` is true if the read completed a block or another frame.
     pub(super) fn note_block(&self, is_open: bool, has_ended: bool) {
-        match (is_open, self.block_since.get()) {
+        match (is_open, self.http2.block_since.get()) {
             (true, since) if since.is_none() || has_ended => {
-                self.block_since.set(Some(self.worker().now()))
+                self.http2.block_since.set(Some(self.worker().now()))
             }
-            (false, Some(_)) => self.block_since.set(None),
+            (false, Some(_)) => self.http2.block_since.set(None),
             _ => {}
         }
     }

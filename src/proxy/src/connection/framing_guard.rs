@@ -162,18 +162,20 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for FramingGuard<I> {
         ready!(Pin::new(&mut this.io).poll_read(cx, buffer))?;
         let read = &buffer.filled()[before..];
         this.is_ended = read.is_empty();
-        this.connection.is_flushed.set(false);
+        this.connection.http1.is_flushed.set(false);
         let followed = this.checker.follow(read);
         let is_unfinished = followed.map_or_else(
             |refusal| refusal.is_within_body,
             |()| this.checker.is_in_body(),
         );
         this.connection
+            .http1
             .unfinished
             .set(is_unfinished.then(|| this.checker.heads()));
         let has_begun_next =
             followed.is_err() || !(is_unfinished || this.checker.is_between_messages());
         this.connection
+            .http1
             .messages_begun
             .set(this.checker.heads() + u64::from(has_begun_next));
         match followed {
@@ -257,8 +259,8 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for FramingGuard<I> {
     /// written its whole buffer, so the interim responses cannot end up inside another response.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_interim(cx))?;
-        if !self.connection.interim.borrow().is_empty() {
-            self.interim = serialize_interim(&self.connection.interim.take());
+        if !self.connection.exchange.interim.borrow().is_empty() {
+            self.interim = serialize_interim(&self.connection.exchange.interim.take());
             // Wakes the final response, which waits in `ClientConnection::interim_responses_sent`.
             cx.waker().wake_by_ref();
             ready!(self.poll_interim(cx))?;
@@ -274,7 +276,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for FramingGuard<I> {
         }
         let is_flushed =
             self.is_at_rest() && self.checker.is_between_messages() && !self.has_refused();
-        self.connection.is_flushed.set(is_flushed);
+        self.connection.http1.is_flushed.set(is_flushed);
         Poll::Ready(Ok(()))
     }
 

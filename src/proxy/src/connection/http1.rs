@@ -30,7 +30,7 @@ where
     // Boxed because the future is large and an idle connection does not need it.
     while let Some(resting) = Box::pin(serve_until_rest(connection, framed)).await {
         framed = resting;
-        if let Some(tunnel) = connection.tunnel.take() {
+        if let Some(tunnel) = connection.exchange.tunnel.take() {
             let mut copying = Box::pin(tunnel.run(connection, framed.into_inner()));
             connection.unless_closed(copying.as_mut()).await;
             return;
@@ -110,7 +110,7 @@ where
             false => return None,
         }
     }
-    let Some(tunnel) = connection.tunnel.take() else {
+    let Some(tunnel) = connection.exchange.tunnel.take() else {
         connection
             .unless_closed(Box::pin(lingering_close::end(connection, framed)).as_mut())
             .await;
@@ -122,6 +122,6 @@ where
         tracing::debug!(client = %connection.peer(), "the client sent data before the upgrade was accepted");
         return None;
     }
-    connection.tunnel.replace(Some(tunnel));
+    connection.exchange.tunnel.replace(Some(tunnel));
     Some(framed)
 }

@@ -153,7 +153,7 @@ impl ClientConnection {
             method: "other",
             status: error.status(),
         };
-        self.worker().counters.handle(labels).record(0.0);
+        self.worker().recorders.counters.handle(labels).record(0.0);
 
         let entry = AccessEntry {
             time: humantime::format_rfc3339_millis(time::wall()).to_string(),

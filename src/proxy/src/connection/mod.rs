@@ -84,41 +84,58 @@ pub(super) struct ClientConnection {
     parent: Option<Rc<ClientConnection>>,
     protocol: Cell<Protocol>,
     phase: Cell<Phase>,
-    /// The number of open streams (HTTP/2 only).
-    streams: Cell<usize>,
-    /// The number of streams that were reset before their response started (HTTP/2 only).
-    abandoned: Cell<u32>,
     /// The time of the last activity while idle or in an exchange. In other phases, the time at
     /// which the phase started.
     since: Cell<Instant>,
     /// The first tick after `since`. Timeouts count from here, because `since` comes from the
     /// worker's clock, which stands still between ticks.
     timeout_start: Cell<Instant>,
-    /// The milliseconds that replace the listener's `stream_idle_timeout` for this exchange.
-    idle_millis: Cell<Option<NonZeroU32>>,
     is_stalled: Cell<bool>,
-    /// Whether the backend has reset a tunnel, or has closed it first and without a byte.
-    has_backend_failed: Cell<bool>,
-    /// Whether the connection has been idle long enough to free its buffers.
-    should_rest: Cell<bool>,
-    /// Whether all responses have been fully written and no further request has started (HTTP/1.1
-    /// only).
-    is_flushed: Cell<bool>,
-    /// The sequence number of the request whose body is incomplete (HTTP/1.1 only).
-    unfinished: Cell<Option<u64>>,
-    /// The number of requests that have started to arrive (HTTP/1.1 only).
-    messages_begun: Cell<u64>,
-    /// The time at which the current HTTP/2 header block started to arrive.
-    block_since: Cell<Option<Instant>>,
-    /// Whether part of the current response body has been queued for writing.
-    has_response_started: Cell<bool>,
-    /// Whether the connection is shutting down with GOAWAY (HTTP/2 only).
-    is_leaving: Cell<bool>,
     is_closed: Cell<bool>,
     exchanges_ended: Cell<u64>,
     waker: RefCell<Option<Waker>>,
     /// The rate check, if the listener sets a minimum rate.
     min_rate: Option<Box<MinRate>>,
+    http1: Http1State,
+    http2: Http2State,
+    exchange: ExchangeState,
+}
+
+/// The framing state of an HTTP/1.1 connection.
+#[derive(Debug, Default)]
+struct Http1State {
+    /// Whether the connection has been idle long enough to free its buffers.
+    should_rest: Cell<bool>,
+    /// Whether all responses have been fully written and no further request has started.
+    is_flushed: Cell<bool>,
+    /// The sequence number of the request whose body is incomplete.
+    unfinished: Cell<Option<u64>>,
+    /// The number of requests that have started to arrive.
+    messages_begun: Cell<u64>,
+}
+
+/// The state of a connection that has streams.
+#[derive(Debug, Default)]
+struct Http2State {
+    /// The number of open streams.
+    streams: Cell<usize>,
+    /// The number of streams that were reset before their response started.
+    abandoned: Cell<u32>,
+    /// The time at which the current HTTP/2 header block started to arrive.
+    block_since: Cell<Option<Instant>>,
+    /// Whether the connection is shutting down with GOAWAY.
+    is_leaving: Cell<bool>,
+}
+
+/// The state of the exchange that a connection or stream is serving.
+#[derive(Debug, Default)]
+struct ExchangeState {
+    /// The milliseconds that replace the listener's `stream_idle_timeout` for this exchange.
+    idle_millis: Cell<Option<NonZeroU32>>,
+    /// Whether the backend has reset a tunnel, or has closed it first and without a byte.
+    has_backend_failed: Cell<bool>,
+    /// Whether part of the current response body has been queued for writing.
+    has_response_started: Cell<bool>,
     /// The progress of the request body, tracked for HTTP/2 streams and for the rate check.
     progress: RefCell<Option<Rc<BodyProgress>>>,
     /// The unsent interim responses of the current exchange.
@@ -149,26 +166,16 @@ impl ClientConnection {
             parent,
             protocol: Cell::new(protocol),
             phase: Cell::new(Phase::Idle),
-            streams: Cell::new(0),
-            abandoned: Cell::new(0),
-            idle_millis: Cell::new(None),
             is_stalled: Cell::new(false),
-            has_backend_failed: Cell::new(false),
-            should_rest: Cell::new(false),
-            is_flushed: Cell::new(true),
-            unfinished: Cell::new(None),
-            messages_begun: Cell::new(0),
-            block_since: Cell::new(None),
-            has_response_started: Cell::new(false),
-            is_leaving: Cell::new(false),
             is_closed: Cell::new(false),
             exchanges_ended: Cell::new(0),
             waker: RefCell::new(None),
-            progress: RefCell::new(None),
-            interim: RefCell::default(),
-            tunnel: RefCell::new(None),
-            grants: RefCell::default(),
-            standing: Cell::default(),
+            http1: Http1State {
+                is_flushed: Cell::new(true),
+                ..Http1State::default()
+            },
+            http2: Http2State::default(),
+            exchange: ExchangeState::default(),
         }
     }
 
@@ -200,7 +207,7 @@ impl ClientConnection {
 
     /// Returns true if the connection should close after the next response.
     pub(super) fn is_ending(&self) -> bool {
-        self.worker().is_draining() || self.listener().is_ending()
+        self.worker().connections.is_draining() || self.listener().is_ending()
     }
 
     /// Returns the time at which the connection's listener was removed, if it was.
@@ -261,8 +268,8 @@ impl ClientConnection {
             self.note_use(true);
         }
         self.enter(Phase::Exchange);
-        self.idle_millis.set(None);
-        self.has_response_started.set(false);
+        self.exchange.idle_millis.set(None);
+        self.exchange.has_response_started.set(false);
         if let Some(min_rate) = &self.min_rate {
             min_rate.begin();
         }
@@ -271,26 +278,29 @@ impl ClientConnection {
     pub(super) fn end_exchange(&self) {
         self.exchanges_ended.set(self.exchanges_ended.get() + 1);
         self.enter(Phase::Idle);
-        self.progress.replace(None);
-        if !self.grants.borrow().is_empty() {
-            self.grants.take();
-            self.standing.take();
+        self.exchange.progress.replace(None);
+        if !self.exchange.grants.borrow().is_empty() {
+            self.exchange.grants.take();
+            self.exchange.standing.take();
         }
     }
 
     /// Returns true if the connection has been idle long enough to free its buffers.
     fn is_at_rest(&self) -> bool {
-        self.should_rest.get() && self.is_flushed.get() && self.phase.get() == Phase::Idle
+        self.http1.should_rest.get()
+            && self.http1.is_flushed.get()
+            && self.phase.get() == Phase::Idle
     }
 
     /// Returns true if the current request has not fully arrived yet (HTTP/1.1 only).
     pub(super) fn is_request_unfinished(&self) -> bool {
-        self.unfinished.get() == Some(self.exchanges_ended() + 1)
+        self.http1.unfinished.get() == Some(self.exchanges_ended() + 1)
     }
 
     /// Returns true if the current request body was read completely, or if it is not tracked.
     pub(super) fn is_body_read(&self) -> bool {
-        self.progress
+        self.exchange
+            .progress
             .borrow()
             .as_ref()
             .is_none_or(|progress| progress.state() == BodyState::Complete)
@@ -298,13 +308,15 @@ impl ClientConnection {
 
     /// Returns true if more bytes have arrived after the current request (HTTP/1.1 only).
     pub(super) fn has_early_bytes(&self) -> bool {
-        self.messages_begun.get() > self.exchanges_ended() + 1
+        self.http1.messages_begun.get() > self.exchanges_ended() + 1
     }
 
     /// Starts the header timeout for a partially received pipelined request once the previous
     /// response has been fully written (HTTP/1.1 only).
     fn note_next_head(&self) {
-        if self.phase.get() == Phase::Idle && self.messages_begun.get() > self.exchanges_ended() {
+        if self.phase.get() == Phase::Idle
+            && self.http1.messages_begun.get() > self.exchanges_ended()
+        {
             self.enter(Phase::Head);
         }
     }
@@ -325,7 +337,7 @@ impl ClientConnection {
     /// Records that a response chunk was queued for writing.
     pub(super) fn note_response_bytes(&self, bytes: usize) {
         self.note_progress();
-        self.has_response_started.set(true);
+        self.exchange.has_response_started.set(true);
         if let Some(min_rate) = &self.min_rate {
             min_rate.note_response_chunk(bytes);
         }
@@ -348,12 +360,13 @@ impl ClientConnection {
         if let Some(min_rate) = self.min_rate.as_ref().filter(|_| is_grpc()) {
             min_rate.exempt();
         }
-        self.progress.replace(progress);
+        self.exchange.progress.replace(progress);
     }
 
     /// Returns true if the exchange has started to read its request body since the last call.
     fn is_body_just_asked(&self) -> bool {
-        self.progress
+        self.exchange
+            .progress
             .borrow()
             .as_ref()
             .is_some_and(|progress| progress.is_just_asked())
@@ -366,29 +379,29 @@ impl ClientConnection {
 
     /// Queues an interim response for the current exchange.
     pub(super) fn send_interim(&self, interim: Response<()>) {
-        self.interim.borrow_mut().push(interim);
+        self.exchange.interim.borrow_mut().push(interim);
     }
 
     /// Waits until all interim responses have been written, because they must precede the final
     /// response. Over HTTP/2 they are always sent first, so there is no need to wait.
     pub(super) async fn interim_responses_sent(&self) {
-        if !self.protocol.get().has_streams() && !self.interim.borrow().is_empty() {
+        if !self.protocol.get().has_streams() && !self.exchange.interim.borrow().is_empty() {
             // No waker is needed, because this same task writes the interim responses.
             let informed = poll_fn(|_| {
-                if self.interim.borrow().is_empty() {
+                if self.exchange.interim.borrow().is_empty() {
                     Poll::Ready(())
                 } else {
                     Poll::Pending
                 }
             });
             self.unless_stalled(pin!(informed)).await;
-            self.interim.take();
+            self.exchange.interim.take();
         }
     }
 
     /// Sets the tunnel that starts after the current response headers are sent.
     pub(super) fn set_tunnel(&self, tunnel: Tunnel) {
-        self.tunnel.replace(Some(Box::new(tunnel)));
+        self.exchange.tunnel.replace(Some(Box::new(tunnel)));
     }
 
     /// Closes the connection immediately.
@@ -400,7 +413,10 @@ impl ClientConnection {
     /// Starts a graceful shutdown of an HTTP/2 connection: sends GOAWAY, and closes once the
     /// requests in flight are complete. Does nothing for HTTP/1.1.
     pub(super) fn leave(&self) {
-        if self.is_socket() && self.protocol.get().has_streams() && !self.is_leaving.replace(true) {
+        if self.is_socket()
+            && self.protocol.get().has_streams()
+            && !self.http2.is_leaving.replace(true)
+        {
             self.since.set(self.worker().now());
             self.wake();
         }
@@ -446,7 +462,7 @@ impl ClientConnection {
         self.phase.set(phase);
         self.since.set(self.worker().now());
         self.is_stalled.set(false);
-        self.should_rest.set(false);
+        self.http1.should_rest.set(false);
     }
 
     fn note_read(&self) {
@@ -510,7 +526,7 @@ pub(super) async fn serve<I>(
         Protocol::Http3 => {}
     }
     // A balancer's health check sends nothing, and a drain closes the spare connections of browsers.
-    let has_tried = connection.secured().is_some() || connection.messages_begun.get() > 0;
+    let has_tried = connection.secured().is_some() || connection.http1.messages_begun.get() > 0;
     if connection.peer.is_new.get() && has_tried && !connection.is_ending() {
         connection.note_use(false);
     }
@@ -527,7 +543,7 @@ pub(super) struct Registration {
 impl Registration {
     pub(super) fn new(connection: &Rc<ClientConnection>) -> Registration {
         Registration {
-            id: connection.worker().add(Rc::clone(connection)),
+            id: connection.worker().connections.add(Rc::clone(connection)),
             connection: Rc::clone(connection),
         }
     }
@@ -535,7 +551,10 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.connection.worker().remove(self.id, &self.connection);
+        self.connection
+            .worker()
+            .connections
+            .remove(self.id, &self.connection);
     }
 }
 

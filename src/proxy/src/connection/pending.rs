@@ -43,7 +43,7 @@ impl Arrival {
         options: &ListenerOptions,
         address: IpAddr,
     ) -> Option<Arrival> {
-        if worker.is_outdated.get() {
+        if worker.connections.is_outdated.get() {
             return None;
         }
         // This names the listener, so that the connection drains when that is removed.

@@ -26,32 +26,32 @@ pub(super) enum Standing {
 impl ClientConnection {
     /// Sets the credentials of the current exchange and its tunnel.
     pub(crate) fn set_grants(&self, grants: Box<[Grant]>) {
-        self.grants.replace(grants);
+        self.exchange.grants.replace(grants);
     }
 
     /// Returns true if the current exchange must end.
     #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
-        self.standing.get() == Standing::Revoked
+        self.exchange.standing.get() == Standing::Revoked
     }
 
     pub(crate) fn check_grants(&self, table: &Snapshot) {
         let is_revoked = |grant: &Grant| {
             let client = self.secured().and_then(|secured| secured.client.as_ref());
-            self.worker().revokes_all.get()
+            self.worker().connections.revokes_all.get()
                 || grant.is_revoked(table, client.map(|client| &client.certificate))
                 || grant
                     .session()
                     .is_some_and(|id| self.worker().renewals.is_logged_out(id))
         };
-        match self.standing.get() {
-            Standing::Valid if self.grants.borrow().iter().any(is_revoked) => {
-                self.standing.set(Standing::Noticed)
+        match self.exchange.standing.get() {
+            Standing::Valid if self.exchange.grants.borrow().iter().any(is_revoked) => {
+                self.exchange.standing.set(Standing::Noticed)
             }
             Standing::Valid => {}
             Standing::Noticed => {
                 self.count_end("revoked");
-                self.standing.set(Standing::Revoked);
+                self.exchange.standing.set(Standing::Revoked);
                 // This ends the wait for a response, without blaming the backend.
                 self.is_stalled.set(true);
                 self.wake();

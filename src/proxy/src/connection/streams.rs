@@ -83,7 +83,7 @@ pub(super) fn run_exchange(
         if stream
             .parent
             .as_ref()
-            .is_some_and(|connection| connection.abandoned.get() >= ABANDONED_MIN)
+            .is_some_and(|connection| connection.http2.abandoned.get() >= ABANDONED_MIN)
         {
             tokio::task::yield_now().await;
         }
@@ -99,8 +99,9 @@ pub(super) fn note_cancelled(stream: &ClientConnection, begun: Instant) -> bool 
     worker.metrics.requests_given_up.inc();
     if let Some(connection) = &stream.parent {
         connection
+            .http2
             .abandoned
-            .set(connection.abandoned.get().saturating_add(1));
+            .set(connection.http2.abandoned.get().saturating_add(1));
     }
     // The worker's clock is coarse, so this means within 100 to 200 ms.
     worker.now().saturating_duration_since(begun) <= TICK
@@ -160,7 +161,7 @@ impl OpenStream {
     /// Opens a stream for a client whose address may have changed since it connected.
     pub(super) fn of_peer(parent: &Rc<ClientConnection>, peer: Rc<Peer>) -> OpenStream {
         let stream = ClientConnection::new(peer, parent.protocol(), Some(Rc::clone(parent)));
-        parent.streams.set(parent.streams.get() + 1);
+        parent.http2.streams.set(parent.http2.streams.get() + 1);
         parent.enter(Phase::Exchange);
         OpenStream(Registration::new(&Rc::new(stream)))
     }
@@ -175,8 +176,8 @@ impl Drop for OpenStream {
         let Some(parent) = &self.stream().parent else {
             return;
         };
-        parent.streams.set(parent.streams.get() - 1);
-        if parent.streams.get() == 0 {
+        parent.http2.streams.set(parent.http2.streams.get() - 1);
+        if parent.http2.streams.get() == 0 {
             parent.enter(Phase::Idle);
         }
     }

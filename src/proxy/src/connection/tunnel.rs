@@ -26,7 +26,7 @@ impl Tunnel {
         mut client: impl End,
     ) {
         let mut bytes = 0;
-        let position = (self.is_websocket && !connection.grants.borrow().is_empty())
+        let position = (self.is_websocket && !connection.exchange.grants.borrow().is_empty())
             .then_some(Position::Between);
         let mut backend = Revocable {
             backend: &mut self.upstream,
@@ -37,7 +37,7 @@ impl Tunnel {
             .copy(&mut client, &mut backend, &mut |_, down| bytes += down)
             .await;
         self.record.add_bytes(bytes);
-        if connection.has_backend_failed.get() && !connection.is_revoked() {
+        if connection.exchange.has_backend_failed.get() && !connection.is_revoked() {
             self.record.note_broken("connection_terminated");
         }
         match copied {

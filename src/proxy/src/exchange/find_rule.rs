@@ -66,11 +66,12 @@ impl Exchange<'_> {
         | Err(table)) = &found;
         self.record.note_rule(table.revision, matched);
         let rule = matched.map(|matched| &*matched.rule);
-        let draw =
-            connection
-                .worker()
-                .sampler
-                .draw(rule, request.host, request.method, request.path);
+        let draw = connection.worker().recorders.sampler.draw(
+            rule,
+            request.host,
+            request.method,
+            request.path,
+        );
         if draw.is_some() || self.record.trial.is_some() {
             self.watch(
                 table,
@@ -119,7 +120,7 @@ impl Exchange<'_> {
             .trial
             .as_mut()
             .and_then(|part| part.participant.take());
-        self.record.watched = Some(self.connection.worker().sampler.watch(
+        self.record.watched = Some(self.connection.worker().recorders.sampler.watch(
             &request,
             observation,
             participant,
@@ -131,9 +132,11 @@ impl Exchange<'_> {
     pub(super) fn watch_unrouted(&mut self, head: &request::Parts, admitted: &Admitted<'_>) {
         let worker = self.connection.worker();
         let request = admitted.view(head);
-        if let Some(draw) = worker
-            .sampler
-            .draw(None, request.host, request.method, request.path)
+        if let Some(draw) =
+            worker
+                .recorders
+                .sampler
+                .draw(None, request.host, request.method, request.path)
         {
             let cohort = Cohort::of_request(
                 request.listener,
@@ -148,7 +151,11 @@ impl Exchange<'_> {
                 draw.weight,
                 self.record.started(),
             );
-            self.record.watched = Some(worker.sampler.watch(&request, Some(observation), None));
+            self.record.watched = Some(worker.recorders.sampler.watch(
+                &request,
+                Some(observation),
+                None,
+            ));
         }
     }
 

@@ -73,7 +73,7 @@ pub(super) fn serve(
     request: Request<ClientBody>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> {
     async move {
-        if connection.worker().is_outdated.get() {
+        if connection.worker().connections.is_outdated.get() {
             // The client sees the end of an idle connection, and connects to the new process.
             connection.close();
             std::future::pending::<()>().await;

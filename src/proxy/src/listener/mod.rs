@@ -275,7 +275,7 @@ pub(super) async fn accept_all(
             biased;
             // A dropped sender means that the proxy handle is gone. Treat that as a drain.
             _ = draining.wait_for(|draining| *draining) => {
-                worker.begin_drain();
+                worker.connections.begin_drain();
                 break;
             }
             () = slot.is_to_close() => break,

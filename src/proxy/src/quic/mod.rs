@@ -82,7 +82,7 @@ pub(crate) async fn accept_all(worker: Rc<Worker>, slot: Rc<ListenerSlot>, part:
             },
             Some(_) = connections.join_next() => {}
             _ = ticks.tick() => {
-                if binding.release_if_unused() || acceptor.worker.is_draining() && connections.is_empty() {
+                if binding.release_if_unused() || acceptor.worker.connections.is_draining() && connections.is_empty() {
                     break;
                 }
             }
@@ -119,7 +119,7 @@ impl Acceptor {
             self.slot = Rc::clone(successor);
         }
         let listener = self.slot.listener();
-        if !listener.has_http3 || listener.is_ending() || self.worker.is_draining() {
+        if !listener.has_http3 || listener.is_ending() || self.worker.connections.is_draining() {
             return None;
         }
         if !Rc::ptr_eq(&listener, &self.current.0) {

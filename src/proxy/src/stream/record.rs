@@ -111,10 +111,12 @@ impl StreamRecord {
     /// Keeps the connection's shape, if the sampler draws it.
     pub(super) fn sample(&mut self, client: &Client<'_>, matched: Option<&Matched>) {
         let rule = matched.map(|matched| &*matched.rule);
-        let draw =
-            self.worker
-                .sampler
-                .draw(rule, &client.host, &Method::CONNECT, client.listener.name());
+        let draw = self.worker.recorders.sampler.draw(
+            rule,
+            &client.host,
+            &Method::CONNECT,
+            client.listener.name(),
+        );
         self.observation = draw.map(|draw| {
             let kind = if self.mode == StreamMode::Tcp {
                 Kind::TCP_ROUTE
@@ -156,13 +158,14 @@ impl StreamRecord {
                 observation.way.policy = Some(refusal.policy.to_string());
                 observation.outcome.sender = Sender::Policy;
             }
-            self.worker.sampler.observe(*observation);
+            self.worker.recorders.sampler.observe(*observation);
         }
         if let Some(mut shape) = self.shape.take() {
             if let Some(Ending::Refused(refusal)) = failure {
                 shape.note_policy(&refusal.policy);
             }
             self.worker
+                .recorders
                 .sampler
                 .record(*shape, status.as_u16(), failure.is_none());
         }
@@ -227,11 +230,8 @@ impl StreamRecord {
 
 impl Drop for StreamRecord {
     fn drop(&mut self) {
-        let Worker {
-            metrics,
-            access_log,
-            ..
-        } = &*self.worker;
+        let metrics = &self.worker.metrics;
+        let access_log = &self.worker.recorders.access_log;
         let completed = Completed {
             route: self.rule.as_ref().map_or("", |(it, _)| it.route.as_str()),
             service: self.service.as_ref().map_or("", Name::as_str),

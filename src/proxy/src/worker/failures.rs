@@ -32,7 +32,7 @@ impl Worker {
         if has_failed {
             self.keep(record);
         }
-        if let Some(log) = &*self.access_log.borrow() {
+        if let Some(log) = &*self.recorders.access_log.borrow() {
             log.record(entry);
         }
     }

@@ -4,6 +4,7 @@
 //! deadlines of each connection. Timeouts that need precision, such as a rule's, have their own
 //! timers.
 
+mod connections;
 pub(crate) mod failures;
 pub(crate) mod sampler;
 pub(crate) mod succession;
@@ -35,7 +36,7 @@ use raftgate_upstream::{EndpointRegistry, TlsClients, Upstreams};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::connection::ClientConnection;
+use self::connections::Connections;
 use super::exchange::admit::min_revision::RevisionWaiters;
 use super::exchange::exchange_record::counters::Counters;
 use super::exchange::policies::login::{members, renewals::Renewals};
@@ -49,12 +50,6 @@ use crate::quic::{self, ports::Part};
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// The number of ticks between sweeps of the connection pools.
 const SWEEP_TICKS: u64 = 10;
-/// The delay before freed memory can be returned to the system. mimalloc retains freed memory for
-/// one second.
-const PURGE_DELAY: Duration = Duration::from_millis(1100);
-/// An allocation size that gets its own page in mimalloc. Freeing such a page makes mimalloc return
-/// unused memory to the system.
-const OWN_PAGE_BYTES: usize = 1024 * 1024;
 /// How long idle connections stay open after a drain starts, so that requests in transit are still
 /// served.
 ///
@@ -152,9 +147,8 @@ pub(super) struct Worker {
     pub(super) live: Arc<Live>,
     pub(super) upstreams: Upstreams,
     pub(super) metrics: Metrics,
-    pub(super) counters: Counters,
-    pub(super) access_log: RefCell<Option<AccessLog>>,
-    pub(super) traces: Option<Traces>,
+    pub(super) connections: Connections,
+    pub(super) recorders: Recorders,
     pub(super) settings: Settings,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
@@ -163,28 +157,50 @@ pub(super) struct Worker {
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
-    pub(super) sampler: sampler::Sampler,
     pub(super) trials: trials::WorkerTrials,
-    shared_cache: Arc<SharedStore>,
-    /// The store, as of the last sweep.
-    cache: RefCell<Option<Arc<Store>>>,
+    cache: CacheHandle,
     /// The size of the bodies in memory for the scripts of each team or policy.
     script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
-    pub(super) consumer_uses: RefCell<raftgate_observe::PendingUses>,
-    points: RefCell<Points>,
-    random: RefCell<fastrand::Rng>,
+    /// The sequence for weighted choices, and the generator of all other random numbers.
+    random: RefCell<(Points, fastrand::Rng)>,
     now: Cell<Instant>,
-    draining_since: Cell<Option<Instant>>,
-    /// Whether the process that has replaced this one has a later table.
-    pub(super) is_outdated: Cell<bool>,
-    /// Whether that process has seen a revocation.
-    pub(super) revokes_all: Cell<bool>,
-    /// The times of the first and last buffer releases whose memory may not have been returned to
-    /// the system yet.
-    resting: Cell<Option<(Instant, Instant)>>,
-    connections: RefCell<HashMap<u64, Rc<ClientConnection>, foldhash::fast::RandomState>>,
-    next_id: Cell<u64>,
     workers: Arc<[mpsc::UnboundedSender<Command>]>,
+}
+
+/// The destinations to which a worker reports each request.
+#[derive(Debug)]
+pub(super) struct Recorders {
+    pub(super) counters: Counters,
+    pub(super) access_log: RefCell<Option<AccessLog>>,
+    pub(super) traces: Option<Traces>,
+    pub(super) sampler: sampler::Sampler,
+    pub(super) consumer_uses: RefCell<raftgate_observe::PendingUses>,
+}
+
+impl Recorders {
+    fn new(setup: &Setup) -> Recorders {
+        Recorders {
+            counters: Counters::new(&setup.metrics),
+            access_log: RefCell::new(setup.sinks.access_log.clone()),
+            traces: setup.sinks.traces.clone(),
+            sampler: sampler::Sampler::new(Arc::clone(&setup.shapes)),
+            consumer_uses: RefCell::default(),
+        }
+    }
+
+    fn begin_second(&self, metrics: &Metrics) {
+        self.sampler.begin_second();
+        let now = raftgate_model::Timestamp::of(time::wall());
+        self.consumer_uses.borrow_mut().flush(metrics, now);
+    }
+}
+
+/// A worker's access to the node's response cache.
+#[derive(Debug)]
+struct CacheHandle {
+    shared: Arc<SharedStore>,
+    /// The store, as of the last sweep.
+    current: RefCell<Option<Arc<Store>>>,
 }
 
 impl Worker {
@@ -199,35 +215,27 @@ impl Worker {
         let Setup { live, metrics, .. } = setup;
         let (clients, endpoints) = (Arc::clone(&setup.clients), Arc::clone(&setup.endpoints));
         Worker {
-            counters: Counters::new(metrics),
             revision_waiters: RevisionWaiters::new(live),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
-            sampler: sampler::Sampler::new(Arc::clone(&setup.shapes)),
             trials: trials::WorkerTrials::default(),
-            shared_cache: Arc::clone(&setup.cache),
-            cache: RefCell::default(),
+            cache: CacheHandle {
+                shared: Arc::clone(&setup.cache),
+                current: RefCell::default(),
+            },
             script_bytes: RefCell::default(),
-            consumer_uses: RefCell::default(),
             live: Arc::clone(live),
             upstreams: Upstreams::new(clients, endpoints, metrics.upstream_connects.clone()),
             metrics: metrics.clone(),
-            access_log: RefCell::new(setup.sinks.access_log.clone()),
-            traces: setup.sinks.traces.clone(),
             settings: setup.settings.clone(),
             membership: setup.membership.clone(),
             checks: Arc::clone(&setup.checks),
             renewals: Arc::clone(&setup.renewals),
             logouts: setup.logouts.clone(),
-            points: RefCell::new(Points::new(fastrand::u64(..))),
-            random: RefCell::new(fastrand::Rng::new()),
+            random: RefCell::new((Points::new(fastrand::u64(..)), fastrand::Rng::new())),
             now: Cell::new(time::now()),
-            draining_since: Cell::new(None),
-            is_outdated: Cell::new(false),
-            revokes_all: Cell::new(false),
-            resting: Cell::new(None),
-            connections: RefCell::default(),
-            next_id: Cell::new(0),
+            connections: Connections::new(metrics.downstream_connections.clone()),
+            recorders: Recorders::new(setup),
             workers: Arc::clone(&setup.workers),
         }
     }
@@ -235,19 +243,6 @@ impl Worker {
     /// Returns the cached time, which is up to one tick old.
     pub(super) fn now(&self) -> Instant {
         self.now.get()
-    }
-
-    /// Returns true if connections should close after their next response.
-    pub(super) fn is_draining(&self) -> bool {
-        self.draining_since.get().is_some()
-    }
-
-    /// Starts closing connections after their next response. Called before the first listener
-    /// closes.
-    pub(super) fn begin_drain(&self) {
-        if !self.is_draining() {
-            self.draining_since.set(Some(time::now()));
-        }
     }
 
     /// Hands a connection over to another worker. Returns it as an error if that worker has
@@ -265,18 +260,11 @@ impl Worker {
     /// Returns the store of the response cache.
     pub(super) fn cache(&self) -> Arc<Store> {
         let current = || {
-            self.shared_cache
+            self.cache
+                .shared
                 .get(self.settings.get().local.cache_bytes())
         };
-        Arc::clone(self.cache.borrow_mut().get_or_insert_with(current))
-    }
-
-    /// Ends the exchanges whose credential has been revoked.
-    fn check_grants(&self) {
-        let table = self.live.load();
-        for connection in self.connections.borrow().values() {
-            connection.check_grants(&table);
-        }
+        Arc::clone(self.cache.current.borrow_mut().get_or_insert_with(current))
     }
 
     /// Frees what scripts no longer need, and lets the cache follow a reload.
@@ -285,7 +273,7 @@ impl Worker {
         self.script_bytes
             .borrow_mut()
             .retain(|_, it| Rc::strong_count(it) > 1);
-        if self.cache.take().is_some() {
+        if self.cache.current.take().is_some() {
             self.metrics
                 .cache_bytes
                 .set(self.cache().used_bytes().cast_signed());
@@ -304,87 +292,17 @@ impl Worker {
 
     /// Returns the next point for choosing a backend by weight.
     pub(super) fn point(&self) -> u64 {
-        self.points.borrow_mut().next_point()
+        self.random.borrow_mut().0.next_point()
     }
 
     /// Returns 128 random bits for an identifier.
     pub(super) fn random_id(&self) -> u128 {
-        self.random.borrow_mut().u128(..)
+        self.random.borrow_mut().1.u128(..)
     }
 
     /// Returns 64 random bits, for example for backoff jitter.
     pub(super) fn random(&self) -> u64 {
-        self.random.borrow_mut().u64(..)
-    }
-
-    /// Registers a connection or stream with the worker's tick, and returns the ID for
-    /// [`Worker::remove`].
-    pub(super) fn add(&self, connection: Rc<ClientConnection>) -> u64 {
-        let id = self.next_id.get();
-        self.next_id.set(id + 1);
-        if connection.is_socket() {
-            self.metrics.downstream_connections.inc();
-        }
-        self.connections.borrow_mut().insert(id, connection);
-        id
-    }
-
-    pub(super) fn remove(&self, id: u64, connection: &ClientConnection) {
-        self.connections.borrow_mut().remove(&id);
-        if connection.is_socket() {
-            self.metrics.downstream_connections.dec();
-        }
-    }
-
-    /// Records that an idle connection has freed its buffers.
-    pub(super) fn note_rest(&self, now: Instant) {
-        let first = self.resting.get().map_or(now, |(first, _)| first);
-        self.resting.set(Some((first, now)));
-    }
-
-    /// Makes the allocator return the freed buffers to the system. The allocator normally does this
-    /// during later work, but a worker whose clients are all idle has no work to do.
-    fn release_memory(&self, now: Instant) {
-        let Some((first, last)) = self.resting.get() else {
-            return;
-        };
-        if now.saturating_duration_since(first) >= PURGE_DELAY {
-            // The most recently freed buffers may need another round.
-            self.resting
-                .set(Some((last, last)).filter(|_| last > first));
-            drop(std::hint::black_box(Vec::<u8>::with_capacity(
-                OWN_PAGE_BYTES,
-            )));
-        }
-    }
-
-    fn tick(&self) {
-        let now = time::now();
-        self.now.set(now);
-        self.release_memory(now);
-        let draining_since = self.draining_since.get();
-        for connection in self.connections.borrow().values() {
-            connection.check_deadlines(now);
-            let listener = connection.listener();
-            if draining_since.is_none() && !listener.is_ending() {
-                continue;
-            }
-            connection.leave();
-            // If only the options changed, requests in flight have no drain deadline.
-            let Some(since) = connection.drained_since().or(draining_since) else {
-                continue;
-            };
-            let drained_for = now.saturating_duration_since(since);
-            let is_over = drained_for >= listener.options.drain_timeout;
-            let grace = if connection.protocol().has_streams() {
-                2 * DRAIN_GRACE
-            } else {
-                DRAIN_GRACE
-            };
-            if is_over || (drained_for >= grace && connection.is_idle()) {
-                connection.close();
-            }
-        }
+        self.random.borrow_mut().1.u64(..)
     }
 }
 
@@ -425,32 +343,28 @@ async fn run_worker(setup: Setup) {
         }
 
         if *slots.draining.borrow() {
-            worker.begin_drain();
+            worker.connections.begin_drain();
         }
-        worker.tick();
+        worker.now.set(time::now());
+        worker.connections.tick(worker.now());
         worker.upstreams.tick();
         let count = worker.workers.len();
-        worker.sampler.count_late();
+        worker.recorders.sampler.count_late();
         worker
             .trials
             .tick(&worker.live.load(), index, count, worker.now());
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&worker.live.load(), worker.now());
             worker.sweep_middleware();
-            worker.check_grants();
-            worker.sampler.begin_second();
-            let now = raftgate_model::Timestamp::of(time::wall());
-            worker
-                .consumer_uses
-                .borrow_mut()
-                .flush(&worker.metrics, now);
+            worker.connections.check_grants(&worker.live.load());
+            worker.recorders.begin_second(&worker.metrics);
             slots.all.retain(|_, slot| !slot.is_over(index));
         }
         while slots.accepting.try_join_next().is_some() {}
-        if worker.is_draining()
+        if worker.connections.is_draining()
             && slots.accepting.is_empty()
             && commands.is_empty()
-            && worker.connections.borrow().is_empty()
+            && worker.connections.all.borrow().is_empty()
         {
             return;
         }
@@ -485,7 +399,7 @@ impl ListenerSlots {
             Command::Set(address, new, roles) => {
                 if let Some(slot) = self.all.get(&address) {
                     slot.set(new.0, new.1, &roles);
-                    for connection in self.worker.connections.borrow().values() {
+                    for connection in self.worker.connections.all.borrow().values() {
                         connection.check_trust(&slot.listener());
                     }
                 }
@@ -508,7 +422,7 @@ impl ListenerSlots {
                     response.send(members::respond(&worker, &message).await)
                 });
             }
-            Command::SetAccessLog(log) => drop(self.worker.access_log.replace(log)),
+            Command::SetAccessLog(log) => drop(self.worker.recorders.access_log.replace(log)),
             Command::Confirm(confirmation) => drop(confirmation),
             Command::CopySockets(copies) => {
                 let _ = copies.send(
@@ -518,8 +432,8 @@ impl ListenerSlots {
                         .collect(),
                 );
             }
-            Command::Outdate(_done) => self.worker.is_outdated.set(true),
-            Command::Revoke(_done) => self.worker.revokes_all.set(true),
+            Command::Outdate(_done) => self.worker.connections.is_outdated.set(true),
+            Command::Revoke(_done) => self.worker.connections.revokes_all.set(true),
             Command::Serve(handed) => {
                 // The connection is counted against this slot, so the slot still exists.
                 if let Some(slot) = self.all.get(&handed.place) {

@@ -81,7 +81,8 @@ impl Worker {
     /// Records whether a connection to a port has got as far as its first request.
     pub(crate) fn note_connection(&self, listener: &Listener, server_name: &str, is_used: bool) {
         let options = listener.of_host(server_name).unwrap_or(&listener.options);
-        self.sampler
+        self.recorders
+            .sampler
             .note_connection(&self.live, &options.name, server_name, is_used);
     }
 }

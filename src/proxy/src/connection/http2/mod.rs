@@ -140,7 +140,7 @@ where
     };
     let served = pin!(poll_fn(|cx| {
         writes.outbox.begin_turn();
-        if connection.should_rest.get() {
+        if connection.http1.should_rest.get() {
             writes.outbox.release_buffer();
         }
         let served = accepting.as_mut().poll(cx);
@@ -217,7 +217,7 @@ where
     let mut is_ended = false;
     let mut has_grown = false;
     let mut next = poll_fn(|cx| {
-        if connection.is_leaving.get() {
+        if connection.http2.is_leaving.get() {
             let grace_timer = grace_timer.get_or_insert_with(|| {
                 outbox.insert(GRACEFUL_GOAWAY);
                 Box::pin(sleep(DRAIN_GRACE))
@@ -293,7 +293,7 @@ fn begin(
         let tunnel_stream = stream.unless_closed(exchange.as_mut()).await.flatten();
         // Dropping an unfinished exchange resets the stream.
         drop(exchange);
-        let tunnel = stream.tunnel.take();
+        let tunnel = stream.exchange.tunnel.take();
         if let (Some(tunnel_stream), Some(tunnel)) = (tunnel_stream, tunnel) {
             stream
                 .unless_closed(Box::pin(tunnel.run(stream, tunnel_stream)).as_mut())

@@ -79,7 +79,7 @@ pub(super) fn serve(
         };
         let (mut head, body) = response.into_parts();
         complete(&mut head.headers);
-        let has_tunnel = stream.tunnel.borrow().is_some();
+        let has_tunnel = stream.exchange.tunnel.borrow().is_some();
         if has_tunnel {
             let sending = reply.begin(Response::from_parts(head, ()), false)?;
             return receiving.map(|receiving| TunnelStream::new(sending, receiving));
@@ -160,7 +160,7 @@ impl Reply {
     ) -> Option<F::Output> {
         poll_fn(|cx| {
             let polled = future.as_mut().poll(cx);
-            for mut interim in stream.interim.take() {
+            for mut interim in stream.exchange.interim.take() {
                 clear(interim.headers_mut());
                 self.send_interim(interim);
             }

@@ -47,7 +47,7 @@ async fn until(is_met: impl Fn() -> bool) {
 /// Completes when a connection that is leaving may be closed. It does not wait for [`write()`], which a
 /// client could block in order to keep a connection with outdated settings.
 pub(super) async fn leave(session: &Session) {
-    until(|| session.connection.is_leaving.get()).await;
+    until(|| session.connection.http2.is_leaving.get()).await;
     sleep(DRAIN_GRACE).await;
     session.is_refusing.set(true);
     sleep(DRAIN_GRACE).await;
@@ -68,7 +68,7 @@ pub(super) async fn write(session: &Session) -> Result<(), Gone> {
     keep_alive(
         session,
         &mut control,
-        until(|| session.connection.is_leaving.get()),
+        until(|| session.connection.http2.is_leaving.get()),
     )
     .await?;
     // Chromium fails a request if GOAWAY arrives after it has chosen the connection, and before it has
@@ -98,7 +98,7 @@ async fn keep_alive(
         .await
         .is_err()
     {
-        if session.connection.streams.get() > 0 {
+        if session.connection.http2.streams.get() > 0 {
             send(control, RESERVED, &[]).await?;
         }
     }

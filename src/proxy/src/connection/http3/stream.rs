@@ -129,7 +129,7 @@ impl Reply {
 
     /// Sends the interim responses that the exchange has queued.
     async fn write_interim(&mut self, stream: &ClientConnection) -> Result<(), Gone> {
-        for mut interim in stream.interim.take() {
+        for mut interim in stream.exchange.interim.take() {
             clear(interim.headers_mut());
             self.write_headers(Some(interim.status()), interim.headers())
                 .await?;
@@ -171,7 +171,7 @@ impl Reply {
     ) -> Result<F::Output, Gone> {
         loop {
             // The stream's task is woken if another task queues one.
-            let has_interim = poll_fn(|_| match stream.interim.borrow().is_empty() {
+            let has_interim = poll_fn(|_| match stream.exchange.interim.borrow().is_empty() {
                 true => Poll::Pending,
                 false => Poll::Ready(()),
             });

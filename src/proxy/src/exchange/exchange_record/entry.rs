@@ -24,7 +24,7 @@ impl ExchangeRecord {
         };
         let tails = worker.metrics.tails.reserve_for(&completed, &requester);
         let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
-        if tails.is_empty() && !is_sampled && worker.access_log.borrow().is_none() {
+        if tails.is_empty() && !is_sampled && worker.recorders.access_log.borrow().is_none() {
             return;
         }
         let pattern = fields.pattern.take();
@@ -47,9 +47,10 @@ impl ExchangeRecord {
             tail.push_with(tailed, options);
         }
         let worker = self.connection.worker();
-        if let (Some(traces), Some(trace)) =
-            (&worker.traces, self.trace.filter(|trace| trace.is_sampled))
-        {
+        if let (Some(traces), Some(trace)) = (
+            &worker.recorders.traces,
+            self.trace.filter(|trace| trace.is_sampled),
+        ) {
             let scheme = client_info::scheme(self.connection.secured().is_some());
             let ended = time::wall();
             let version = entry.protocol.trim_start_matches("HTTP/");
@@ -64,7 +65,7 @@ impl ExchangeRecord {
                 entry: entry.clone(),
             });
         }
-        if let Some(log) = &*worker.access_log.borrow() {
+        if let Some(log) = &*worker.recorders.access_log.borrow() {
             log.record_with(entry, options);
         }
     }

@@ -162,6 +162,7 @@ impl ExchangeRecord {
         let durations = self
             .connection
             .worker()
+            .recorders
             .counters
             .handle(self.labels())
             .duration;

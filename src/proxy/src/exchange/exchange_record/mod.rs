@@ -116,8 +116,8 @@ impl ExchangeRecord {
         connection.begin_exchange();
         connection.worker().metrics.requests_active.inc();
         let worker = connection.worker();
-        let logs = worker.access_log.borrow().is_some();
-        let traces = worker.traces.as_ref();
+        let logs = worker.recorders.access_log.borrow().is_some();
+        let traces = worker.recorders.traces.as_ref();
         let is_tailed = worker.metrics.tails.needs_details();
         let parent = if logs || is_tailed || traces.is_some() {
             TraceParent::of(request.headers())
@@ -243,7 +243,7 @@ impl ExchangeRecord {
     #[inline]
     fn record_shape(&mut self) {
         if let Some(shape) = self.shape.take() {
-            let sampler = &self.connection.worker().sampler;
+            let sampler = &self.connection.worker().recorders.sampler;
             sampler.record(*shape, self.status.as_u16(), self.is_of_backend());
         }
     }
@@ -399,7 +399,7 @@ impl Drop for ExchangeRecord {
             self.note_broken("idle_timeout");
         }
         worker.metrics.request_duration.observe(duration);
-        self.count(&worker.counters, duration);
+        self.count(&worker.recorders.counters, duration);
         if self.status.as_u16() >= 400 {
             // The client may have left before the response.
             self.record_shape();

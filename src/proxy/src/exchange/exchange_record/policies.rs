@@ -57,7 +57,12 @@ impl ExchangeRecord {
     /// Records the authenticated caller.
     pub(crate) fn note_caller(&mut self, caller: &Caller) {
         if let Some(consumer) = &caller.consumer {
-            let mut uses = self.connection.worker().consumer_uses.borrow_mut();
+            let mut uses = self
+                .connection
+                .worker()
+                .recorders
+                .consumer_uses
+                .borrow_mut();
             uses.note(&consumer.name, &caller.credential);
             self.note_consumer(&consumer.name);
             self.failure.consumer = Some(consumer.name.clone());

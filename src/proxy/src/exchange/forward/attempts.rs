@@ -10,8 +10,8 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::Rule;
 use raftgate_upstream::{
-    Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendFailure,
-    UpstreamBody,
+    Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendError,
+    SendFailure, UpstreamBody,
 };
 
 use super::outcome::{ClientInfluence, Outcome, PassiveCheck, had_enough_time};
@@ -45,6 +45,28 @@ pub(super) struct Attempts<'a> {
     connect_timeouts: u32,
     /// Whether every attempt failed because its connection could not be opened or was closed.
     is_unreachable: bool,
+}
+
+/// The facts by which one attempt is judged.
+struct Attempt<'a> {
+    endpoint: &'a Rc<Endpoint>,
+    deadline: Option<Instant>,
+    /// The start of the request's first attempt.
+    first_started: Instant,
+    client: ClientInfluence<'a>,
+}
+
+impl Attempt<'_> {
+    /// Returns true if the attempt's deadline is the one that the client has chosen.
+    fn has_client_deadline(&self) -> bool {
+        self.client.deadline.is_some() && self.deadline == self.client.deadline
+    }
+}
+
+/// Returns true if the backend may have processed a request despite this error.
+fn may_be_processed(error: &SendError) -> bool {
+    let delivery = error.failure.delivery();
+    !error.is_unsent && !matches!(delivery, Delivery::NotProcessed | Delivery::Rejected)
 }
 
 /// The result of one attempt.
@@ -97,59 +119,15 @@ impl<'a> Attempts<'a> {
         record: &mut ExchangeRecord,
     ) -> Result<Step, ProxyError> {
         let progress = request.body().progress();
-        let attempt_started = time::now();
-        record.note_attempt_start(attempt_started);
-        let deadline = earlier(
-            self.total,
-            self.rule
-                .timeouts()
-                .backend_request
-                .map(|timeout| attempt_started + timeout),
-        );
-        let first_started = *self.first_started.get_or_insert(attempt_started);
-        let client = ClientInfluence {
-            progress: progress.as_deref(),
-            deadline: self.client_deadline,
-            started: attempt_started,
-        };
-        let is_client_deadline = self.client_deadline.is_some() && deadline == self.client_deadline;
+        let attempt = self.begin(endpoint, progress.as_deref(), record);
+        let deadline = attempt.deadline;
         let opening = endpoint.connection(self.backend.service.spec.connect_timeout, reuse);
-        let opened = within(self.connection, deadline, pin!(opening)).await;
-        let upstream = match opened {
+        let upstream = match within(self.connection, deadline, pin!(opening)).await {
             Some(Ok(upstream)) => upstream,
-            Some(Err(failure @ SendFailure::ConnectionLimit { .. })) => {
-                record.note_failed_attempt(&failure);
-                // The limit applies to the whole service, and slow clients can exhaust it.
-                self.note_outcome(record, Outcome::Excused);
-                let name = &self.backend.service.id.name;
-                self.connection
-                    .worker()
-                    .metrics
-                    .limit_exceeded
-                    .with_label_values(&[name.as_str(), "connections"])
-                    .inc();
-                return Err(ProxyError::upstream(name, &failure));
-            }
-            Some(Err(failure)) => {
-                record.note_failed_attempt(&failure);
-                let is_excused = matches!(failure, SendFailure::TooMany { .. })
-                    || body_error(client.progress).is_some();
-                self.note_failed(record, is_excused);
-                self.note_failure(&failure, progress.as_deref())?;
-                return Ok(Step::NotConnected(request, failure));
-            }
-            None => {
-                record.note_failed_attempt(&"no connection in time");
-                let is_short = is_client_deadline
-                    || self.is_guests_timeout(deadline)
-                    || !had_enough_time(first_started, record.started());
-                self.note_failed(record, is_short || endpoint.may_queue());
-                endpoint.give_up(self.backend.service.spec.connect_timeout);
-                return self.timed_out(progress.as_deref(), FailedRequest::Unsent(request), true);
-            }
+            Some(Err(failure)) => return self.not_connected(&attempt, request, failure, record),
+            None => return self.no_connection_in_time(&attempt, request, record),
         };
-        let failed_request =
-            FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
+        let copy = FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
         // The client may leave at any time.
         let was_processed = std::mem::replace(&mut record.may_be_processed, true);
         let inform = |interim| self.send_interim(interim);
@@ -161,63 +139,161 @@ impl<'a> Attempts<'a> {
         .await;
         match sent {
             Some(Ok(response)) => {
-                record.note_upstream(attempt_started, response.status());
-                if let Some(bill) = &mut record.bill {
-                    bill.note_response(&response);
-                }
                 record.may_be_processed =
                     was_processed || !self.backend.fails_over_on(response.status());
-                let outcome = self.check().judge_response(endpoint, &response, client);
-                self.note_outcome(record, outcome);
-                self.handle_response(response, deadline, failed_request)
+                self.note_response(&attempt, &response, record);
+                self.handle_response(response, deadline, copy)
             }
             Some(Err(error)) => {
-                record.note_failed_attempt(&error.failure);
-                if let SendFailure::Protocol { source, .. } = &*error.failure {
-                    record.log_bad_response(&source.detail());
-                }
-                record.may_be_processed = was_processed
-                    || !error.is_unsent
-                        && !matches!(
-                            error.failure.delivery(),
-                            Delivery::NotProcessed | Delivery::Rejected
-                        );
-                let is_excused = client.explains_failure(&error.failure);
-                self.note_failed(record, is_excused);
-                if error.is_of_endpoint() && !is_excused {
-                    self.check().note_error(endpoint, &error.failure);
-                }
-                let failed_request = match error.request {
-                    Some(request) if error.is_unsent => FailedRequest::Unsent(request),
-                    Some(request) => FailedRequest::Sent(request),
-                    None => failed_request,
-                };
-                self.failed(&error.failure, progress.as_deref(), failed_request)
+                record.may_be_processed = was_processed || may_be_processed(&error);
+                self.broke(&attempt, error, copy, record)
             }
-            None => {
-                record.note_failed_attempt(&"no response in time");
-                let started = record.started();
-                let is_of_guest = self.is_guests_timeout(deadline);
-                let is_to_blame = |sent| {
-                    !is_client_deadline
-                        && !is_of_guest
-                        && client
-                            .complete_since(sent)
-                            .is_some_and(|since| had_enough_time(since, started))
-                };
-                // The service is judged on the duration of all attempts, but the endpoint only on
-                // the duration of this attempt.
-                self.note_failed(record, !is_to_blame(first_started));
-                // The service does the work of a guest's retry, so it counts against the budget.
-                self.retries.is_excused &= !is_of_guest;
-                if is_to_blame(attempt_started)
-                    && (!self.connection.is_stalled() || self.check().has_fallback())
-                {
-                    self.check().note_error(endpoint, &"no response in time");
-                }
-                self.timed_out(progress.as_deref(), failed_request, false)
-            }
+            None => self.no_response_in_time(&attempt, copy, record),
         }
+    }
+
+    #[inline]
+    fn begin<'e>(
+        &mut self,
+        endpoint: &'e Rc<Endpoint>,
+        progress: Option<&'e BodyProgress>,
+        record: &mut ExchangeRecord,
+    ) -> Attempt<'e> {
+        let started = time::now();
+        record.note_attempt_start(started);
+        let timeout = self.rule.timeouts().backend_request;
+        Attempt {
+            endpoint,
+            deadline: earlier(self.total, timeout.map(|timeout| started + timeout)),
+            first_started: *self.first_started.get_or_insert(started),
+            client: ClientInfluence {
+                progress,
+                deadline: self.client_deadline,
+                started,
+            },
+        }
+    }
+
+    #[inline]
+    fn note_response(
+        &mut self,
+        attempt: &Attempt<'_>,
+        response: &Response<UpstreamBody>,
+        record: &mut ExchangeRecord,
+    ) {
+        record.note_upstream(attempt.client.started, response.status());
+        if let Some(bill) = &mut record.bill {
+            bill.note_response(response);
+        }
+        let outcome = self
+            .check()
+            .judge_response(attempt.endpoint, response, attempt.client);
+        self.note_outcome(record, outcome);
+    }
+
+    #[cold]
+    fn not_connected(
+        &mut self,
+        attempt: &Attempt<'_>,
+        request: Box<Request<RequestBody>>,
+        failure: SendFailure,
+        record: &mut ExchangeRecord,
+    ) -> Result<Step, ProxyError> {
+        record.note_failed_attempt(&failure);
+        if let SendFailure::ConnectionLimit { .. } = failure {
+            // The limit applies to the whole service, and slow clients can exhaust it.
+            self.note_outcome(record, Outcome::Excused);
+            let name = &self.backend.service.id.name;
+            let exceeded = &self.connection.worker().metrics.limit_exceeded;
+            exceeded
+                .with_label_values(&[name.as_str(), "connections"])
+                .inc();
+            return Err(ProxyError::upstream(name, &failure));
+        }
+        let progress = attempt.client.progress;
+        let is_excused =
+            matches!(failure, SendFailure::TooMany { .. }) || body_error(progress).is_some();
+        self.note_failed(record, is_excused);
+        self.note_failure(&failure, progress)?;
+        Ok(Step::NotConnected(request, failure))
+    }
+
+    #[cold]
+    fn no_connection_in_time(
+        &mut self,
+        attempt: &Attempt<'_>,
+        request: Box<Request<RequestBody>>,
+        record: &mut ExchangeRecord,
+    ) -> Result<Step, ProxyError> {
+        record.note_failed_attempt(&"no connection in time");
+        let is_short = attempt.has_client_deadline()
+            || self.is_guests_timeout(attempt.deadline)
+            || !had_enough_time(attempt.first_started, record.started());
+        self.note_failed(record, is_short || attempt.endpoint.may_queue());
+        attempt
+            .endpoint
+            .give_up(self.backend.service.spec.connect_timeout);
+        self.timed_out(
+            attempt.client.progress,
+            FailedRequest::Unsent(request),
+            true,
+        )
+    }
+
+    /// Judges an attempt that has failed on an open connection.
+    #[cold]
+    fn broke(
+        &mut self,
+        attempt: &Attempt<'_>,
+        error: SendError,
+        copy: FailedRequest,
+        record: &mut ExchangeRecord,
+    ) -> Result<Step, ProxyError> {
+        record.note_failed_attempt(&error.failure);
+        if let SendFailure::Protocol { source, .. } = &*error.failure {
+            record.log_bad_response(&source.detail());
+        }
+        let is_excused = attempt.client.explains_failure(&error.failure);
+        self.note_failed(record, is_excused);
+        if error.is_of_endpoint() && !is_excused {
+            self.check().note_error(attempt.endpoint, &error.failure);
+        }
+        let request = match error.request {
+            Some(request) if error.is_unsent => FailedRequest::Unsent(request),
+            Some(request) => FailedRequest::Sent(request),
+            None => copy,
+        };
+        self.failed(&error.failure, attempt.client.progress, request)
+    }
+
+    #[cold]
+    fn no_response_in_time(
+        &mut self,
+        attempt: &Attempt<'_>,
+        copy: FailedRequest,
+        record: &mut ExchangeRecord,
+    ) -> Result<Step, ProxyError> {
+        record.note_failed_attempt(&"no response in time");
+        let started = record.started();
+        let is_of_guest = self.is_guests_timeout(attempt.deadline);
+        let is_to_blame = |sent| {
+            let complete_since = attempt.client.complete_since(sent);
+            !attempt.has_client_deadline()
+                && !is_of_guest
+                && complete_since.is_some_and(|since| had_enough_time(since, started))
+        };
+        // The service is judged on the duration of all attempts, but the endpoint only on the
+        // duration of this attempt.
+        self.note_failed(record, !is_to_blame(attempt.first_started));
+        // The service does the work of a guest's retry, so it counts against the budget.
+        self.retries.is_excused &= !is_of_guest;
+        if is_to_blame(attempt.client.started)
+            && (!self.connection.is_stalled() || self.check().has_fallback())
+        {
+            self.check()
+                .note_error(attempt.endpoint, &"no response in time");
+        }
+        self.timed_out(attempt.client.progress, copy, false)
     }
 
     /// Returns true if an attempt has passed a deadline that the service's owner did not choose.
