@@ -15,7 +15,7 @@ use raftgate_ctl::{self as ctl, on_runtime};
 use raftgate_observe as observe;
 use raftgate_raft::store::Backup;
 
-use crate::server::restart::predecessor::Takeover;
+use crate::server::restart::new_process::Takeover;
 use crate::server::restart::{self, Process};
 use crate::server::{self, Launch, Recovery, control_threads, preflight, recovery};
 

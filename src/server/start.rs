@@ -30,7 +30,7 @@ use super::advertised::Advertised;
 use super::certificates::Certificates;
 use super::listener_resources::Resources;
 use super::restart::Process;
-use super::restart::predecessor::{Predecessor, Takeover};
+use super::restart::new_process::{Predecessor, Takeover};
 use super::restart::supervisor::announce_wait;
 use super::sinks::Sinks;
 use super::storage::{self, Storage};

@@ -5,65 +5,21 @@
 //! status, which is 0 on success or 1 on failure. Errors are printed to stderr. clap exits with
 //! status 2 on a usage error.
 //!
-//! A command parses its [`arguments`], reads [`documents`] (including [`kubernetes`] manifests,
-//! streamed by [`reading`]), sends a request with [`client`], and shows the response with
-//! [`mod@print`]. [`demo`] runs three nodes as child processes and controls them through the same
-//! client. [`certs`] only writes files.
+//! A command parses its [`arguments`], reads files with [`input`], sends a request with [`client`], and
+//! shows the response with [`output`]. The other folders are the groups of `raftgate --help`.
 
 mod access;
-mod apply;
 pub mod arguments;
-mod backup;
-mod certificate;
-mod certificate_states;
-mod certs;
 mod changes;
-mod chart_secrets;
-mod check;
 mod client;
 mod cluster;
-mod compare;
-mod completions;
-mod consumer;
-mod delete;
-mod demo;
-mod describe;
-mod documents;
-mod endpoint;
-mod explain;
-mod findings;
-mod formats;
-mod history;
-mod impact;
-mod ingress;
-mod init;
-mod interfaces;
-mod invalidations;
-mod keepalived;
-mod kubernetes;
-mod lint;
-mod node_warning;
-mod older_nodes;
-mod overview;
-mod pages;
-mod ports;
-mod print;
-mod prompt;
-mod reading;
-mod registries;
-mod rollback;
-mod route;
-mod script;
-mod secret_sources;
-mod secrets;
-mod setup;
-mod show;
-mod stored;
-mod trial;
-mod upkeep;
-mod usage;
-mod verify;
-mod watch;
+mod configure;
+mod help;
+mod input;
+mod migrate;
+mod observe;
+mod output;
+mod start;
 
 use std::process::ExitCode;
 
@@ -75,19 +31,19 @@ use raftgate_model::{Kind, Revision};
 use raftgate_observe::within_patience;
 
 use arguments::{ClientCommand, Connection, DeleteArguments, DemoArguments, Kinds, RouteCommand};
-pub use certs::run as run_certs;
-pub use check::{check_resources, report_warnings};
+pub use changes::check::{check_resources, report_warnings};
+pub use changes::lint::{lint_files, print_advice};
+pub use changes::script::run as run_script;
 use client::Client;
-pub use completions::{complete, print_completions};
-pub use describe::{describe, print_schema};
-pub use ingress::run as run_ingress;
-pub use init::{announce_standalone, init};
-pub use keepalived::print_keepalived;
-pub use lint::{lint_files, print_advice};
-pub use prompt::{confirm, say};
-pub use script::run as run_script;
-pub use secrets::run_secrets;
-pub use setup::set_up;
+pub use cluster::certs::run as run_certs;
+pub use cluster::keepalived::print_keepalived;
+pub use cluster::secrets::run_secrets;
+pub use cluster::setup::set_up;
+pub use help::completions::{complete, print_completions};
+pub use help::describe::{describe, print_schema};
+pub use migrate::ingress::run as run_ingress;
+pub use output::prompt::{confirm, say};
+pub use start::init::{announce_standalone, init};
 
 /// The exit status of a `diff` or an `ingress check` that found differences.
 const DIFFERS: u8 = 3;
@@ -103,7 +59,7 @@ pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
 /// Shows the traffic, endpoints and errors of a route or service, and returns the exit status.
 pub async fn describe_resource(connection: Connection, kind: &str, name: &str) -> ExitCode {
     let shown = async {
-        overview::describe::run(&Client::new(&connection)?, kind, name).await?;
+        observe::describe::run(&Client::new(&connection)?, kind, name).await?;
         Ok(ExitCode::SUCCESS)
     };
     exit_status(shown.await, &Vec::from_iter(secret_token(&connection)))
@@ -113,8 +69,8 @@ pub async fn describe_resource(connection: Connection, kind: &str, name: &str) -
 fn exit_status(result: anyhow::Result<ExitCode>, secrets: &[String]) -> ExitCode {
     result.unwrap_or_else(|error| {
         let hide = |text: String, secret| text.replace(secret, HIDDEN);
-        print::error(&secrets.iter().fold(chain(&error), hide));
-        match error.is::<impact::TooHarmful>() {
+        output::print::error(&secrets.iter().fold(chain(&error), hide));
+        match error.is::<changes::impact::TooHarmful>() {
             true => TOO_HARMFUL.into(),
             false => ExitCode::FAILURE,
         }
@@ -176,7 +132,7 @@ pub fn fail_within_patience(error: anyhow::Error) -> ExitCode {
 
 /// Prints `error` to stderr and returns a failure status.
 pub fn fail(error: &anyhow::Error) -> ExitCode {
-    print::error(&chain(error));
+    output::print::error(&chain(error));
     ExitCode::FAILURE
 }
 
@@ -196,7 +152,7 @@ pub fn chain(error: &anyhow::Error) -> String {
 // is optimised much less.
 #[inline(never)]
 fn boxed_demo(arguments: &DemoArguments) -> BoxFuture<'_, anyhow::Result<bool>> {
-    Box::pin(demo::run(arguments))
+    Box::pin(start::demo::run(arguments))
 }
 
 #[inline(never)]
@@ -211,32 +167,32 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
     let client = Client::new(connection)?;
     if connection.node.is_implied && command.writes() {
         let cluster: raftgate_api::ClusterStatus = client.get("/v1/cluster").await?;
-        print::note(format!(
+        output::print::note(format!(
             "cluster {} ({}), through node {} on this machine",
             cluster.cluster_name,
-            print::or_dash(cluster.cluster_id),
+            output::print::or_dash(cluster.cluster_id),
             cluster.node_id
         ));
     }
     let result = match command {
         ClientCommand::Diff(arguments) => {
-            return Ok(if apply::diff(&client, arguments).await? {
+            return Ok(if configure::apply::diff(&client, arguments).await? {
                 DIFFERS.into()
             } else {
                 ExitCode::SUCCESS
             });
         }
-        ClientCommand::Certificate(command) => certificate::run(&client, &command).await,
+        ClientCommand::Certificate(command) => configure::certificate::run(&client, &command).await,
         ClientCommand::Apply(mut apply) => {
             apply.wait &= !apply.dry_run;
-            apply::run(&client, &apply).await
+            configure::apply::run(&client, &apply).await
         }
         ClientCommand::Get {
             kind: Kinds::All,
             name: None,
             local,
             output,
-        } => show::get_all(&client, local, output).await,
+        } => configure::get::get_all(&client, local, output).await,
         ClientCommand::Get {
             kind: Kinds::All, ..
         } => anyhow::bail!("`get all` does not accept a name; specify the resource's kind instead"),
@@ -245,11 +201,13 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             name,
             local,
             output,
-        } => show::get(&client, kind, name.as_deref(), local, output).await,
-        ClientCommand::Consumer(command) => consumer::run(&client, &command).await,
-        ClientCommand::Endpoint(command) => endpoint::run(&client, &command).await,
-        ClientCommand::Delete(arguments) => delete::run(&client, &arguments).await,
-        ClientCommand::Route(RouteCommand::Set { route }) => route::set(&client, &route).await,
+        } => configure::get::get(&client, kind, name.as_deref(), local, output).await,
+        ClientCommand::Consumer(command) => configure::consumer::run(&client, &command).await,
+        ClientCommand::Endpoint(command) => configure::endpoint::run(&client, &command).await,
+        ClientCommand::Delete(arguments) => configure::delete::run(&client, &arguments).await,
+        ClientCommand::Route(RouteCommand::Set { route }) => {
+            configure::route::set(&client, &route).await
+        }
         ClientCommand::Explain {
             url,
             method,
@@ -259,79 +217,85 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             revision,
             output,
         } => {
-            let url = explain::with_host(explain::whole_url(&url), &headers);
-            if let Some(error) = explain::without_host(&url, &headers) {
+            let url = observe::explain::with_host(observe::explain::whole_url(&url), &headers);
+            if let Some(error) = observe::explain::without_host(&url, &headers) {
                 anyhow::bail!(error);
             }
             let request = ExplainRequest {
                 method: Some(method),
                 url,
-                headers: explain::grouped(headers),
+                headers: observe::explain::grouped(headers),
                 listener,
                 source_address: source_address.map(|address| address.to_string()),
                 revision: revision.map(Revision),
             };
-            explain::explain(&client, &request, output).await
+            observe::explain::explain(&client, &request, output).await
         }
         ClientCommand::History {
             asked,
             limit,
             filter,
             output,
-        } => history::run(&client, asked.as_deref(), limit, &filter, output).await,
+        } => changes::history::run(&client, asked.as_deref(), limit, &filter, output).await,
         ClientCommand::Rollback {
             revision,
             resources,
             options,
-        } => rollback::roll_back(&client, revision, &resources, &options).await,
+        } => changes::rollback::roll_back(&client, revision, &resources, &options).await,
         ClientCommand::Undo { revision, options } => {
-            rollback::undo(&client, revision, &options).await
+            changes::rollback::undo(&client, revision, &options).await
         }
-        ClientCommand::Trial(command) => trial::run(&client, &command).await,
+        ClientCommand::Trial(command) => changes::trial::run(&client, &command).await,
         ClientCommand::Verify { revision } => {
-            verify::run(&client, Revision(revision), &connection.verification).await?;
+            changes::verify::run(&client, Revision(revision), &connection.verification).await?;
             return Ok(ExitCode::SUCCESS);
         }
         ClientCommand::Dismiss { subject, resource } => match (subject.parse(), resource) {
-            (Ok(revision), None) => impact::dismiss(&client, revision).await,
-            (_, None) if subject == "key-export" => upkeep::dismiss_key_notice(&client).await,
-            (_, resource) => lint::dismiss(&client, subject, resource).await,
+            (Ok(revision), None) => changes::impact::dismiss(&client, revision).await,
+            (_, None) if subject == "key-export" => {
+                cluster::upkeep::dismiss_key_notice(&client).await
+            }
+            (_, resource) => changes::lint::dismiss(&client, subject, resource).await,
         },
         ClientCommand::Lint {
             open: true, output, ..
-        } => lint::open(&client, output).await,
-        ClientCommand::Lint { output, .. } => return lint::run(&client, output).await,
-        ClientCommand::Compare(arguments) => return compare::run(&client, &arguments).await,
-        ClientCommand::Usage(arguments) => usage::run(&client, arguments).await,
+        } => changes::lint::open(&client, output).await,
+        ClientCommand::Lint { output, .. } => return changes::lint::run(&client, output).await,
+        ClientCommand::Compare(arguments) => {
+            return migrate::compare::run(&client, &arguments).await;
+        }
+        ClientCommand::Usage(arguments) => observe::usage::run(&client, arguments).await,
         ClientCommand::Watch { from, kind, output } => {
-            watch::run(&client, from, kind, output).await
+            observe::watch::run(&client, from, kind, output).await
         }
         ClientCommand::Status {
             output,
             check,
             notices,
-        } => overview::status::run(&client, output, check, notices).await,
-        ClientCommand::Top(arguments) => overview::top::run(&client, arguments).await,
-        ClientCommand::Tail(arguments) => overview::tail::run(&client, arguments).await,
+        } => observe::status::run(&client, output, check, notices).await,
+        ClientCommand::Top(arguments) => observe::top::run(&client, arguments).await,
+        ClientCommand::Tail(arguments) => observe::tail::run(&client, arguments).await,
         ClientCommand::Requests { arguments, since } => {
-            overview::requests::run(&client, &arguments, since).await
+            observe::requests::run(&client, &arguments, since).await
         }
-        ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
-        ClientCommand::Cluster(command) => upkeep::run(&client, connection, command).await,
+        ClientCommand::Backup { file, local } => cluster::backup::run(&client, &file, local).await,
+        ClientCommand::Cluster(command) => cluster::upkeep::run(&client, connection, command).await,
         ClientCommand::Access(command) => access::run(&client, &command).await,
         ClientCommand::Account(command) => access::account::run(&client, &command).await,
         ClientCommand::Token { command, env } => {
             access::token::run(&client, &command, env.then_some(connection)).await
         }
-        ClientCommand::Cache(command) => invalidations::purge(&client, &command).await,
-        ClientCommand::Logout(arguments) => invalidations::log_out(&client, &arguments).await,
+        ClientCommand::Cache(command) => observe::invalidations::purge(&client, &command).await,
+        ClientCommand::Logout(arguments) => {
+            observe::invalidations::log_out(&client, &arguments).await
+        }
         ClientCommand::Whoami { output } => {
             access::whoami(&client, output).await?;
             connection.print_fingerprint()
         }
     };
     result?;
-    verify::after_write(&client, &connection.verification).await?;
+    changes::verify::after_write(&client, &connection.verification).await?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -14,17 +14,17 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`command`] | `raftgate restart`, and the socket that it connects to |
-//! | [`handover`] | the steps of the old process |
+//! | [`old_process`] | the steps of the old process |
 //! | [`successor`] | starts, watches and kills the new process |
-//! | [`predecessor`] | the steps of the new process |
+//! | [`new_process`] | the steps of the new process |
 //! | [`messages`], [`channel`] | the protocol, which all later versions must understand |
 //! | [`supervisor`] | systemd, and the supervisors that allow no such restart |
 
 mod channel;
 pub(crate) mod command;
-pub(super) mod handover;
 mod messages;
-pub(crate) mod predecessor;
+pub(crate) mod new_process;
+pub(super) mod old_process;
 mod successor;
 pub(super) mod supervisor;
 
@@ -32,7 +32,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use self::command::Socket;
-use self::predecessor::Takeover;
+use self::new_process::Takeover;
 use self::supervisor::Supervision;
 
 /// The state of a node that is a process of its own, and not a part of another program.

@@ -24,6 +24,7 @@ use serde_json::Value;
 use smol_str::SmolStr;
 
 use super::acme::{Issuer, Request};
+use super::attachments::Policy;
 use super::certificate::Certificate;
 use super::certificates::compile_certificate;
 use super::consumers::{Consumer, FoundBy};
@@ -33,7 +34,6 @@ use super::index::rule::{
     CompiledRoute, CompiledRule, Scope, Service, ServiceId, Unusual, UsualCounter,
 };
 use super::listeners::ListenerResource;
-use super::policies::Policy;
 use super::policy_secrets::{open_credentials, open_policy_secrets};
 use super::unreadable;
 

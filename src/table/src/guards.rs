@@ -13,12 +13,12 @@ use raftgate_model::Name;
 use raftgate_model::folding::{Folding, lower_case};
 use raftgate_model::spec::{PathMatch, PathMatchType};
 
+use super::attachments::references;
 use super::identity_templates::IdentityTemplates;
 use super::index::hosts::Hosts;
 use super::index::key::{TextMap, text_map};
 use super::index::rule::{Candidate, CompiledRoute, CompiledRule, Service};
 use super::index::{Index, IndexPosition};
-use super::policies::references;
 
 /// The rules in a snapshot that may have a guard. Cloning takes O(1) time.
 #[derive(Debug, Clone)]

@@ -36,7 +36,7 @@
 //! |---|---|
 //! | `index` | finds candidates; `index::conditions` tests them |
 //! | `conflicts` | decides which of two conflicting routes is active |
-//! | `policies`, `consumers` | finds the policies and the consumer of a request |
+//! | `attachments`, `consumers` | finds the policies and the consumer of a request |
 //! | `decision` | decides how a matched request ends, for the proxy and for all that predict it |
 //! | `acme` | joins issued certificates with the resources that request them |
 //! | `guards`, `bypass` | refuses other spellings of a guarded path |
@@ -59,6 +59,7 @@
 
 pub mod acme;
 mod aliases;
+mod attachments;
 mod bypass;
 mod certificate;
 mod certificates;
@@ -79,7 +80,6 @@ mod live;
 mod logins;
 mod monitored;
 mod namespaces;
-mod policies;
 pub mod policy;
 mod policy_secrets;
 mod preflight;
@@ -109,6 +109,7 @@ pub use self::index::rule::{CompiledRule, Service, ServiceId, UsualCounter};
 pub use self::namespaces::IssuerProblem;
 pub use self::unreadable::closed_listener;
 pub use aliases::CODINGS;
+pub use attachments::{AttachedPolicy, Attachment, Policy};
 pub use bypass::Bypass;
 pub use certificate::Certificate;
 pub use conflicts::Conflict;
@@ -121,7 +122,6 @@ pub use listeners::{
 };
 pub use live::{Live, PUBLICATIONS_MAX, Publication};
 pub use monitored::MonitoredServices;
-pub use policies::{AttachedPolicy, Attachment, Policy};
 pub use policy_secrets::open_policy_secrets;
 pub use raftgate_model::spec::{CertificateError, Chain};
 pub use request::{Captures, Matched};

@@ -8,7 +8,7 @@ use raftgate_model::purge::Purge;
 use raftgate_model::spec::CacheSettings;
 use raftgate_model::{Name, Status};
 
-use super::policies::AttachedPolicy;
+use super::attachments::AttachedPolicy;
 use super::snapshot::Snapshot;
 
 /// The purges of each route, oldest first. Cloning takes O(1) time.

@@ -14,9 +14,9 @@ use serde_json::{Map, Value, json};
 use super::{account_path, accounts, lists, role, scope};
 use crate::arguments::{AccountArguments, AccountCommand, Output};
 use crate::client::Client;
-use crate::formats::sniff;
-use crate::print::{GOOD, or_dash, out, print_or_parse, styled, table, warning};
-use crate::stored::find_at;
+use crate::configure::stored::find_at;
+use crate::input::formats::sniff;
+use crate::output::print::{GOOD, or_dash, out, print_or_parse, styled, table, warning};
 
 /// The limits for a file, which are far above those for an account.
 const LIMITS: Limits = Limits {

@@ -1,7 +1,7 @@
 //! The `access`, `account`, `token` and `whoami` commands.
 
-pub(super) mod account;
-pub(super) mod token;
+pub(crate) mod account;
+pub(crate) mod token;
 
 use itertools::Itertools as _;
 use raftgate_api::{AccessHistory, AccessResult, FirstAccount, Identity, Page, WriteOutcome};
@@ -10,13 +10,13 @@ use raftgate_model::access::sha256;
 use reqwest::Method;
 use serde_json::Value;
 
-use super::arguments::{AccessCommand, Output};
-use super::client::{CallError, Client};
-use super::print::{note, or_dash, out, print_or_parse, table, warning};
-use super::stored::segment;
+use crate::arguments::{AccessCommand, Output};
+use crate::client::{CallError, Client};
+use crate::configure::stored::segment;
+use crate::output::print::{note, or_dash, out, print_or_parse, table, warning};
 
 /// Runs a command under `access`.
-pub(super) async fn run(client: &Client, command: &AccessCommand) -> anyhow::Result<()> {
+pub(crate) async fn run(client: &Client, command: &AccessCommand) -> anyhow::Result<()> {
     match command {
         AccessCommand::Init { name, expiry } => init(client, name, &expiry.expires).await,
         AccessCommand::History { output } => history(client, *output).await,
@@ -97,7 +97,7 @@ async fn history(client: &Client, output: Output) -> anyhow::Result<()> {
 }
 
 /// Runs `whoami`.
-pub(super) async fn whoami(client: &Client, output: Output) -> anyhow::Result<()> {
+pub(crate) async fn whoami(client: &Client, output: Output) -> anyhow::Result<()> {
     let response = client.get("/v1/whoami").await?;
     let Some(identity) = print_or_parse::<Identity>(response, output)? else {
         return Ok(());

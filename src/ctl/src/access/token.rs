@@ -12,8 +12,8 @@ use super::{account_path, accounts, expiry_of};
 use crate::arguments::Connection;
 use crate::arguments::{Output, TokenCommand, TokenSettings};
 use crate::client::Client;
-use crate::init::shell_quote;
-use crate::print::{GOOD, note, out, print_or_parse, styled, table};
+use crate::output::print::{GOOD, note, out, print_or_parse, styled, table};
+use crate::start::init::shell_quote;
 
 /// Runs a command under `token`.
 pub(crate) async fn run(

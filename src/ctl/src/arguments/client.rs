@@ -157,7 +157,7 @@ pub enum ClientCommand {
     /// Send the same requests to two gateways, and show the differences
     Compare(Box<super::CompareArguments>),
     /// Show or reset the usage of quotas
-    Usage(crate::usage::UsageArguments),
+    Usage(crate::observe::usage::UsageArguments),
     /// Show advice about settings that are valid, but probably unintended; exit with 3 if there is any
     Lint {
         /// Check these files or directories instead of the cluster

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use raftgate_config::{ConfigError, NodeConfig, Overrides};
 use raftgate_model::units;
 
-use crate::setup::layout::SYSTEM_FILE;
+use crate::cluster::setup::layout::SYSTEM_FILE;
 
 /// The file of the node on this machine.
 #[derive(Debug, Args)]

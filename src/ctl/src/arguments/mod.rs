@@ -100,7 +100,7 @@ impl Arguments {
     ///
     /// If a command defines an option with the same ID as a global option, clap uses the command's
     /// definition and propagates the value to the global option.
-    pub(super) fn definition() -> clap::Command {
+    pub(crate) fn definition() -> clap::Command {
         let command = groups::with_grouped_help(Arguments::command());
         let options: Vec<Arg> = command.get_arguments().cloned().collect();
         // Local commands accept these as hidden options, but only in order to reject them with a

@@ -138,7 +138,7 @@ impl Connection {
                 .iter()
                 .any(|id| is_from(id, ValueSource::EnvVariable))
         {
-            self.node.config = crate::setup::system_node();
+            self.node.config = crate::cluster::setup::system_node();
             self.node.is_implied = self.node.config.is_some();
         }
         if self.node.config.is_some() {

@@ -8,6 +8,7 @@
 //! requests a [`Value`] instead, which keeps the fields that this version does not know.
 
 mod download;
+pub(crate) mod older_nodes;
 mod own_node;
 mod problem;
 #[cfg(test)]
@@ -31,17 +32,17 @@ use serde_json::Value;
 use thiserror::Error;
 use uuid::Uuid;
 
-use super::arguments::Connection;
-pub(super) use download::OtherCluster;
-pub(super) use upload::RESPONSE_TIME_MAX;
-pub(super) use waiting::QUIET_TIME;
+use crate::arguments::Connection;
+pub(crate) use download::OtherCluster;
+pub(crate) use upload::RESPONSE_TIME_MAX;
+pub(crate) use waiting::QUIET_TIME;
 
 /// The maximum size of a buffered response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// An error from an admin API call.
 #[derive(Debug, Error)]
-pub(super) enum CallError {
+pub(crate) enum CallError {
     /// No server responded.
     #[error("no server responded:{}", lines(.0))]
     Unreachable(Vec<String>),
@@ -83,10 +84,10 @@ fn after_upload(is_sent: bool) -> String {
 }
 
 /// The message for an upload that did not complete.
-pub(super) const UPLOAD_ABORTED: &str = "the upload was aborted, and nothing was applied";
+pub(crate) const UPLOAD_ABORTED: &str = "the upload was aborted, and nothing was applied";
 
 /// The advice for an upload that may have been applied.
-pub(super) const RETRY_ADVICE: &str =
+pub(crate) const RETRY_ADVICE: &str =
     "it is safe to run the same command again, because unchanged resources are skipped";
 
 fn lines(reasons: &[String]) -> String {
@@ -98,7 +99,7 @@ fn lines(reasons: &[String]) -> String {
 
 /// A client for the servers of one cluster.
 #[derive(Debug, Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     http: reqwest::Client,
     servers: Vec<String>,
     /// The index of the server that has handled the last call, and so gets the next one first.
@@ -155,8 +156,8 @@ impl<'a> Call<'a> {
 }
 
 /// Returns true if a call failed because the node is too old to have it.
-pub(super) fn is_unknown_call(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(CallError::Refused(problem)) if crate::older_nodes::is_unknown_call(problem))
+pub(crate) fn is_unknown_call(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(CallError::Refused(problem)) if crate::client::older_nodes::is_unknown_call(problem))
 }
 
 /// The result of sending a call to one server.
@@ -172,7 +173,7 @@ enum Attempt {
 
 impl Client {
     /// Creates a client for the servers of `connection`.
-    pub(super) fn new(connection: &Connection) -> anyhow::Result<Client> {
+    pub(crate) fn new(connection: &Connection) -> anyhow::Result<Client> {
         let connection = &connection.resolved()?;
         let http = builder(&files(connection)?)?
             .connect_timeout(Duration::from_secs(2))
@@ -207,7 +208,7 @@ impl Client {
     }
 
     /// Returns a client for the same servers with another token.
-    pub(super) fn with_token(&self, token: &str) -> Client {
+    pub(crate) fn with_token(&self, token: &str) -> Client {
         Client {
             token: Some(token.to_owned()),
             ..self.clone()
@@ -215,7 +216,7 @@ impl Client {
     }
 
     /// Returns a client whose writes have `message` as their reason.
-    pub(super) fn with_message(&self, message: &str) -> Client {
+    pub(crate) fn with_message(&self, message: &str) -> Client {
         Client {
             message: Some(message.to_owned()),
             ..self.clone()
@@ -223,7 +224,7 @@ impl Client {
     }
 
     /// Returns the last revision that this client has created.
-    pub(super) fn written_revision(&self) -> Option<Revision> {
+    pub(crate) fn written_revision(&self) -> Option<Revision> {
         Some(Revision(self.written.load(Ordering::Relaxed)))
             .filter(|revision| *revision != Revision::ZERO)
     }
@@ -242,12 +243,12 @@ impl Client {
     }
 
     /// Sends a `GET` request. `path` may include a query.
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         self.call(&Call::new(&Method::GET, path, None)).await
     }
 
     /// Sends a read-only `POST` request.
-    pub(super) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -257,7 +258,7 @@ impl Client {
     }
 
     /// Sends a write, which is applied only once even if it has to be resent.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &self,
         method: Method,
         path: &str,
@@ -268,7 +269,7 @@ impl Client {
 
     /// Like [`write`](Client::write), but for any response, and only if the target has the
     /// `expected` version.
-    pub(super) async fn write_if<T: DeserializeOwned>(
+    pub(crate) async fn write_if<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
@@ -280,13 +281,13 @@ impl Client {
     }
 
     /// Deletes an account or a token. It takes effect only once, even if it has to be resent.
-    pub(super) async fn revoke(&self, path: &str) -> Result<AccessResult, CallError> {
+    pub(crate) async fn revoke(&self, path: &str) -> Result<AccessResult, CallError> {
         self.call(&Call::new(&Method::DELETE, path, None).keyed())
             .await
     }
 
     /// Sends a write whose body is already serialised. `extra_time` extends the request timeout.
-    pub(super) async fn write_text(
+    pub(crate) async fn write_text(
         &self,
         method: Method,
         path: &str,
@@ -302,7 +303,7 @@ impl Client {
 
     /// Changes a member or a registration. No idempotency key is needed, because repeating the
     /// change has no effect.
-    pub(super) async fn change<T: DeserializeOwned>(
+    pub(crate) async fn change<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
@@ -312,7 +313,7 @@ impl Client {
     }
 
     /// Removes a member or a registration. Like [`change`](Client::change), it is safe to repeat.
-    pub(super) async fn remove<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
+    pub(crate) async fn remove<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         self.call(&Call::new(&Method::DELETE, path, None)).await
     }
 
@@ -479,7 +480,7 @@ impl Attempt {
 }
 
 /// Returns `path` with the parameters of the `flags` that are set, and with `others`.
-pub(super) fn with_query(path: &str, flags: &[(bool, &str)], others: &[String]) -> String {
+pub(crate) fn with_query(path: &str, flags: &[(bool, &str)], others: &[String]) -> String {
     let set = flags.iter().filter(|(is_set, _)| *is_set);
     let set = set.map(|(_, parameter)| *parameter);
     let query: Vec<&str> = set.chain(others.iter().map(String::as_str)).collect();
@@ -510,7 +511,7 @@ async fn receive(
 }
 
 /// Returns an HTTP client builder that uses the CA and client certificate in `files` for HTTPS.
-pub(super) fn builder(files: &ClientFiles) -> anyhow::Result<reqwest::ClientBuilder> {
+pub(crate) fn builder(files: &ClientFiles) -> anyhow::Result<reqwest::ClientBuilder> {
     let config =
         client_config(files).map_err(|error| anyhow::anyhow!("--{}: {error}", error.key))?;
     Ok(reqwest::Client::builder()

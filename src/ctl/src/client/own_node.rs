@@ -53,7 +53,7 @@ impl Connection {
                 raftgate_model::pem::certificates(&std::fs::read(tls.cert)?)?.first()
         {
             let hash = raftgate_model::Digest(Sha256::digest(leaf).into());
-            crate::print::note(format!(
+            crate::output::print::note(format!(
                 "the certificate of this node's console has the SHA-256 fingerprint {hash}"
             ));
         }

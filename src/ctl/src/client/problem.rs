@@ -7,7 +7,7 @@ use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::older_nodes;
+use crate::client::older_nodes;
 
 /// Reads an error response. A body in another format results in a problem with only the status.
 pub(super) fn read(status: StatusCode, body: &Value) -> Problem {

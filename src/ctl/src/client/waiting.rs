@@ -9,7 +9,7 @@ use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
 use super::Client;
-use crate::print::note;
+use crate::output::print::note;
 
 /// The time for which a call may run without a message.
 pub(crate) const QUIET_TIME: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use raftgate_model::path::{EscapedSlashes, normalize};
 use raftgate_model::spec::{Filter, Place};
 
 use super::{Facts, Target};
-use crate::policies::OUTSIDE_PLACE;
+use crate::attachments::OUTSIDE_PLACE;
 use crate::{AttachedPolicy, Matched, RequestView, Service, aliases};
 
 /// Returns true if `place` covers a path that may not be normalised.

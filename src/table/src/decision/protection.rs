@@ -6,7 +6,7 @@ use raftgate_model::Name;
 use raftgate_model::spec::Guard;
 
 use super::{Decision, Facts, Target};
-use crate::policies::references;
+use crate::attachments::references;
 use crate::{AttachedPolicy, Matched, RequestView, Service, Snapshot};
 
 fn has_name(policies: &[AttachedPolicy], name: &Name) -> bool {

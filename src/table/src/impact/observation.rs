@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lookup::find;
 use super::shape::{Shape, cut, masked};
-use crate::policies::references;
+use crate::attachments::references;
 use crate::{CompiledRule, Service, Snapshot};
 
 /// The end of the path of a cohort whose paths have not repeated.

@@ -16,6 +16,7 @@ use raftgate_model::web_call;
 use raftgate_model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 
 use super::acme::Acme;
+use super::attachments::Policies;
 use super::certificate::Certificate;
 use super::certificates::Certificates;
 use super::compile::compile_all;
@@ -32,7 +33,6 @@ use super::index::rule::{Candidate, CompiledRule, Service};
 use super::listeners::{AcceptedRoutes, ListenerResources};
 use super::logins::OpenLoginKey;
 use super::monitored::MonitoredServices;
-use super::policies::Policies;
 use super::purges::Purges;
 use super::request::Matched;
 use super::services::AllOptions;

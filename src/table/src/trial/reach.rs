@@ -8,7 +8,7 @@ use raftgate_model::schema::walk::references_in;
 use raftgate_model::{Kind, Name, ResourceKey, State};
 
 use super::TrialTable;
-use crate::policies::references;
+use crate::attachments::references;
 use crate::{CompiledRule, Snapshot};
 
 /// The services and policies that a trial changes, or that use one that it changes.

@@ -9,9 +9,9 @@ use raftgate_model::{Kind, Name, ResourceKey};
 
 use super::language::literal_start;
 use super::request::Site;
+use crate::attachments::references;
 use crate::index::key::ANY_HOST;
 use crate::index::rule::CompiledRoute;
-use crate::policies::references;
 use crate::{CompiledRule, Snapshot};
 
 /// One match of a rule under one of its hosts, from either table.

@@ -1,0 +1,8 @@
+//! Prints results, and asks the user for confirmations.
+
+pub(crate) mod differences;
+pub(crate) mod findings;
+pub(crate) mod node_warning;
+pub(crate) mod pages;
+pub(crate) mod print;
+pub(crate) mod prompt;
