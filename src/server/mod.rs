@@ -132,7 +132,9 @@ pub(crate) async fn run_node(
         () = &mut shutdown => Ok(None),
     };
     if let Ok(Some(handover)) = outcome {
-        return server.hand_over(handover, shutdown, &mut hangups).await;
+        return server
+            .finish_restart(handover, shutdown, &mut hangups)
+            .await;
     }
     server.stop().await;
     outcome.map(drop)

@@ -39,15 +39,15 @@ pub fn wall() -> SystemTime {
 
 /// The clock of a thread, for passing it on to a new thread.
 #[derive(Debug)]
-pub struct Source {
+pub struct ThreadClock {
     #[cfg(feature = "testing")]
     clock: Option<TestClock>,
 }
 
-impl Source {
+impl ThreadClock {
     /// Returns the clock of the calling thread.
-    pub fn current() -> Source {
-        Source {
+    pub fn current() -> ThreadClock {
+        ThreadClock {
             #[cfg(feature = "testing")]
             clock: TestClock::current(),
         }

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// The effect of the move on an Ingress, from the mildest to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Verdict {
+pub enum MoveEffect {
     /// It works as before.
     Unchanged,
     /// It is served, but behaves differently.
@@ -18,7 +18,7 @@ pub enum Verdict {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Finding {
     /// The effect.
-    pub verdict: Verdict,
+    pub verdict: MoveEffect,
     /// The cause, and its fix.
     pub message: String,
 }
@@ -26,21 +26,21 @@ pub struct Finding {
 impl Finding {
     pub(crate) fn unchanged(message: impl Into<String>) -> Finding {
         Finding {
-            verdict: Verdict::Unchanged,
+            verdict: MoveEffect::Unchanged,
             message: message.into(),
         }
     }
 
     pub(crate) fn differs(message: impl Into<String>) -> Finding {
         Finding {
-            verdict: Verdict::Differs,
+            verdict: MoveEffect::Differs,
             message: message.into(),
         }
     }
 
     pub(crate) fn refused(message: impl Into<String>) -> Finding {
         Finding {
-            verdict: Verdict::Refused,
+            verdict: MoveEffect::Refused,
             message: message.into(),
         }
     }

@@ -25,7 +25,7 @@ mod services;
 #[cfg(test)]
 mod tests;
 
-pub use self::finding::{Finding, Verdict};
+pub use self::finding::{Finding, MoveEffect};
 pub use self::host::plan_host;
 pub use self::index::Ingresses;
 pub use self::object::Ingress;

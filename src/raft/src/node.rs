@@ -432,7 +432,7 @@ impl Node {
     /// a new leader. Returns true if another node has become the leader. On a follower, this does
     /// nothing and returns true.
     pub async fn hand_over(&self, deadline: Instant) -> bool {
-        leader_transfer::hand_over(&self.shared(), None, deadline).await
+        leader_transfer::transfer_leadership(&self.shared(), None, deadline).await
     }
 
     /// Invites the node at `peer_address` to join this cluster, and returns the node's ID once it

@@ -138,7 +138,7 @@ impl Server {
     }
 
     /// Completes a restart. This process ends afterwards, whatever the result.
-    pub(in crate::server) async fn hand_over(
+    pub(in crate::server) async fn finish_restart(
         mut self,
         Handover {
             mut command,

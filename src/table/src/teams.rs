@@ -87,13 +87,13 @@ impl Snapshot {
 
     /// Returns the account of the team that owns `route`, if it does not also own `service`.
     #[doc(hidden)]
-    pub fn guest(&self, route: &Name, service: &Name) -> Option<&Name> {
+    pub fn foreign_team(&self, route: &Name, service: &Name) -> Option<&Name> {
         let mut owners = self.teams.owners(route);
         // Other roles count only without an editor, as after an admin has demoted the team.
         let has_editor = owners.clone().any(|team| team.is_editor);
-        let guest =
+        let foreign =
             owners.find(|team| team.is_editor == has_editor && !team.scope.owns(service.as_str()));
-        guest.map(|team| &team.name).or_else(|| {
+        foreign.map(|team| &team.name).or_else(|| {
             let (prefix, team) = self.policies.namespaces.of(route)?;
             (!service.as_str().starts_with(prefix)).then_some(team)
         })

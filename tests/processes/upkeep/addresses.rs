@@ -47,9 +47,9 @@ async fn all_machines_are_renumbered_and_the_lost_nodes_are_refused() {
         "{text}"
     );
     machines.start(1).await;
-    let early = raftgate_identity::tls::Ticket {
+    let early = raftgate_identity::tls::InvitationCode {
         addresses: vec![machines.0.host(12) + ":7081"],
-        ..raftgate_identity::tls::Ticket::parse(&early).unwrap()
+        ..raftgate_identity::tls::InvitationCode::parse(&early).unwrap()
     };
     assert_refused(machines.join(3, &early.text()).await, "was revoked");
     for index in [0, 2] {

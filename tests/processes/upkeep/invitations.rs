@@ -1,13 +1,15 @@
 //! Tests the refusals of invitations, and that their secrets stay out of all files.
 
-use raftgate_identity::tls::enrolment::{self, Application, Decision};
-use raftgate_identity::tls::{NodeKey, Ticket};
+use raftgate_identity::tls::enrolment::{self, EnrolmentRequest, EnrolmentResponse};
+use raftgate_identity::tls::{InvitationCode, NodeKey};
 use raftgate_model::Timestamp;
 use tokio::net::TcpStream;
 
 use super::*;
 
-async fn connect(ticket: &Ticket) -> impl tokio::io::AsyncBufRead + tokio::io::AsyncWrite + use<> {
+async fn connect(
+    ticket: &InvitationCode,
+) -> impl tokio::io::AsyncBufRead + tokio::io::AsyncWrite + use<> {
     enrolment::connect(
         TcpStream::connect(&ticket.addresses[0]).await.unwrap(),
         ticket.authority,
@@ -17,8 +19,8 @@ async fn connect(ticket: &Ticket) -> impl tokio::io::AsyncBufRead + tokio::io::A
 }
 
 /// Applies for an address at which nothing listens.
-async fn apply(ticket: &Ticket, change: fn(&mut Application)) -> Said {
-    let mut application = Application {
+async fn apply(ticket: &InvitationCode, change: fn(&mut EnrolmentRequest)) -> Said {
+    let mut application = EnrolmentRequest {
         secret: ticket.secret,
         public_key: NodeKey::new(None).unwrap().public,
         peer_address: ticket.addresses[0].replace(":7081", ":7082"),
@@ -30,7 +32,7 @@ async fn apply(ticket: &Ticket, change: fn(&mut Application)) -> Said {
     let mut stream = connect(ticket).await;
     enrolment::send(&mut stream, &application).await.unwrap();
     match enrolment::receive(&mut stream).await.unwrap() {
-        Decision::Refused(reason) => Err(reason),
+        EnrolmentResponse::Refused(reason) => Err(reason),
         other => Ok(format!("{other:?}")),
     }
 }
@@ -40,7 +42,7 @@ async fn each_mistake_has_its_sentence_and_leaves_no_member() {
     let (machines, _) = Machines::create().await;
     let expired = machines.invite("--expires 1s").await;
     let text = machines.invite("").await;
-    let ticket = Ticket::parse(&text).unwrap();
+    let ticket = InvitationCode::parse(&text).unwrap();
     assert_refused(
         apply(&ticket, |application| application.secret[0] ^= 1).await,
         "was revoked",
@@ -54,12 +56,12 @@ async fn each_mistake_has_its_sentence_and_leaves_no_member() {
         "set the clocks",
     );
     assert_refused(apply(&ticket, |_| {}).await, "open that port");
-    let foreign = Ticket {
+    let foreign = InvitationCode {
         authority: Default::default(),
         ..ticket.clone()
     };
     assert_refused(machines.join(1, &foreign.text()).await, "another cluster");
-    let closed = Ticket {
+    let closed = InvitationCode {
         addresses: vec![machines.0.host(9) + ":7081"],
         ..ticket.clone()
     };
@@ -84,7 +86,7 @@ async fn each_mistake_has_its_sentence_and_leaves_no_member() {
     let listed = machines.on(0, "cluster invite --list").await.unwrap();
     let row = listed
         .lines()
-        .find(|row| row.starts_with(&Ticket::identify(&ticket.secret).0));
+        .find(|row| row.starts_with(&InvitationCode::identify(&ticket.secret).0));
     assert!(
         Vec::from_iter(row.unwrap().split_whitespace()).ends_with(&["0", "-", "2"]),
         "{listed}"
@@ -151,7 +153,7 @@ async fn only_an_admin_invites_and_only_while_its_rights_last() {
 async fn idle_strangers_block_no_join_and_no_file_has_a_secret() {
     let (mut machines, _) = Machines::create().await;
     let text = machines.invite("").await;
-    let ticket = Ticket::parse(&text).unwrap();
+    let ticket = InvitationCode::parse(&text).unwrap();
     let mut idle = Vec::new();
     for _ in 0..40 {
         idle.push(connect(&ticket).await);
@@ -201,7 +203,7 @@ async fn a_thousand_idle_and_wrong_enrolments_cause_no_election() {
     raftgate_base::descriptors::raise_limit().unwrap();
     let machines = Machines::three().await;
     machines.wait_voters(&[0, 1, 2]).await;
-    let ticket = Ticket::parse(&machines.invite("").await).unwrap();
+    let ticket = InvitationCode::parse(&machines.invite("").await).unwrap();
     let term = machines.view(0).await["term"].clone();
     let mut idle = Vec::new();
     for _ in 0..200 {

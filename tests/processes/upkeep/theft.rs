@@ -1,7 +1,7 @@
 //! Tests that no file of a node is of any use after a rotation, even with all that the cluster shows.
 
 use raftgate_identity::tls::{
-    Authority, ClientFiles, Subject, Ticket, client_config, enrolment, to_pem,
+    Authority, ClientFiles, InvitationCode, Subject, client_config, enrolment, to_pem,
 };
 use tokio::net::TcpStream;
 
@@ -31,7 +31,7 @@ struct Successes {
 
 impl Machines {
     /// Returns the certificates that machine `index` shows to a client without any credential.
-    async fn shown_certificates(&self, index: usize, ticket: &Ticket) -> Vec<String> {
+    async fn shown_certificates(&self, index: usize, ticket: &InvitationCode) -> Vec<String> {
         let host = self.0.nodes[index].host.clone();
         let connect = |port| TcpStream::connect((host.as_str(), port));
         let files = ClientFiles {
@@ -135,7 +135,7 @@ async fn a_copy_of_a_members_whole_directory_is_worthless_after_a_rotation() {
         .await
         .unwrap();
     machines.add_secret(1, "after").await;
-    let ticket = Ticket::parse(&machines.invite("").await).unwrap();
+    let ticket = InvitationCode::parse(&machines.invite("").await).unwrap();
     for index in [0, 1] {
         shown.extend(machines.shown_certificates(index, &ticket).await);
     }

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use http::StatusCode;
 use raftgate_api as api;
-use raftgate_identity::tls::Ticket;
+use raftgate_identity::tls::InvitationCode;
 use raftgate_model::upkeep::{Enrolment, Invitation};
 use raftgate_model::{NodeId, State, Stored as _};
 use raftgate_raft::{MemberStatus, Role};
@@ -65,9 +65,9 @@ pub(crate) async fn create(Admitted(shared, call): Admitted, request: Request) -
         .take(ADDRESSES_MAX)
         .map(|member| member.peer_address)
         .collect();
-    let ticket =
-        Ticket::new(key.id, addresses).map_err(|error| Problem::internal(error.to_string()))?;
-    let (id, hash) = Ticket::identify(&ticket.secret);
+    let ticket = InvitationCode::new(key.id, addresses)
+        .map_err(|error| Problem::internal(error.to_string()))?;
+    let (id, hash) = InvitationCode::identify(&ticket.secret);
     let author = &call.principal;
     let file_token = author.proof.fingerprint();
     let end = now().plus_millis(lifetime.as_secs() * 1000);

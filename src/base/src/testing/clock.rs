@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn the_timer_of_another_thread_fires_exactly_when_the_test_reaches_it() {
         let clock = TestClock::stopped();
-        let source = time::Source::current();
+        let source = time::ThreadClock::current();
         let (sender, times) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let runtime = source.runtime(&mut Builder::new_current_thread()).unwrap();

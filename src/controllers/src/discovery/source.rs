@@ -30,7 +30,7 @@ const REPORTS_MAX: usize = 64;
 /// The maximum number of services whose problems are listed individually in a status.
 const PROBLEMS_MAX: usize = 5;
 
-pub(super) struct Source {
+pub(super) struct FollowedRegistry {
     name: Name,
     created_revision: Revision,
     spec: Settings,
@@ -54,7 +54,7 @@ struct ServiceState {
     is_changed: bool,
 }
 
-impl Source {
+impl FollowedRegistry {
     pub(super) fn new(
         name: Name,
         created_revision: Revision,
@@ -63,8 +63,8 @@ impl Source {
         options: Options,
         services: watch::Receiver<BTreeSet<String>>,
         status: Arc<Mutex<RegistryStatus>>,
-    ) -> Source {
-        Source {
+    ) -> FollowedRegistry {
+        FollowedRegistry {
             name,
             created_revision,
             spec,

@@ -1,4 +1,4 @@
-//! Runs one [`Source`] per registry, and removes the instances that no service uses.
+//! Runs one [`FollowedRegistry`] per registry, and removes the instances that no service uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 use tokio::time::MissedTickBehavior;
 
 use super::registries::{NAMES, Settings};
-use super::source::{Source, remove_metrics};
+use super::source::{FollowedRegistry, remove_metrics};
 use super::target::Target;
 use super::{Extension, Following, Options, docker};
 
@@ -186,7 +186,7 @@ impl Sources {
         let (services, task) = match Settings::read(&serde_json::from_slice(&resource.spec).ok()?) {
             Some(settings) => {
                 let services = watch::Sender::new(services);
-                let source = Source::new(
+                let source = FollowedRegistry::new(
                     name.clone(),
                     resource.created_revision,
                     settings,

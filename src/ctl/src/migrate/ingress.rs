@@ -11,7 +11,7 @@ use anyhow::{Context as _, anyhow, bail};
 use itertools::Itertools as _;
 use raftgate_api::documents::{Form, ResourceLocation, Sink, read_json, read_yaml};
 use raftgate_ingress::check::{self, DIFFERENCES, Options, Report};
-use raftgate_ingress::{Finding, Verdict};
+use raftgate_ingress::{Finding, MoveEffect};
 use raftgate_model::Name;
 use raftgate_model::spec::{IngressSettings, parse_kubernetes};
 use serde_json::{Map, Value, json};
@@ -90,16 +90,18 @@ fn settings(arguments: &IngressArguments) -> anyhow::Result<IngressSettings> {
     parsed.spec.ingress.context("no settings")
 }
 
-fn verdict(findings: &BTreeSet<Finding>) -> Verdict {
-    findings.last().map_or(Verdict::Unchanged, |it| it.verdict)
+fn verdict(findings: &BTreeSet<Finding>) -> MoveEffect {
+    findings
+        .last()
+        .map_or(MoveEffect::Unchanged, |it| it.verdict)
 }
 
 fn print(report: &Report) {
     for ([kind, namespace, name], findings) in &report.findings {
         let result = match verdict(findings) {
-            Verdict::Unchanged => "works unchanged",
-            Verdict::Differs => "behaves differently",
-            Verdict::Refused => "is refused",
+            MoveEffect::Unchanged => "works unchanged",
+            MoveEffect::Differs => "behaves differently",
+            MoveEffect::Refused => "is refused",
         };
         out(format!("{kind} {namespace}/{name} {result}"));
         findings
@@ -162,8 +164,12 @@ pub fn run(IngressCommand::Check(arguments): &IngressCommand) -> anyhow::Result<
             .filter(|it| verdict(it) == wanted)
             .count()
     };
-    let [unchanged, differs, refused] =
-        [Verdict::Unchanged, Verdict::Differs, Verdict::Refused].map(count);
+    let [unchanged, differs, refused] = [
+        MoveEffect::Unchanged,
+        MoveEffect::Differs,
+        MoveEffect::Refused,
+    ]
+    .map(count);
     let items = report.findings.iter().map(|([kind, namespace, name], it)| {
         json!({"kind": kind, "namespace": namespace, "name": name, "verdict": verdict(it), "findings": it})
     });

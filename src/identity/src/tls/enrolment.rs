@@ -33,7 +33,7 @@ const MESSAGE_BYTES_MAX: u64 = 16 * 1024;
 
 /// A machine's request to join.
 #[derive(Serialize, Deserialize)]
-pub struct Application {
+pub struct EnrolmentRequest {
     /// The invitation's secret.
     pub secret: [u8; 16],
     /// The machine's `SubjectPublicKeyInfo` in DER.
@@ -48,7 +48,7 @@ pub struct Application {
     pub time: Timestamp,
 }
 
-impl Application {
+impl EnrolmentRequest {
     /// Returns the hash of the public key. The machine sends it to all who connect to its peer address.
     pub fn key(&self) -> Digest {
         Digest::of_parts([&self.public_key[..]])
@@ -57,9 +57,9 @@ impl Application {
 
 /// A member's response.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Decision {
+pub enum EnrolmentResponse {
     /// The machine may start as a node.
-    Admitted(Admission),
+    Admitted(NodeSetup),
     /// The reason for a refusal, with its fix.
     Refused(String),
     /// The reason why another attempt is needed.
@@ -68,7 +68,7 @@ pub enum Decision {
 
 /// The things that a node needs for its first start.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Admission {
+pub struct NodeSetup {
     /// The node's ID.
     pub node_id: NodeId,
     /// The value of `cluster.name`.

@@ -68,7 +68,7 @@ pub use names::{ANY_EPHEMERAL, node_of};
 pub use names::{CallerName, Validity};
 pub use peer::{Accepted, PeerFiles, PeerTls};
 pub use signer::{Signer, SigningKey, to_pem};
-pub use ticket::{Ticket, TicketError};
+pub use ticket::{InvitationCode, InvitationCodeError};
 
 /// Returns the cryptography provider.
 fn provider() -> Arc<CryptoProvider> {

@@ -13,7 +13,7 @@ const CHECKSUM_BYTES: usize = 3;
 
 /// The content of an invitation.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Ticket {
+pub struct InvitationCode {
     /// The hash of the cluster's CA.
     pub authority: Digest,
     /// The secret, of which the cluster stores only the hash.
@@ -25,7 +25,7 @@ pub struct Ticket {
 /// The reason why a text is no invitation. It never quotes the text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum TicketError {
+pub enum InvitationCodeError {
     #[error(
         "this is no invitation, which begins with `rgi_`; create one with `raftgate cluster invite`"
     )]
@@ -34,10 +34,10 @@ pub enum TicketError {
     Damaged,
 }
 
-impl Ticket {
+impl InvitationCode {
     /// Creates an invitation with a random secret.
-    pub fn new(authority: Digest, addresses: Vec<String>) -> io::Result<Ticket> {
-        Ok(Ticket {
+    pub fn new(authority: Digest, addresses: Vec<String>) -> io::Result<InvitationCode> {
+        Ok(InvitationCode {
             authority,
             secret: random_bytes()?,
             addresses,
@@ -63,20 +63,22 @@ impl Ticket {
     }
 
     /// Parses a pasted text, ignoring spaces, line breaks, quotes and the command around it.
-    pub fn parse(text: &str) -> Result<Ticket, TicketError> {
+    pub fn parse(text: &str) -> Result<InvitationCode, InvitationCodeError> {
         let text = text.replace(
             |letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter),
             "",
         );
-        let (_, encoded) = text.split_once(PREFIX).ok_or(TicketError::Missing)?;
+        let (_, encoded) = text
+            .split_once(PREFIX)
+            .ok_or(InvitationCodeError::Missing)?;
         let bytes = URL_SAFE_NO_PAD.decode(encoded.trim_end_matches("--service"));
         bytes
             .ok()
-            .and_then(|bytes| Ticket::decode(&bytes))
-            .ok_or(TicketError::Damaged)
+            .and_then(|bytes| InvitationCode::decode(&bytes))
+            .ok_or(InvitationCodeError::Damaged)
     }
 
-    fn decode(bytes: &[u8]) -> Option<Ticket> {
+    fn decode(bytes: &[u8]) -> Option<InvitationCode> {
         let (content, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
         let (authority, rest) = content.split_first_chunk()?;
         let (secret, addresses) = rest.split_first_chunk()?;
@@ -88,7 +90,7 @@ impl Ticket {
         Digest::of_parts([content])
             .0
             .starts_with(checksum)
-            .then_some(Ticket {
+            .then_some(InvitationCode {
                 authority: Digest(*authority),
                 secret: *secret,
                 addresses,
@@ -102,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_pasted_invitation_works_and_a_truncated_one_never_does() {
-        let ticket = Ticket {
+        let ticket = InvitationCode {
             authority: Digest([7; 32]),
             secret: [9; 16],
             addresses: vec!["a:1".into(), "[::1]:2".into()],
@@ -116,15 +118,21 @@ mod tests {
             format!("raftgate cluster join {text} --service"),
             utf16,
         ] {
-            assert!(Ticket::parse(&pasted) == Ok(ticket.clone()), "{pasted}");
+            assert!(
+                InvitationCode::parse(&pasted) == Ok(ticket.clone()),
+                "{pasted}"
+            );
         }
         for length in PREFIX.len()..text.len() {
             assert_eq!(
-                Ticket::parse(&text[..length]).err(),
-                Some(TicketError::Damaged)
+                InvitationCode::parse(&text[..length]).err(),
+                Some(InvitationCodeError::Damaged)
             );
         }
-        assert_eq!(Ticket::parse(end).err(), Some(TicketError::Missing));
+        assert_eq!(
+            InvitationCode::parse(end).err(),
+            Some(InvitationCodeError::Missing)
+        );
         assert!(!raftgate_model::secret_text::masked(&text).contains(end));
     }
 }

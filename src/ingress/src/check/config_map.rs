@@ -7,7 +7,7 @@ use itertools::Itertools as _;
 use serde_json::Value;
 
 use crate::annotations::PREFIX;
-use crate::{Finding, Verdict};
+use crate::{Finding, MoveEffect};
 
 /// One line of `config_map.txt`.
 #[derive(Clone, Copy)]
@@ -91,9 +91,9 @@ fn judge_key(key: &str, value: &str) -> (Finding, Option<Entry>) {
         );
     }
     let verdict = match entry.effect {
-        "guard" => Verdict::Refused,
-        "none" => Verdict::Unchanged,
-        _ => Verdict::Differs,
+        "guard" => MoveEffect::Refused,
+        "none" => MoveEffect::Unchanged,
+        _ => MoveEffect::Differs,
     };
     let message = format!("`{key}`: {}", entry.advice);
     (

@@ -23,7 +23,7 @@ pub(crate) use self::objects::Given;
 use self::objects::{Key, key_of, texts};
 pub use self::review::{DIFFERENCES, Move};
 
-use crate::{Context, Finding, Ingress, Ingresses, Verdict, plan_host};
+use crate::{Context, Finding, Ingress, Ingresses, MoveEffect, plan_host};
 
 const VERSION: &str = "networking.k8s.io/v1";
 
@@ -234,7 +234,7 @@ pub fn check(objects: &[Value], options: &Options<'_>) -> Result<Report, CheckEr
                 .map(|(ingress, finding)| (ingress.label(), finding)),
         );
         for (ingress, finding) in &before {
-            if finding.verdict != Verdict::Unchanged
+            if finding.verdict != MoveEffect::Unchanged
                 && !remaining.contains(&(ingress.label(), finding))
             {
                 report.note_move(Move::Supported, ingress);

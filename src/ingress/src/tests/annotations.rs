@@ -4,7 +4,7 @@ use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use serde_json::{Value, json};
 
 use super::world::{World, ingress};
-use crate::Verdict::{Differs, Refused, Unchanged};
+use crate::MoveEffect::{Differs, Refused, Unchanged};
 
 #[test]
 fn annotations_get_their_verdicts() {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use itertools::Itertools as _;
-use raftgate_ingress::Verdict;
+use raftgate_ingress::MoveEffect;
 use raftgate_model::managed::ManagedBy;
 use serde_json::json;
 use tokio::time::Instant;
@@ -129,9 +129,9 @@ impl Events {
             .filter(|ingress| translation.ingresses.contains(&ingress.id))?;
         let findings = translation.ingresses.findings(&ingress.id);
         let (kind, reason) = match findings.last().map(|it| it.verdict) {
-            Some(Verdict::Refused) => ("Warning", "Refused"),
-            Some(Verdict::Differs) => ("Warning", "Differs"),
-            Some(Verdict::Unchanged) => ("Warning", "Served"),
+            Some(MoveEffect::Refused) => ("Warning", "Refused"),
+            Some(MoveEffect::Differs) => ("Warning", "Differs"),
+            Some(MoveEffect::Unchanged) => ("Warning", "Served"),
             None => self.reported.get(id).map(|_| ("Normal", "Served"))?,
         };
         let all = findings.iter().rev().map(|it| &it.message).join(". ");

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use raftgate_ingress::{
-    self as ingress, Cluster, Context, Finding, Ingress, Known, Verdict, own_listeners, plan_host,
+    self as ingress, Cluster, Context, Finding, Ingress, Known, MoveEffect, own_listeners,
+    plan_host,
 };
 use raftgate_model::spec::IngressSettings;
 use raftgate_model::{Kind, Name, ResourceKey};
@@ -201,7 +202,7 @@ impl Ingresses {
         if self
             .findings(id)
             .last()
-            .is_some_and(|it| it.verdict == Verdict::Refused)
+            .is_some_and(|it| it.verdict == MoveEffect::Refused)
         {
             self.refused.insert(id.clone());
         }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::counts::{Class, Counts, Group, ROUTES_MAX, Response, Seat, Tally};
 pub use self::outcome::{Media, Norm, Outcome, Outcomes, Sender, Share, Symptom};
-pub use self::rule::{Finding, Judged, SUCCESSES_MIN};
+pub use self::rule::{ExcessResponse, Judged, SUCCESSES_MIN};
 pub use self::settings::{Expectation, Settings, parse_share, percentage};
 use crate::access::Credential;
 use crate::{

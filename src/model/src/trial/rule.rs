@@ -54,7 +54,7 @@ impl Judged {
 
 /// The response that the trial has most in excess.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Finding {
+pub struct ExcessResponse {
     /// The name of the route, if one stands out.
     pub route: Option<String>,
     /// The response.
@@ -135,12 +135,12 @@ impl Settings {
     }
 
     /// Returns the response that makes the trial or one of its routes worse, if there is one.
-    pub fn failure(&self, tally: &Tally, is_final: bool) -> Option<Finding> {
+    pub fn failure(&self, tally: &Tally, is_final: bool) -> Option<ExcessResponse> {
         let find = |rest: Tally| {
             self.failure_of_status(&rest, is_final)
                 .or_else(|| self.failure_of_cohorts(&rest))
         };
-        let findings: Option<Vec<Finding>> = tally.without_each_client().map(find).collect();
+        let findings: Option<Vec<ExcessResponse>> = tally.without_each_client().map(find).collect();
         findings?.into_iter().next()
     }
 
@@ -155,7 +155,7 @@ impl Settings {
             && control.deviations_above(trial) > DEVIATIONS
     }
 
-    fn failure_of_cohorts(&self, tally: &Tally) -> Option<Finding> {
+    fn failure_of_cohorts(&self, tally: &Tally) -> Option<ExcessResponse> {
         let symptoms = [
             Symptom::OtherMedia,
             Symptom::Unshared,
@@ -189,7 +189,7 @@ impl Settings {
                 is_worse(sums, DEVIATIONS) || is_worse(*shares, ROUTE_DEVIATIONS)
             });
             let (key, _, example) = worse.max_by_key(|(_, [own, _], _)| own.part as u64)?;
-            Some(Finding {
+            Some(ExcessResponse {
                 route: key.split(' ').next().map(str::to_owned),
                 response: Response::GOOD,
                 suggestion: None,
@@ -198,7 +198,7 @@ impl Settings {
         })
     }
 
-    fn failure_of_status(&self, tally: &Tally, is_final: bool) -> Option<Finding> {
+    fn failure_of_status(&self, tally: &Tally, is_final: bool) -> Option<ExcessResponse> {
         let groups = tally.groups.each_ref().map(|it| self.judge(it));
         let class = match is_final {
             true => self.doubtful_class(&groups),
@@ -210,7 +210,7 @@ impl Settings {
         }
     }
 
-    fn failure_of_route(&self, tally: &Tally, is_final: bool) -> Option<Finding> {
+    fn failure_of_route(&self, tally: &Tally, is_final: bool) -> Option<ExcessResponse> {
         // One route may have all of an expected share.
         let mut lenient = self.clone();
         lenient.expected.iter_mut().for_each(|it| it.share = 1.0);
@@ -225,7 +225,7 @@ impl Settings {
                 && groups[1].requests > 0;
             let class = lenient.class_beyond(&groups, ROUTE_DEVIATIONS);
             let class = class.or(is_broken.then_some(Class::Slow))?;
-            Some(Finding {
+            Some(ExcessResponse {
                 route: Some(route.clone()),
                 ..lenient.finding(tally, counts, class)?
             })
@@ -233,7 +233,7 @@ impl Settings {
     }
 
     /// Returns the response of `class` or a worse one that the first group has most in excess.
-    fn finding(&self, tally: &Tally, groups: &[Counts; 2], class: Class) -> Option<Finding> {
+    fn finding(&self, tally: &Tally, groups: &[Counts; 2], class: Class) -> Option<ExcessResponse> {
         let [trial, control] = groups;
         let in_class = |response: Response| response.class().is_some_and(|own| own <= class);
         let all = self.expected_in(trial).into_iter();
@@ -260,7 +260,7 @@ impl Settings {
             statuses: status..=status,
             share: ((share * 20.0).ceil() / 20.0).min(1.0),
         });
-        Some(Finding {
+        Some(ExcessResponse {
             route: route.map(|(_, route)| route.clone()),
             response,
             suggestion,

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::ClientConnection;
+use super::Downstream;
 
 const READ_BYTES: usize = 64 * 1024;
 
@@ -132,7 +132,7 @@ impl Direction {
     }
 }
 
-impl ClientConnection {
+impl Downstream {
     /// Copies until both sides have closed, and passes on a half-close. Returns `None` if the
     /// connection has been idle for too long.
     pub(super) async fn copy(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use raftgate_upstream::BodyState;
 
-use super::{ClientConnection, Phase, REST_AFTER};
+use super::{Downstream, Phase, REST_AFTER};
 
 /// The idle timeout while the listener is full and other clients may be waiting.
 const IDLE_WHILE_FULL: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ fn idle_limit(
     }
 }
 
-impl ClientConnection {
+impl Downstream {
     /// Replaces the listener's `stream_idle_timeout` for the current exchange and its tunnel.
     pub(in super::super) fn set_idle_timeout(&self, timeout: Duration) {
         let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);

@@ -20,14 +20,14 @@ use raftgate_upstream::write_field;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::super::framing::{FramingChecker, FramingError, Refusal};
-use super::ClientConnection;
+use super::Downstream;
 use super::io::Watched;
 
 /// A socket wrapper that checks the framing of the requests read from it.
 #[derive(Debug)]
 pub(super) struct FramingGuard<I> {
     io: Watched<I>,
-    connection: Rc<ClientConnection>,
+    connection: Rc<Downstream>,
     checker: FramingChecker,
     refusal: Option<Refusal>,
     /// Checked bytes that did not fit into hyper's buffer because escaping made them longer. Boxed
@@ -44,7 +44,7 @@ pub(super) struct FramingGuard<I> {
 }
 
 impl<I> FramingGuard<I> {
-    pub(super) fn new(io: Watched<I>, connection: &Rc<ClientConnection>) -> FramingGuard<I> {
+    pub(super) fn new(io: Watched<I>, connection: &Rc<Downstream>) -> FramingGuard<I> {
         let checker = FramingChecker::new(connection.listener().options.header_bytes_max);
         let connection = Rc::clone(connection);
         let refusal = None;
@@ -261,7 +261,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for FramingGuard<I> {
         ready!(self.poll_interim(cx))?;
         if !self.connection.exchange.interim.borrow().is_empty() {
             self.interim = serialize_interim(&self.connection.exchange.interim.take());
-            // Wakes the final response, which waits in `ClientConnection::interim_responses_sent`.
+            // Wakes the final response, which waits in `Downstream::interim_responses_sent`.
             cx.waker().wake_by_ref();
             ready!(self.poll_interim(cx))?;
         }

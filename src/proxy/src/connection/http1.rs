@@ -14,14 +14,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::super::exchange;
 use super::framing_guard::FramingGuard;
 use super::io::Watched;
-use super::{ClientConnection, Protocol, lingering_close};
+use super::{Downstream, Protocol, lingering_close};
 
 /// The size that hyper's buffer may grow to, which is enough for a 64 KiB body and its headers.
 /// This limit is raised if the listener allows larger headers.
 const BUFFER_BYTES_MIN: usize = 80 * 1024;
 
 /// Serves requests until the connection ends or is upgraded, and then runs the tunnel.
-pub(super) async fn serve<I>(connection: &Rc<ClientConnection>, io: Watched<I>)
+pub(super) async fn serve<I>(connection: &Rc<Downstream>, io: Watched<I>)
 where
     I: AsyncRead + AsyncWrite + Unpin + 'static,
 {
@@ -49,7 +49,7 @@ where
 ///
 /// Rare paths are boxed to keep this future small.
 async fn serve_until_rest<I>(
-    connection: &Rc<ClientConnection>,
+    connection: &Rc<Downstream>,
     framed: FramingGuard<I>,
 ) -> Option<FramingGuard<I>>
 where

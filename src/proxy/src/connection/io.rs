@@ -10,7 +10,7 @@ use raftgate_upstream::wire::poll_write_gathered;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::http2::{FrameInspectors, reason_name};
-use super::{ClientConnection, Protocol};
+use super::{Downstream, Protocol};
 
 /// The HTTP/2 connection preface (RFC 9113 §3.4). Its first line is not a valid HTTP/1.1 request.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -23,7 +23,7 @@ const WAITING_BYTES: usize = 16;
 #[derive(Debug)]
 pub(super) struct Watched<I> {
     io: I,
-    connection: Rc<ClientConnection>,
+    connection: Rc<Downstream>,
     /// Bytes that were read ahead and have not been consumed yet.
     early: Bytes,
     /// The frame inspectors, for HTTP/2 only.
@@ -82,7 +82,7 @@ impl<I> Watched<I> {
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
-    pub(super) fn new(io: I, connection: &Rc<ClientConnection>) -> Watched<I> {
+    pub(super) fn new(io: I, connection: &Rc<Downstream>) -> Watched<I> {
         Watched {
             io,
             connection: Rc::clone(connection),

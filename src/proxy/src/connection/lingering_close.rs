@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::super::framing::{FramingError, HEAD_LATE, Refusal};
 use super::framing_guard::FramingGuard;
-use super::{ClientConnection, Phase};
+use super::{Downstream, Phase};
 use crate::exchange::exchange_record::counters::Labels;
 use crate::message::error::ProxyError;
 use crate::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
@@ -32,7 +32,7 @@ pub(super) const LINGER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Writes any pending error response, closes the sending side, and drains the input if the client
 /// may still be sending.
-pub(super) async fn end<I>(connection: &ClientConnection, mut framed: FramingGuard<I>)
+pub(super) async fn end<I>(connection: &Downstream, mut framed: FramingGuard<I>)
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
@@ -45,7 +45,7 @@ where
 
 /// Closes a connection that has timed out. A client with incomplete request headers gets 408 (RFC
 /// 9110 15.5.9). An idle TLS connection gets a `close_notify` alert (RFC 8446 §6.1).
-pub(super) async fn part<I>(connection: &ClientConnection, mut framed: FramingGuard<I>)
+pub(super) async fn part<I>(connection: &Downstream, mut framed: FramingGuard<I>)
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
@@ -63,7 +63,7 @@ where
 
 /// Closes a connection that failed before HTTP started. Writes an HTTP error response for `flaw`,
 /// if given, and drains the input.
-pub(super) async fn refuse<I>(connection: &ClientConnection, mut io: I, flaw: Option<FramingError>)
+pub(super) async fn refuse<I>(connection: &Downstream, mut io: I, flaw: Option<FramingError>)
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
@@ -72,7 +72,7 @@ where
 }
 
 async fn finish<I>(
-    connection: &ClientConnection,
+    connection: &Downstream,
     io: &mut I,
     response: Option<&[u8]>,
     may_have_more: bool,
@@ -110,7 +110,7 @@ async fn discard(io: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     Ok(())
 }
 
-impl ClientConnection {
+impl Downstream {
     /// Counts a rejection immediately if it occurs within a body, because the exchange is
     /// responsible for sending any response. A rejection between messages is counted only when its
     /// response is written, because bytes after the last request on a connection are irrelevant.

@@ -6,9 +6,9 @@
 //!
 //! Deadlines belong to the connection, not to the request. Over HTTP/1.1 there is one exchange at a
 //! time, and any byte read or written counts as activity. Over HTTP/2, one stream may be idle while
-//! others are active, so each stream has its own [`ClientConnection`] in addition to the socket's,
+//! others are active, so each stream has its own [`Downstream`] in addition to the socket's,
 //! and body frames count as activity. The worker's tick calls
-//! [`ClientConnection::check_deadlines`], so no per-request timer is needed. `min_rate` enforces a
+//! [`Downstream::check_deadlines`], so no per-request timer is needed. `min_rate` enforces a
 //! minimum transfer rate if the listener has one.
 //!
 //! An HTTP/1.1 connection that is idle for half a second *rests*, meaning that it releases hyper's
@@ -76,12 +76,13 @@ enum Phase {
     Ending,
 }
 
-/// The state shared between a connection (or HTTP/2 stream), its exchanges and the worker's tick.
+/// A client's connection, or one stream of such a connection. Its exchanges and the worker's tick
+/// share this state.
 #[derive(Debug)]
-pub(super) struct ClientConnection {
+pub(super) struct Downstream {
     peer: Rc<Peer>,
     /// The parent connection, if this is an HTTP/2 stream.
-    parent: Option<Rc<ClientConnection>>,
+    parent: Option<Rc<Downstream>>,
     protocol: Cell<Protocol>,
     phase: Cell<Phase>,
     /// The time of the last activity while idle or in an exchange. In other phases, the time at
@@ -147,18 +148,14 @@ struct ExchangeState {
     standing: Cell<Standing>,
 }
 
-impl ClientConnection {
-    fn new(
-        peer: Rc<Peer>,
-        protocol: Protocol,
-        parent: Option<Rc<ClientConnection>>,
-    ) -> ClientConnection {
+impl Downstream {
+    fn new(peer: Rc<Peer>, protocol: Protocol, parent: Option<Rc<Downstream>>) -> Downstream {
         let options = &peer.listener.options;
         let now = peer.worker.now();
         let min_rate = options
             .body_rate_min
             .map(|rate| Box::new(MinRate::new(rate, options.body_rate_window, now)));
-        ClientConnection {
+        Downstream {
             since: Cell::new(now),
             timeout_start: Cell::new(now),
             min_rate,
@@ -180,8 +177,8 @@ impl ClientConnection {
     }
 
     /// Returns a connection without a client, for a request that outlasts its exchange.
-    pub(super) fn detached(&self) -> Rc<ClientConnection> {
-        Rc::new(ClientConnection::new(
+    pub(super) fn detached(&self) -> Rc<Downstream> {
+        Rc::new(Downstream::new(
             Rc::clone(&self.peer),
             Protocol::Http1,
             None,
@@ -507,7 +504,7 @@ pub(super) async fn serve<I>(
     peer.is_new.set(true);
     // Assume HTTP/1.1 until the protocol is known, so that the first bytes start the header
     // timeout.
-    let connection = Rc::new(ClientConnection::new(peer, Protocol::Http1, None));
+    let connection = Rc::new(Downstream::new(peer, Protocol::Http1, None));
     let _registration = Registration::new(&connection);
     let mut io = Watched::new(io, &connection);
     let protocol = match protocol {
@@ -536,12 +533,12 @@ pub(super) async fn serve<I>(
 /// task ends.
 #[derive(Debug)]
 pub(super) struct Registration {
-    connection: Rc<ClientConnection>,
+    connection: Rc<Downstream>,
     id: u64,
 }
 
 impl Registration {
-    pub(super) fn new(connection: &Rc<ClientConnection>) -> Registration {
+    pub(super) fn new(connection: &Rc<Downstream>) -> Registration {
         Registration {
             id: connection.worker().connections.add(Rc::clone(connection)),
             connection: Rc::clone(connection),
@@ -573,7 +570,7 @@ mod tests {
     }
 
     fn size_of_exchange<R>(
-        _function: impl FnOnce(Rc<ClientConnection>, Request<ClientBody>) -> R,
+        _function: impl FnOnce(Rc<Downstream>, Request<ClientBody>) -> R,
     ) -> usize {
         size_of::<R>()
     }
@@ -586,7 +583,7 @@ mod tests {
     fn a_connection_at_rest_is_small() {
         let task = size(serve::<TcpStream>);
         let exchange = size_of_exchange(exchange::serve);
-        let own = size_of::<ClientConnection>();
+        let own = size_of::<Downstream>();
         assert!(
             task + own <= 1536,
             "the task has {task} bytes and the connection {own}"

@@ -13,7 +13,7 @@ use super::super::listener::{Listener, ListenerOptions};
 use super::super::tls::Secured;
 use super::super::worker::Worker;
 use super::copy::{End, Progress};
-use super::{ClientConnection, Peer, Phase, Protocol, Registration, lingering_close};
+use super::{Downstream, Peer, Phase, Protocol, Registration, lingering_close};
 
 /// A connection on which HTTP has not started yet. The worker's tick closes it after
 /// `header_read_timeout` or during a drain.
@@ -27,7 +27,7 @@ impl Arrival {
         listener: &Rc<Listener>,
         address: IpAddr,
     ) -> Option<Arrival> {
-        let connection = Rc::new(ClientConnection::new(
+        let connection = Rc::new(Downstream::new(
             Peer::new(worker, listener, address, None)?,
             Protocol::Http1,
             None,
@@ -54,7 +54,7 @@ impl Arrival {
             client: None,
         };
         let peer = Peer::new(worker, listener, address, Some(secured))?;
-        let mut connection = ClientConnection::new(peer, Protocol::Http1, None);
+        let mut connection = Downstream::new(peer, Protocol::Http1, None);
         connection.min_rate = None;
         connection.enter(Phase::Exchange);
         connection.set_idle_timeout(options.stream_idle_timeout);

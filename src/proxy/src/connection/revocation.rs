@@ -6,7 +6,7 @@
 use raftgate_table::Snapshot;
 use raftgate_table::policy::Grant;
 
-use super::ClientConnection;
+use super::Downstream;
 use crate::listener::Listener;
 
 /// The reason that a client gets.
@@ -23,7 +23,7 @@ pub(super) enum Standing {
     Revoked,
 }
 
-impl ClientConnection {
+impl Downstream {
     /// Sets the credentials of the current exchange and its tunnel.
     pub(crate) fn set_grants(&self, grants: Box<[Grant]>) {
         self.exchange.grants.replace(grants);

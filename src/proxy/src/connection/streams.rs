@@ -13,7 +13,7 @@ use raftgate_upstream::{ClientBody, Remainder};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{ClientConnection, Peer, Phase, Registration};
+use super::{Downstream, Peer, Phase, Registration};
 use crate::exchange;
 use crate::exchange::respond::body::ResponseBody;
 use crate::worker::TICK;
@@ -76,7 +76,7 @@ pub(super) async fn linger(exchanging: Pin<&mut impl Future>) {
     reason = "an async fn would copy the request once more"
 )]
 pub(super) fn run_exchange(
-    stream: Rc<ClientConnection>,
+    stream: Rc<Downstream>,
     request: Request<ClientBody>,
 ) -> impl Future<Output = Response<ResponseBody>> {
     async move {
@@ -94,7 +94,7 @@ pub(super) fn run_exchange(
 
 /// Counts a stream that started at `begun` and was cancelled before its response started. Returns true
 /// if that was a rapid reset.
-pub(super) fn note_cancelled(stream: &ClientConnection, begun: Instant) -> bool {
+pub(super) fn note_cancelled(stream: &Downstream, begun: Instant) -> bool {
     let worker = stream.worker();
     worker.metrics.requests_given_up.inc();
     if let Some(connection) = &stream.parent {
@@ -154,19 +154,19 @@ pub(super) async fn while_draining<F: Future>(sending: F, remainder: &mut Remain
 pub(super) struct OpenStream(Registration);
 
 impl OpenStream {
-    pub(super) fn new(parent: &Rc<ClientConnection>) -> OpenStream {
+    pub(super) fn new(parent: &Rc<Downstream>) -> OpenStream {
         OpenStream::of_peer(parent, Rc::clone(&parent.peer))
     }
 
     /// Opens a stream for a client whose address may have changed since it connected.
-    pub(super) fn of_peer(parent: &Rc<ClientConnection>, peer: Rc<Peer>) -> OpenStream {
-        let stream = ClientConnection::new(peer, parent.protocol(), Some(Rc::clone(parent)));
+    pub(super) fn of_peer(parent: &Rc<Downstream>, peer: Rc<Peer>) -> OpenStream {
+        let stream = Downstream::new(peer, parent.protocol(), Some(Rc::clone(parent)));
         parent.http2.streams.set(parent.http2.streams.get() + 1);
         parent.enter(Phase::Exchange);
         OpenStream(Registration::new(&Rc::new(stream)))
     }
 
-    pub(super) fn stream(&self) -> &Rc<ClientConnection> {
+    pub(super) fn stream(&self) -> &Rc<Downstream> {
         &self.0.connection
     }
 }

@@ -2,7 +2,7 @@
 
 use raftgate_upstream::Switched;
 
-use super::ClientConnection;
+use super::Downstream;
 use super::copy::End;
 use super::websocket::{Position, Revocable};
 use crate::exchange::exchange_record::ExchangeRecord;
@@ -20,11 +20,7 @@ pub(crate) struct Tunnel {
 impl Tunnel {
     /// Copies bytes between `client` and the backend. Stops if the tunnel is idle for the
     /// rule's `timeouts.idle`, or else the listener's `stream_idle_timeout`.
-    pub(crate) async fn run(
-        mut self: Box<Self>,
-        connection: &ClientConnection,
-        mut client: impl End,
-    ) {
+    pub(crate) async fn run(mut self: Box<Self>, connection: &Downstream, mut client: impl End) {
         let mut bytes = 0;
         let position = (self.is_websocket && !connection.exchange.grants.borrow().is_empty())
             .then_some(Position::Between);

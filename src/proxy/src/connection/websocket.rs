@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use raftgate_upstream::Switched;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::ClientConnection;
+use super::Downstream;
 use super::revocation::REVOKED;
 
 /// The start of a close frame with the code 1008, "policy violation" (RFC 6455 §7.4.1).
@@ -53,7 +53,7 @@ impl Position {
 /// A tunnel's backend. After a revocation it gets nothing more, and seems to close.
 pub(super) struct Revocable<'a> {
     pub(super) backend: &'a mut Switched,
-    pub(super) connection: &'a ClientConnection,
+    pub(super) connection: &'a Downstream,
     /// The position, if a close frame may have to be sent.
     pub(super) position: Option<Position>,
 }

@@ -15,7 +15,7 @@ use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapsho
 use super::exchange_record::ExchangeRecord;
 use super::policies::login::renewal::OF_CDNS;
 use super::prepare::session::Session;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 
 /// The rule of a request, or the table that has none for it.
 type Found = Result<Matched, Arc<Snapshot>>;
@@ -90,7 +90,7 @@ pub(super) fn set_cookies(cookies: &[HeaderValue], headers: &mut HeaderMap) {
 /// Matches a request in `table` or in one of its trials. It takes part in at most one of them.
 #[cold]
 pub(super) fn find_among_trials(
-    connection: &ClientConnection,
+    connection: &Downstream,
     table: &Arc<Snapshot>,
     routes: AcceptedRoutes,
     request: &RequestView<'_>,

@@ -19,7 +19,7 @@ use raftgate_upstream::wire::Trailers;
 use raftgate_upstream::{ClientBody, Keep, RequestBody, StreamBody};
 
 use super::respond::Reply;
-use super::{Course, Early, Exchange, Incoming};
+use super::{Dispatch, Early, Exchange, Incoming};
 use crate::message::error::ProxyError;
 use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
@@ -119,7 +119,7 @@ pub(super) fn remove_owned(
 
 /// A request on its way to the next service.
 pub(super) struct Fallback<'a> {
-    course: Course<'a>,
+    dispatch: Dispatch<'a>,
     request: Incoming,
 }
 
@@ -130,14 +130,14 @@ impl Exchange<'_> {
         &'a mut self,
         next: Box<Fallback<'a>>,
     ) -> Pin<Box<dyn Future<Output = Result<Reply, Early>> + 'a>> {
-        Box::pin(async move { self.call_service(&next.course, next.request).await })
+        Box::pin(async move { self.call_service(&next.dispatch, next.request).await })
     }
 
     /// Returns the request for the fallback, if `result` calls for that.
     #[cold]
     pub(super) fn fail_over<'a>(
         &mut self,
-        course: &Course<'a>,
+        dispatch: &Dispatch<'a>,
         decision: &Decision<'_>,
         spare: Spare,
         result: &Result<Reply, ProxyError>,
@@ -157,7 +157,7 @@ impl Exchange<'_> {
             }
         };
         let timeouts = [
-            course.routed.matched.rule.rule.timeouts().request,
+            dispatch.routed.matched.rule.rule.timeouts().request,
             grpc::timeout(&spare.head.headers),
         ];
         let is_late = timeouts
@@ -211,9 +211,9 @@ impl Exchange<'_> {
                 present,
                 upgrade,
             },
-            course: Course {
+            dispatch: Dispatch {
                 passed: target.passed + 1,
-                ..*course
+                ..*dispatch
             },
         }))
     }

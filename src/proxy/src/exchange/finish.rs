@@ -12,7 +12,7 @@ use super::respond::body::ResponseBody;
 use super::respond::{Content, Reply, error_response, show_error_page, trailers_after};
 use crate::connection::revocation::REVOKED;
 use crate::connection::tunnel::Tunnel;
-use crate::connection::{ClientConnection, Protocol};
+use crate::connection::{Downstream, Protocol};
 use crate::listener::offer::alt_svc;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
@@ -31,7 +31,7 @@ pub(super) struct Asked {
 impl Asked {
     #[inline]
     pub(super) fn of(
-        connection: &ClientConnection,
+        connection: &Downstream,
         request: &Request<ClientBody>,
         present: HeaderSet,
     ) -> Asked {

@@ -66,7 +66,7 @@ use self::respond::body::ResponseBody;
 use self::respond::{Reply, respond};
 use self::scripts::Scripts;
 use self::serve_file::{follow_fallbacks, serve_file};
-use super::connection::ClientConnection;
+use super::connection::Downstream;
 use super::listener::ListenerOptions;
 use super::message::error::ProxyError;
 use super::message::header_set::HeaderSet;
@@ -76,7 +76,7 @@ use super::message::upgrade::Upgrade;
 /// Handles one request. This never fails: an error becomes a response, or closes the connection
 /// through the body.
 pub(super) fn serve(
-    connection: Rc<ClientConnection>,
+    connection: Rc<Downstream>,
     request: Request<ClientBody>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> {
     async move {
@@ -117,7 +117,7 @@ pub(super) fn serve(
 
 /// The state that the phases of one exchange share.
 struct Exchange<'c> {
-    connection: &'c Rc<ClientConnection>,
+    connection: &'c Rc<Downstream>,
     record: Box<ExchangeRecord>,
     /// The options of the accepting listener, or of the first one until the host is known.
     options: &'c ListenerOptions,
@@ -199,36 +199,37 @@ impl Exchange<'_> {
             if let Some(session) = &mut session {
                 session.restore(&mut request.head.headers);
             }
-            let course = Course {
+            let dispatch = Dispatch {
                 routed,
                 choice,
                 session: session.as_deref(),
                 passed: 0,
             };
-            self.call_service(&course, request).await
+            self.call_service(&dispatch, request).await
         }
     }
 
     /// Runs the phases that depend on the service.
     fn call_service(
         &mut self,
-        course: &Course<'_>,
+        dispatch: &Dispatch<'_>,
         mut request: Incoming,
     ) -> impl Future<Output = Result<Reply, Early>> {
         async move {
-            let routed = course.routed;
+            let routed = dispatch.routed;
 
             // Decide.
-            let mut decision = routed.resolve(&request.head, course.choice, course.passed);
+            let mut decision = routed.resolve(&request.head, dispatch.choice, dispatch.passed);
             let mut file_search = Ok(());
             if decision.files_with_fallback().is_some() {
-                let search = follow_fallbacks(routed, &request.head, course.choice, &mut decision);
+                let search =
+                    follow_fallbacks(routed, &request.head, dispatch.choice, &mut decision);
                 file_search = Box::pin(search).await.map_err(Box::new);
             }
             // The spare is a copy of the request, if its service has a fallback.
             let mut spare = self.adapt(routed, &mut request, &decision);
             self.begin(routed, &mut request.head, &decision)?;
-            let mut backend = Backend::of(routed.matched, &decision, course.session);
+            let mut backend = Backend::of(routed.matched, &decision, dispatch.session);
 
             // Guard and script. Only clients that pass learn about a problem of the backend.
             if policies::are_needed(routed.matched, &decision, &request) {
@@ -253,7 +254,7 @@ impl Exchange<'_> {
             let reply = self.fetch(&routed, &decision, backend, prepared).await;
 
             // Fail over, or let the scripts see the response.
-            let next = spare.and_then(|spare| self.fail_over(course, &decision, *spare, &reply));
+            let next = spare.and_then(|spare| self.fail_over(dispatch, &decision, *spare, &reply));
             if let Some(next) = next {
                 drop(reply);
                 return self.call_fallback(next).await;
@@ -270,7 +271,7 @@ impl Exchange<'_> {
 
 /// The way from a rule to one service.
 #[derive(Clone, Copy)]
-struct Course<'a> {
+struct Dispatch<'a> {
     routed: Routed<'a>,
     /// The index of the chosen backend.
     choice: Option<usize>,
@@ -282,7 +283,7 @@ struct Course<'a> {
 /// The facts that are fixed once a request has matched a rule.
 #[derive(Clone, Copy)]
 pub(crate) struct Routed<'a> {
-    connection: &'a Rc<ClientConnection>,
+    connection: &'a Rc<Downstream>,
     admitted: &'a Admitted<'a>,
     matched: &'a Matched,
 }
@@ -316,11 +317,7 @@ impl<'a> Routed<'a> {
 impl Incoming {
     /// Sets the headers that describe the client, and removes those that it must not set.
     #[inline]
-    pub(super) fn describe_client(
-        &mut self,
-        connection: &ClientConnection,
-        admitted: &Admitted<'_>,
-    ) {
+    pub(super) fn describe_client(&mut self, connection: &Downstream, admitted: &Admitted<'_>) {
         remove_false_preflight(&mut self.head, &self.body);
         set_client_headers(connection, &mut self.head, admitted, self.present);
     }

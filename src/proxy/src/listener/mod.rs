@@ -332,7 +332,7 @@ fn begin_where_counted(
     let Ok(stream) = stream.into_std() else {
         return;
     };
-    if let Err(HandedOver { stream, load, .. }) = worker.hand_over(
+    if let Err(HandedOver { stream, load, .. }) = worker.pass_on(
         other,
         HandedOver {
             place: listener.address,

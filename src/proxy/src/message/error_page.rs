@@ -54,7 +54,7 @@ pub(crate) struct Hint {
 
 /// The source of an error response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum ErrorOrigin {
     Backend,
     /// A policy that responds without a body.
     Policy,
@@ -65,7 +65,7 @@ pub(crate) enum Source {
 /// in the order of precedence.
 pub(crate) fn replace(
     head: &mut Response<()>,
-    source: Source,
+    source: ErrorOrigin,
     pages: &[Arc<ErrorPage>],
     accept: Option<&HeaderValue>,
     request_id: &HeaderValue,
@@ -73,11 +73,11 @@ pub(crate) fn replace(
     let status = head.status();
     let pages = pages.iter().map(Arc::as_ref).filter(|page| {
         let mut ranges = page.status_codes.iter();
-        (page.from_backend || source != Source::Backend)
+        (page.from_backend || source != ErrorOrigin::Backend)
             && ranges.any(|it| it.contains(&status.as_u16()))
     });
     let built_in =
-        (source == Source::Gateway).then(|| (weight_of(&BUILT_IN, accept).min(1), &*BUILT_IN));
+        (source == ErrorOrigin::Gateway).then(|| (weight_of(&BUILT_IN, accept).min(1), &*BUILT_IN));
     let weighed = pages
         .map(|page| (weight_of(page, accept), page))
         .chain(built_in);

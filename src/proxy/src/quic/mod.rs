@@ -62,7 +62,7 @@ struct Acceptor {
 }
 
 /// The guards that count a connection against the listener's limits.
-type Admission = (CountedConnection, Option<Permit>);
+type ConnectionPermits = (CountedConnection, Option<Permit>);
 
 /// Serves a socket until the port is released, or until a drain has ended its connections.
 pub(crate) async fn accept_all(worker: Rc<Worker>, slot: Rc<ListenerSlot>, part: Part) {
@@ -188,7 +188,7 @@ async fn establish(
     listener: &Rc<Listener>,
     connecting: Connecting,
     address: IpAddr,
-) -> Option<(quinn::Connection, Secured, Admission)> {
+) -> Option<(quinn::Connection, Secured, ConnectionPermits)> {
     let failed = Handshake {
         listener,
         protocol: "QUIC",

@@ -58,18 +58,18 @@ pub(super) async fn connect(
     if service.awaits_registry {
         service = await_first_report(worker, &service, None).await;
     }
-    let guest = table.guest(&matched.rule.route, &service.id.name);
+    let foreign = table.foreign_team(&matched.rule.route, &service.id.name);
     let is_tcp = table
         .service_options(&service.id.name)
         .is_some_and(|it| it.is_tcp);
-    if guest.is_some() && !is_tcp {
+    if foreign.is_some() && !is_tcp {
         // The team could forge the headers that an HTTP backend trusts.
         return Err(Ending::NoBackend(
             "a team can use a shared service only if it has `protocol: tcp`".to_owned(),
         ));
     }
     let mut admission = match &service.spec.overload {
-        Some(limits) => admit(worker, &service, limits, guest)
+        Some(limits) => admit(worker, &service, limits, foreign)
             .await
             .map_err(|_| Ending::Limited)?,
         None => None,

@@ -11,7 +11,7 @@ use raftgate_observe::Gauge;
 use raftgate_table::Snapshot;
 
 use super::DRAIN_GRACE;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 
 /// The delay before freed memory can be returned to the system. mimalloc retains freed memory for
 /// one second.
@@ -23,7 +23,7 @@ const OWN_PAGE_BYTES: usize = 1024 * 1024;
 /// The connections and streams that a worker serves.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    pub(super) all: RefCell<HashMap<u64, Rc<ClientConnection>, foldhash::fast::RandomState>>,
+    pub(super) all: RefCell<HashMap<u64, Rc<Downstream>, foldhash::fast::RandomState>>,
     next_id: Cell<u64>,
     /// The metric of open sockets.
     sockets: Gauge,
@@ -72,7 +72,7 @@ impl Connections {
 
     /// Registers a connection or stream with the worker's tick, and returns the ID for
     /// [`Connections::remove`].
-    pub(crate) fn add(&self, connection: Rc<ClientConnection>) -> u64 {
+    pub(crate) fn add(&self, connection: Rc<Downstream>) -> u64 {
         let id = self.next_id.get();
         self.next_id.set(id + 1);
         if connection.is_socket() {
@@ -82,7 +82,7 @@ impl Connections {
         id
     }
 
-    pub(crate) fn remove(&self, id: u64, connection: &ClientConnection) {
+    pub(crate) fn remove(&self, id: u64, connection: &Downstream) {
         self.all.borrow_mut().remove(&id);
         if connection.is_socket() {
             self.sockets.dec();

@@ -119,7 +119,7 @@ pub(super) fn start_worker(setup: Setup) -> io::Result<oneshot::Receiver<()>> {
     let index = setup.index;
     let (end, ended) = oneshot::channel();
     let (started, starting) = std::sync::mpsc::channel();
-    let clock = time::Source::current();
+    let clock = time::ThreadClock::current();
     let run = move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = match clock.runtime(&mut builder) {
@@ -247,7 +247,7 @@ impl Worker {
 
     /// Hands a connection over to another worker. Returns it as an error if that worker has
     /// stopped.
-    pub(super) fn hand_over(&self, other: usize, handed: HandedOver) -> Result<(), HandedOver> {
+    pub(super) fn pass_on(&self, other: usize, handed: HandedOver) -> Result<(), HandedOver> {
         let Some(other) = self.workers.get(other) else {
             return Err(handed);
         };

@@ -11,7 +11,7 @@ use http::Method;
 use raftgate_base::time;
 use raftgate_model::trial::{Response, Sender};
 use raftgate_model::{Name, Timestamp};
-use raftgate_table::impact::{Cohort, Draw, Observation, Shape, Shapes, Source};
+use raftgate_table::impact::{Cohort, Draw, Observation, ResponseOrigin, Shape, Shapes};
 use raftgate_table::{CompiledRule, Live, Matched, RequestView};
 
 use super::Worker;
@@ -73,7 +73,7 @@ impl PendingShape {
 
     /// Notes that a policy has refused the request.
     pub(crate) fn note_policy(&mut self, policy: &Name) {
-        self.shape.source = Source::Policy(policy.to_string());
+        self.shape.source = ResponseOrigin::Policy(policy.to_string());
     }
 }
 
@@ -265,8 +265,8 @@ impl Sampler {
             team,
         } = pending;
         shape.status = status;
-        if shape.source == Source::Backend && !is_of_backend {
-            shape.source = Source::Gateway;
+        if shape.source == ResponseOrigin::Backend && !is_of_backend {
+            shape.source = ResponseOrigin::Gateway;
         }
         self.shapes.record(shape, draw, team, time::now());
     }

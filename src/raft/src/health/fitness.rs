@@ -69,7 +69,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                     "this node should not lead"
                 );
                 let deadline = Instant::now() + core.timing.for_commit(HAND_OVER_TIMEOUT);
-                leader_transfer::hand_over(&shared, Some(successor), deadline).await;
+                leader_transfer::transfer_leadership(&shared, Some(successor), deadline).await;
             }
         }
     };

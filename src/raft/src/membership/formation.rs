@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::bootstrap::members_hash;
-use super::join::Invitation;
+use super::join::JoinTarget;
 use crate::health::troubles::Trouble;
 use crate::options::NodeOptions;
 use crate::store::ClusterId;
@@ -24,7 +24,7 @@ pub(crate) struct Formation {
     /// helped to form it.
     pub(crate) first_level_due: OnceLock<Instant>,
     /// The member to contact in order to join a cluster.
-    pub(super) invitation: watch::Sender<Option<Invitation>>,
+    pub(super) join_target: watch::Sender<Option<JoinTarget>>,
     /// The only cluster that this node may join, if it has been a member before.
     pub(crate) former_cluster: Option<ClusterId>,
     /// The error that prevents this node from forming or joining a cluster.
@@ -35,7 +35,7 @@ pub(crate) struct Formation {
 
 impl Formation {
     pub(crate) fn new(options: &NodeOptions, former_cluster: Option<ClusterId>) -> Formation {
-        let invitation = options.join.clone().map(|address| Invitation {
+        let join_target = options.join.clone().map(|address| JoinTarget {
             address,
             node_id: None,
         });
@@ -43,7 +43,7 @@ impl Formation {
             initial_members: options.initial_members.clone(),
             members_hash: members_hash(&options.cluster_name, &options.initial_members),
             first_level_due: OnceLock::new(),
-            invitation: watch::Sender::new(invitation),
+            join_target: watch::Sender::new(join_target),
             former_cluster,
             failed: watch::Sender::default(),
             other_cluster: watch::Sender::default(),

@@ -411,7 +411,7 @@ pub(crate) fn accept_invitation(
         );
     }
     let node_id = Some(request.node_id).filter(|&id| id != 0);
-    formation.invitation.send_replace(Some(Invitation {
+    formation.join_target.send_replace(Some(JoinTarget {
         address: request.join_address.clone(),
         node_id,
     }));
@@ -423,7 +423,7 @@ pub(crate) fn accept_invitation(
 
 /// The addresses of the members to contact for joining, separated by commas, and the ID to request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Invitation {
+pub(crate) struct JoinTarget {
     pub(crate) address: String,
     pub(crate) node_id: Option<NodeId>,
 }

@@ -9,7 +9,7 @@ use raftgate_model::NodeId;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use tokio::time::Instant;
 
-use super::join::{Invitation, read_response, send_join};
+use super::join::{JoinTarget, read_response, send_join};
 use crate::error::MemberError;
 use crate::health::troubles::{Trouble, TroubleKind};
 use crate::peers::CallError;
@@ -30,7 +30,7 @@ const ATTEMPTS_PER_LOG_LINE: usize = 25;
 /// Sends join requests until this node is admitted, or returns the reason why it can never be
 /// admitted. The caller must sync the identity and then start Raft.
 pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), String> {
-    let mut invitation = shared.formation.invitation.subscribe();
+    let mut invitation = shared.formation.join_target.subscribe();
     let mut attempts = 0;
     loop {
         if invitation.borrow().is_none() {
@@ -44,7 +44,7 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
             .wait_for(Option::is_some)
             .await
             .map(|invitation| invitation.clone());
-        let Ok(Some(Invitation { address, node_id })) = waited else {
+        let Ok(Some(JoinTarget { address, node_id })) = waited else {
             return Err("this node is stopping".to_owned());
         };
         let addresses: Vec<&str> = address.split(',').map(str::trim).collect();
@@ -75,7 +75,7 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
 /// another ID if it was removed, and another cluster if that succeeds its own.
 pub(crate) async fn confirm_membership(shared: &Shared) {
     let core = &shared.core;
-    let invitation = shared.formation.invitation.borrow().clone();
+    let invitation = shared.formation.join_target.borrow().clone();
     let addresses = invitation.iter().flat_map(|it| it.address.split(','));
     let addresses: Vec<_> = addresses.map(str::trim).collect();
     loop {

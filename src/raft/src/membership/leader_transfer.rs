@@ -36,7 +36,11 @@ pub(crate) struct LeaderTransfer {
 ///
 /// Returns true if `wanted` becomes the leader or, when `wanted` is `None`, if any other node
 /// does. On a follower, this does nothing and returns true.
-pub(crate) async fn hand_over(shared: &Shared, wanted: Option<NodeId>, deadline: Instant) -> bool {
+pub(crate) async fn transfer_leadership(
+    shared: &Shared,
+    wanted: Option<NodeId>,
+    deadline: Instant,
+) -> bool {
     let core = &shared.core;
     let own = core.node_id();
     let Some(raft) = core.raft() else {

@@ -140,7 +140,7 @@ async fn change_for(
         }
         Plan::HandOver(target) => {
             drop(turn);
-            let moved = leader_transfer::hand_over(shared, target, deadline).await;
+            let moved = leader_transfer::transfer_leadership(shared, target, deadline).await;
             match change {
                 MemberChange::Lead(_) if moved => Ok(seen.log_id().map_or(0, |id| id.index)),
                 MemberChange::Lead(id) => Err(MemberError::Conflict(format!(

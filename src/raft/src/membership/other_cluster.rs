@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Queries each configured address until a member responds there, or until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let core = &shared.core;
-    let invitation = shared.formation.invitation.borrow().clone();
+    let invitation = shared.formation.join_target.borrow().clone();
     let joined = invitation.iter().flat_map(|it| it.address.split(','));
     let initial = shared
         .formation

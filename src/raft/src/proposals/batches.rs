@@ -178,7 +178,7 @@ impl Lane {
 }
 
 /// A handle to a queued command, used to await its outcome.
-pub(crate) struct Ticket {
+pub(crate) struct QueuedCommand {
     leader: NodeId,
     lane: Arc<Lane>,
     number: u64,
@@ -204,7 +204,7 @@ pub(crate) fn enqueue(
     leader: NodeId,
     command: Bytes,
     deadline: Instant,
-) -> Result<Ticket, ProposeError> {
+) -> Result<QueuedCommand, ProposeError> {
     if deadline <= Instant::now() {
         return Err(not_applied(
             NotAppliedKind::NoLeader,
@@ -242,7 +242,7 @@ pub(crate) fn enqueue(
         };
         core.tasks.spawn_on(batches, &core.runtime);
     }
-    Ok(Ticket {
+    Ok(QueuedCommand {
         leader,
         lane,
         number,
@@ -252,7 +252,7 @@ pub(crate) fn enqueue(
 }
 
 /// Waits for the outcome of a command until its deadline.
-pub(crate) async fn outcome(core: &Core, mut ticket: Ticket) -> ProposalResult {
+pub(crate) async fn outcome(core: &Core, mut ticket: QueuedCommand) -> ProposalResult {
     let leader = ticket.leader;
     let deadline = ticket.deadline;
     loop {
@@ -307,7 +307,7 @@ async fn send_next(shared: &Arc<Shared>, leader: NodeId, lane: &Lane) -> usize {
 
 /// Submits a batch to this node's own Raft core.
 async fn send_here(shared: &Arc<Shared>, batch: Vec<Waiting>, last: Instant) {
-    if !shared.transfer.wait_for_hand_over(last).await {
+    if !shared.transfer.wait_for_end(last).await {
         return fail_all(
             batch,
             &not_applied(
@@ -386,7 +386,7 @@ async fn call_leader(
 impl LeaderTransfer {
     /// Waits while this node is transferring leadership, so that the log stops growing and the next
     /// leader can catch up. Returns false if `deadline` passes first.
-    async fn wait_for_hand_over(&self, deadline: Instant) -> bool {
+    async fn wait_for_end(&self, deadline: Instant) -> bool {
         let mut handing_over = self.in_progress.subscribe();
         let over = handing_over.wait_for(|count| *count == 0);
         tokio::time::timeout_at(deadline, over).await.is_ok()
@@ -396,12 +396,12 @@ impl LeaderTransfer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proposals::Admission;
+    use crate::proposals::ProposalLimit;
 
     /// Pushes a command of the given size.
     fn push(lane: &Lane, bytes: usize) -> (u64, bool, oneshot::Receiver<ProposalResult>) {
         let (sender, receiver) = oneshot::channel();
-        let admitted = Admission::new().admit(bytes).unwrap();
+        let admitted = ProposalLimit::new().admit(bytes).unwrap();
         let (number, start) = lane.push(
             Bytes::from(vec![0; bytes]),
             Instant::now(),

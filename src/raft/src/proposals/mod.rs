@@ -46,7 +46,7 @@ const PERMIT_BYTES: usize = 1024;
 /// The writes that this node is sending to the leader.
 #[derive(Debug)]
 pub(crate) struct Proposals {
-    admission: Admission,
+    admission: ProposalLimit,
     lanes: batches::Lanes,
     pub(crate) writes: WriteWatch,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Proposals {
 impl Default for Proposals {
     fn default() -> Proposals {
         Proposals {
-            admission: Admission::new(),
+            admission: ProposalLimit::new(),
             lanes: batches::Lanes::default(),
             writes: WriteWatch::default(),
         }
@@ -64,7 +64,7 @@ impl Default for Proposals {
 /// Limits the number and size of pending proposals. An abandoned proposal still counts until Raft
 /// has finished with it.
 #[derive(Debug)]
-pub(super) struct Admission {
+pub(super) struct ProposalLimit {
     count: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
@@ -76,9 +76,9 @@ pub(super) struct Admitted {
     _bytes: OwnedSemaphorePermit,
 }
 
-impl Admission {
-    pub(super) fn new() -> Admission {
-        Admission {
+impl ProposalLimit {
+    pub(super) fn new() -> ProposalLimit {
+        ProposalLimit {
             count: Arc::new(Semaphore::new(PENDING_MAX)),
             bytes: Arc::new(Semaphore::new(PENDING_BYTES_MAX / PERMIT_BYTES)),
         }
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn pending_proposals_are_bounded_by_count_and_bytes() {
-        let admission = Admission::new();
+        let admission = ProposalLimit::new();
         let large: Vec<_> = (0..8)
             .map(|_| admission.admit(PENDING_BYTES_MAX / 8).unwrap())
             .collect();

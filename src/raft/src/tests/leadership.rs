@@ -91,7 +91,12 @@ async fn leadership_is_handed_over_under_writes() {
         let node = cluster.node(old);
         let term = node.status().term;
         assert!(
-            leader_transfer::hand_over(&node.shared(), Some(target), Instant::now() + SOON).await,
+            leader_transfer::transfer_leadership(
+                &node.shared(),
+                Some(target),
+                Instant::now() + SOON
+            )
+            .await,
             "by node {old}"
         );
         assert_eq!(cluster.node(target).status().term, term + 1);

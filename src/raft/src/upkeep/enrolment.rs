@@ -12,9 +12,9 @@ use bytes::Bytes;
 use raftgate_base::clock;
 use raftgate_base::pb::peer::ChangeMemberRequest;
 use raftgate_base::pb::peer::change_member_request::Change;
-use raftgate_identity::tls::enrolment::{self, Admission, Application, Decision};
+use raftgate_identity::tls::enrolment::{self, EnrolmentRequest, EnrolmentResponse, NodeSetup};
 use raftgate_identity::tls::{
-    Accepted, HandshakeError, HandshakeLimit, HandshakePermit, Subject, Ticket,
+    Accepted, HandshakeError, HandshakeLimit, HandshakePermit, InvitationCode, Subject,
 };
 use raftgate_model::upkeep::{Enrolment, Invitation, Rotation};
 use raftgate_model::{Digest, NodeId, State, Stored as _};
@@ -84,7 +84,7 @@ async fn serve(
     let address = stream.get_ref().0.peer_addr()?.ip().to_canonical();
     let (application, invitation) = permit
         .hold(async {
-            let application: Application = enrolment::receive(&mut stream)
+            let application: EnrolmentRequest = enrolment::receive(&mut stream)
                 .await
                 .map_err(HandshakeError::Broken)?;
             let invitation = find_invitation(&shared, &application).await;
@@ -104,13 +104,14 @@ async fn serve(
     let decision = match async { enrol(&shared, &application, invitation?, deadline).await }.await {
         Ok(admission) => {
             event.subjects.push(format!("Node/{}", admission.node_id));
-            Decision::Admitted(admission)
+            EnrolmentResponse::Admitted(admission)
         }
         Err(MemberError::Refused(reason)) => {
-            Decision::Refused(event.refusal.insert(reason).clone())
+            EnrolmentResponse::Refused(event.refusal.insert(reason).clone())
         }
         Err(error) => {
-            return enrolment::send(&mut stream, &Decision::Later(error.to_string())).await;
+            return enrolment::send(&mut stream, &EnrolmentResponse::Later(error.to_string()))
+                .await;
         }
     };
     if let Some(host) = shared.attached.host.get()
@@ -172,7 +173,7 @@ async fn call_back(address: &str, key: Digest) -> Result<(), MemberError> {
 /// Returns the ID of the invitation whose secret the machine knows.
 async fn find_invitation(
     shared: &Shared,
-    application: &Application,
+    application: &EnrolmentRequest,
 ) -> Result<String, MemberError> {
     let state = shared
         .reads
@@ -184,7 +185,7 @@ async fn find_invitation(
         .signing_key()
         .ok_or_else(|| later("this node lacks the CA's key"))?
         .id;
-    let (id, hash) = Ticket::identify(&application.secret);
+    let (id, hash) = InvitationCode::identify(&application.secret);
     let stored = Invitation::read(state.status(), &id)
         .filter(|stored| stored.hash == hash && stored.authority == authority);
     stored.map(|_| id).ok_or_else(|| invalid(REVOKED))
@@ -192,10 +193,10 @@ async fn find_invitation(
 
 async fn enrol(
     shared: &Arc<Shared>,
-    application: &Application,
+    application: &EnrolmentRequest,
     invitation: String,
     deadline: Instant,
-) -> Result<Admission, MemberError> {
+) -> Result<NodeSetup, MemberError> {
     let core = &shared.core;
     let state = core.state();
     usable(&state, &invitation, application.key())?;
@@ -241,7 +242,7 @@ async fn enrol(
     usable(&state, &request.invitation, application.key())?;
     let node_id = enrolled_id(&state, &request.invitation, application.key())
         .ok_or_else(|| later("the leader has changed"))?;
-    Ok(Admission {
+    Ok(NodeSetup {
         node_id,
         cluster_name: core.identity.cluster_name.to_string(),
         authority: key.certificate(),

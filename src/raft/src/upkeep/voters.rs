@@ -204,7 +204,7 @@ async fn set_voters(
     let raft = proposals::raft_to_propose(core)?;
     if !voters.contains(&core.node_id()) && !core.other_voters().is_empty() {
         // The next leader plans the same step.
-        leader_transfer::hand_over(shared, None, deadline).await;
+        leader_transfer::transfer_leadership(shared, None, deadline).await;
         return Ok(());
     }
     let turn = shared.turns.turn(deadline).await?;

@@ -12,7 +12,7 @@ use raftgate_model::{Kind, Name, ResourceKey};
 use super::effect::Effect;
 use super::forecast::{Branch, Forecaster, id, is_revoked};
 use super::lookup::{Found, depends_on_hidden, find, is_identifier, tests_identifiers};
-use super::shape::{RouteId, Shape, Source, Transport};
+use super::shape::{ResponseOrigin, RouteId, Shape, Transport};
 use crate::decision::Gate;
 use crate::{AttachedPolicy, CompiledRule, Snapshot};
 
@@ -347,9 +347,9 @@ impl<'t> Comparison<'t> {
         chain: &[AttachedPolicy],
     ) -> bool {
         let is_unrelated = || match &shape.source {
-            Source::Backend => true,
-            Source::Gateway => false,
-            Source::Policy(name) => chain.iter().any(|attached| {
+            ResponseOrigin::Backend => true,
+            ResponseOrigin::Gateway => false,
+            ResponseOrigin::Policy(name) => chain.iter().any(|attached| {
                 attached.name.as_str() == name
                     && self
                         .new

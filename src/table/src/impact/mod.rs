@@ -31,5 +31,5 @@ pub use self::assessment::{Assessment, HARM_SHARE_MIN, Line, REQUESTS_MIN};
 pub use self::comparison::Comparison;
 pub use self::effect::Effect;
 pub use self::observation::{Cohort, Observation, Way};
-pub use self::shape::{RouteId, Shape, Source, Transport};
+pub use self::shape::{ResponseOrigin, RouteId, Shape, Transport};
 pub use self::store::{Amount, Draw, Sample, Samples, Shapes};

@@ -63,7 +63,7 @@ impl Transport {
 
 /// The origin of a response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Source {
+pub enum ResponseOrigin {
     /// A backend.
     #[default]
     Backend,
@@ -147,7 +147,7 @@ pub struct Shape {
     /// The response's status. A connection has the status that a request would have had.
     pub status: u16,
     /// The origin of the response.
-    pub source: Source,
+    pub source: ResponseOrigin,
 }
 
 impl Shape {
@@ -289,7 +289,7 @@ impl Shape {
             &self.parameters,
         ];
         let policy = match &self.source {
-            Source::Policy(name) => Some(name),
+            ResponseOrigin::Policy(name) => Some(name),
             _ => None,
         };
         let of_conditions = self.met.iter().flat_map(|met| [&met.name, &met.text]);

@@ -332,9 +332,9 @@ fn a_refused_file_is_uncertain_if_a_fallback_serves_missing_ones() {
 fn a_request_that_failed_anyway_is_not_harmed() {
     let shape = request(&table(&shop()), "/admin x-api-key: wrong").0;
     for (status, source, count) in [
-        (200, Source::Backend, 1),
-        (404, Source::Backend, 0),
-        (401, Source::Policy("keys".into()), 0),
+        (200, ResponseOrigin::Backend, 1),
+        (404, ResponseOrigin::Backend, 0),
+        (401, ResponseOrigin::Policy("keys".into()), 0),
     ] {
         let sample = (
             Shape {

@@ -21,7 +21,7 @@ use super::credentials::{Lookup, in_cookie, in_header, in_query};
 use super::passwords::{Login, PasswordError, Passwords};
 use super::tokens::{Claims, Purpose, TOKEN_BYTES_MAX, TokenError, claimed_issuer};
 use super::{
-    Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Sessions, Verdict,
+    Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Sessions, StepOutcome,
     replace_headers,
 };
 use crate::{Consumer, Consumers, Credential};
@@ -88,13 +88,13 @@ pub(super) async fn authenticate(
     question: &Question<'_>,
     checks: &Checks,
     passed: &mut Passed,
-) -> Verdict {
+) -> StepOutcome {
     let refuses = |error: CredentialError| {
         let mut reason = reason(methods, error);
         if let (Reason::Unauthenticated { challenges, .. }, Some(_)) = (&mut reason, sessions) {
             challenges.push(HeaderValue::from_static("Cookie"));
         }
-        Verdict::Refuses(reason)
+        StepOutcome::Refuses(reason)
     };
     let mut is_known = false;
     let mut note = |found: Found| {
@@ -190,7 +190,7 @@ pub(super) async fn authenticate(
                 Err(error) => return refuses(error),
             },
             Err(detail) => {
-                return Verdict::Refuses(Reason::Unauthenticated {
+                return StepOutcome::Refuses(Reason::Unauthenticated {
                     challenges: Vec::new(),
                     detail,
                 });
@@ -204,16 +204,16 @@ pub(super) async fn authenticate(
         }
     }
     if is_known {
-        return Verdict::Passes;
+        return StepOutcome::Passes;
     }
     if question
         .client
         .is_some_and(|address| methods.exempt_addresses.contains(address))
     {
-        return Verdict::Exempt("the address is exempt");
+        return StepOutcome::Exempt("the address is exempt");
     }
     if methods.anonymous {
-        return Verdict::Exempt("anonymous access is allowed");
+        return StepOutcome::Exempt("anonymous access is allowed");
     }
     refuses(CredentialError::Wrong(NO_CREDENTIAL))
 }

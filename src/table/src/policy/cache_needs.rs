@@ -14,25 +14,25 @@ use raftgate_model::spec::{CacheSettings, Filter, KeySettings, NameFilter, Scrip
 use crate::{AttachedPolicy, Matched};
 
 /// The place of a credential in a request.
-struct Source<'a> {
+struct CredentialPlace<'a> {
     header: &'a HeaderName,
     parameter: Option<&'a str>,
     cookie: Option<&'a str>,
     is_forwarded: bool,
 }
 
-fn sources(chain: &[AttachedPolicy]) -> impl Iterator<Item = Source<'_>> {
+fn sources(chain: &[AttachedPolicy]) -> impl Iterator<Item = CredentialPlace<'_>> {
     let sections = chain
         .iter()
         .filter_map(|attached| attached.spec()?.authentication.as_ref());
     sections.flat_map(|methods| {
-        let keys = methods.api_key.iter().map(|key| Source {
+        let keys = methods.api_key.iter().map(|key| CredentialPlace {
             header: &key.header,
             parameter: key.query_param.as_deref(),
             cookie: None,
             is_forwarded: key.forward,
         });
-        keys.chain(methods.jwt.iter().map(|token| Source {
+        keys.chain(methods.jwt.iter().map(|token| CredentialPlace {
             header: &token.header,
             parameter: token.query_param.as_deref(),
             cookie: token.cookie.as_deref(),

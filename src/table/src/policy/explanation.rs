@@ -6,7 +6,7 @@ use raftgate_model::step_verdict::StepVerdict;
 use super::AuthService;
 use super::rate_limits;
 use super::{
-    Checks, Confinement, Evaluation, NoAuthService, Passed, Question, Reason, Section, Verdict,
+    Checks, Confinement, Evaluation, NoAuthService, Passed, Question, Reason, Section, StepOutcome,
     steps,
 };
 use crate::AttachedPolicy;
@@ -92,19 +92,19 @@ pub async fn explain_passed(
                 .with("checked")
                 .because("only an editor without a scope can test credentials"),
             false => match evaluation.ask(attached, section).await {
-                Verdict::SwitchedOff if attached.is_outside() => {
+                StepOutcome::SwitchedOff if attached.is_outside() => {
                     Passes.because("the request is outside `appliesTo`")
                 }
-                Verdict::SwitchedOff => match attached.switched_off_by {
+                StepOutcome::SwitchedOff => match attached.switched_off_by {
                     Some(filter) => SwitchedOff.with(format!("off by filter {filter} of the rule")),
                     None => SwitchedOff.with("off by `enabled: false` in the policy"),
                 },
-                Verdict::Exempt(why) => Passes.because(why),
-                Verdict::NotAsked => NotRun
+                StepOutcome::Exempt(why) => Passes.because(why),
+                StepOutcome::NotAsked => NotRun
                     .with("asked")
                     .because("an authorization service decides on each request"),
-                Verdict::Passes => evaluation.passes(section, attached),
-                Verdict::Refuses(reason) => {
+                StepOutcome::Passes => evaluation.passes(section, attached),
+                StepOutcome::Refuses(reason) => {
                     is_refused = true;
                     refuses(&reason)
                 }

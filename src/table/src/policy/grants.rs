@@ -11,10 +11,10 @@ use crate::{Consumer, Snapshot};
 
 /// A credential that a policy has accepted.
 #[derive(Debug)]
-pub struct Grant(Source);
+pub struct Grant(GrantBasis);
 
 #[derive(Debug)]
-enum Source {
+enum GrantBasis {
     /// The consumer as it was then, and [`Caller::credential`].
     Consumer(Arc<Consumer>, Box<str>),
     Session(Box<OfSession>),
@@ -31,7 +31,7 @@ struct OfSession {
 impl Grant {
     /// Returns the grant of a caller that is a consumer.
     pub fn of_caller(caller: &Caller) -> Option<Grant> {
-        Some(Grant(Source::Consumer(
+        Some(Grant(GrantBasis::Consumer(
             caller.consumer.clone()?,
             caller.credential.clone(),
         )))
@@ -39,7 +39,7 @@ impl Grant {
 
     /// Returns the grant of a session.
     pub fn of_session(sessions: Sessions<'_>, session: &Session) -> Grant {
-        Grant(Source::Session(Box::new(OfSession {
+        Grant(GrantBasis::Session(Box::new(OfSession {
             id: sessions.id_of(session),
             policy: sessions.policy.clone(),
             version: session.version,
@@ -50,21 +50,23 @@ impl Grant {
     /// Returns the session's ID, if the credential is a session.
     pub fn session(&self) -> Option<&Digest> {
         match &self.0 {
-            Source::Session(session) => Some(&session.id),
-            Source::Consumer(..) => None,
+            GrantBasis::Session(session) => Some(&session.id),
+            GrantBasis::Consumer(..) => None,
         }
     }
 
     /// Returns true if `table` no longer has the credential. `certificate` is that of the connection.
     pub fn is_revoked(&self, table: &Snapshot, certificate: Option<&ClientCertificate>) -> bool {
         match &self.0 {
-            Source::Session(session) => Logout::has_ended(
+            GrantBasis::Session(session) => Logout::has_ended(
                 table.status(),
                 &session.policy,
                 session.names.iter().map(String::as_str),
                 session.version,
             ),
-            Source::Consumer(former, credential) => !keeps(table, former, credential, certificate),
+            GrantBasis::Consumer(former, credential) => {
+                !keeps(table, former, credential, certificate)
+            }
         }
     }
 }

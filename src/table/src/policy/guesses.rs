@@ -38,7 +38,7 @@ pub(super) struct Guess {
 
 /// The record that a client's guesses are counted in.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Source {
+pub(super) enum GuessRecord {
     /// An address or IPv6 /64. Clients without a valid address share `None`.
     Network(Option<IpAddr>),
     /// One of the shared records, used for addresses that are first seen while the table is full.
@@ -46,7 +46,7 @@ pub(super) enum Source {
 }
 
 /// The decision on whether a guess may be checked.
-pub(super) enum Admission {
+pub(super) enum GuessDecision {
     Allowed,
     /// The same guess has failed recently.
     KnownWrong,
@@ -78,14 +78,14 @@ impl Record {
 /// The recent guesses of all clients. A failure is never forgotten before it expires.
 #[derive(Default)]
 pub(super) struct Guesses {
-    records: HashMap<Source, Record>,
+    records: HashMap<GuessRecord, Record>,
     swept_at: Option<Instant>,
 }
 
 impl Guesses {
     /// Returns the record that counts the guesses of `client`.
-    pub(super) fn source(&mut self, client: Option<IpAddr>, now: Instant) -> Source {
-        let own = Source::Network(client.map(client_network));
+    pub(super) fn source(&mut self, client: Option<IpAddr>, now: Instant) -> GuessRecord {
+        let own = GuessRecord::Network(client.map(client_network));
         if self.records.len() >= ADDRESSES_MAX
             && self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL)
         {
@@ -98,13 +98,18 @@ impl Guesses {
         if self.records.len() < ADDRESSES_MAX || self.records.contains_key(&own) {
             return own;
         }
-        Source::Shared(self.records.hasher().hash_one(own) % SHARED_RECORDS)
+        GuessRecord::Shared(self.records.hasher().hash_one(own) % SHARED_RECORDS)
     }
 
     /// Decides whether `guess` may be checked now.
-    pub(super) fn admit(&mut self, source: Source, guess: Guess, now: Instant) -> Admission {
+    pub(super) fn admit(
+        &mut self,
+        source: GuessRecord,
+        guess: Guess,
+        now: Instant,
+    ) -> GuessDecision {
         let Some(record) = self.records.get_mut(&source) else {
-            return Admission::Allowed;
+            return GuessDecision::Allowed;
         };
         record.expire(now);
         let mut behind = None;
@@ -116,25 +121,25 @@ impl Guesses {
             let failures = || record.failures.iter().filter(|(other, _)| counts(other));
             let in_flight = || record.in_flight.iter().filter(|(other, _)| counts(other));
             if let Some((_, until)) = failures().nth_back(limit - 1) {
-                return Admission::Locked(until.saturating_duration_since(now));
+                return GuessDecision::Locked(until.saturating_duration_since(now));
             }
             if failures().count() + in_flight().count() >= limit {
                 behind = behind.or(in_flight().next());
             }
         }
         if record.failures.iter().any(|(other, _)| *other == guess) {
-            return Admission::KnownWrong;
+            return GuessDecision::KnownWrong;
         }
         if let Some((_, outcome)) = record.in_flight.iter().find(|(other, _)| *other == guess) {
-            return Admission::InFlight(outcome.clone());
+            return GuessDecision::InFlight(outcome.clone());
         }
-        behind.map_or(Admission::Allowed, |(_, outcome)| {
-            Admission::Behind(outcome.clone())
+        behind.map_or(GuessDecision::Allowed, |(_, outcome)| {
+            GuessDecision::Behind(outcome.clone())
         })
     }
 
     /// Reserves a slot for a guess that is being checked.
-    pub(super) fn begin(&mut self, source: Source, guess: Guess, outcome: Outcome) {
+    pub(super) fn begin(&mut self, source: GuessRecord, guess: Guess, outcome: Outcome) {
         self.records
             .entry(source)
             .or_default()
@@ -143,7 +148,13 @@ impl Guesses {
     }
 
     /// Records the result of a guess and releases its slot.
-    pub(super) fn finish(&mut self, source: Source, guess: Guess, is_correct: bool, now: Instant) {
+    pub(super) fn finish(
+        &mut self,
+        source: GuessRecord,
+        guess: Guess,
+        is_correct: bool,
+        now: Instant,
+    ) {
         let record = self.records.entry(source).or_default();
         record.in_flight.retain(|(other, _)| *other != guess);
         if !is_correct {
@@ -174,7 +185,7 @@ mod tests {
             password: (password as u128).to_le_bytes(),
         };
         let source = guesses.source(Some(Ipv4Addr::from_bits(address as u32).into()), now);
-        let is_allowed = matches!(guesses.admit(source, guess, now), Admission::Allowed);
+        let is_allowed = matches!(guesses.admit(source, guess, now), GuessDecision::Allowed);
         if is_allowed {
             guesses.finish(source, guess, false, now);
         }

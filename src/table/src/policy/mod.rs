@@ -229,7 +229,7 @@ impl Checks {
 
 /// The result of one step.
 #[derive(Debug)]
-enum Verdict {
+enum StepOutcome {
     /// The policy is disabled, for this rule or globally.
     SwitchedOff,
     /// The request is exempt. The value gives the reason.
@@ -244,7 +244,7 @@ enum Verdict {
 /// cookies for a site.
 const LOGIN_COOKIES_MAX: usize = 200;
 
-const EXEMPT_PREFLIGHT: Verdict = Verdict::Exempt("CORS preflights are exempt");
+const EXEMPT_PREFLIGHT: StepOutcome = StepOutcome::Exempt("CORS preflights are exempt");
 
 /// Evaluates the policies of `chain` for a request.
 ///
@@ -311,7 +311,7 @@ pub async fn decide_confined(
             .extend(names.map(|(name, _)| Hidden::Cookie(name.into())));
     }
     for (_, attached, section) in steps(chain) {
-        if let Verdict::Refuses(reason) = evaluation.ask(attached, section).await {
+        if let StepOutcome::Refuses(reason) = evaluation.ask(attached, section).await {
             let caller = evaluation.passed.callers.pop();
             let limits = evaluation.passed.limits;
             return Err(Refusal {
@@ -347,41 +347,40 @@ struct Evaluation<'a, S> {
 }
 
 impl<S: AuthService> Evaluation<'_, S> {
-    async fn ask(&mut self, attached: &AttachedPolicy, section: Section) -> Verdict {
+    async fn ask(&mut self, attached: &AttachedPolicy, section: Section) -> StepOutcome {
         let Some(spec) = attached.spec() else {
-            return Verdict::SwitchedOff;
+            return StepOutcome::SwitchedOff;
         };
         match section {
             Section::Addresses => spec
                 .addresses
                 .as_ref()
-                .map_or(Verdict::Passes, |rules| self.address(rules)),
+                .map_or(StepOutcome::Passes, |rules| self.address(rules)),
             Section::Respond => spec
                 .respond
                 .as_ref()
-                .map_or(Verdict::Passes, |response| self.respond(response)),
+                .map_or(StepOutcome::Passes, |response| self.respond(response)),
             Section::RateLimit | Section::CallerRateLimit
                 if self.counted.contains(&attached.name) =>
             {
-                Verdict::Passes
+                StepOutcome::Passes
             }
             Section::CallerRateLimit if self.preflight.is_some() => EXEMPT_PREFLIGHT,
             Section::RateLimit | Section::CallerRateLimit => self.rate_limit(attached),
             Section::Authentication => match &spec.authentication {
-                None => Verdict::Passes,
+                None => StepOutcome::Passes,
                 Some(methods) => {
                     let access = spec.access.as_deref().unwrap_or_default();
                     Box::pin(self.authentication(&attached.name, methods, access)).await
                 }
             },
             Section::ExternalAuth => match &spec.external_auth {
-                None => Verdict::Passes,
+                None => StepOutcome::Passes,
                 Some(settings) => Box::pin(self.external(settings)).await,
             },
-            Section::Access => spec
-                .access
-                .as_ref()
-                .map_or(Verdict::Passes, |rules| self.access(&attached.name, rules)),
+            Section::Access => spec.access.as_ref().map_or(StepOutcome::Passes, |rules| {
+                self.access(&attached.name, rules)
+            }),
         }
     }
 
@@ -390,7 +389,7 @@ impl<S: AuthService> Evaluation<'_, S> {
         policy: &Name,
         methods: &Authentication,
         access: &[AccessRule],
-    ) -> Verdict {
+    ) -> StepOutcome {
         if methods.exempt_preflights
             && let Some(announced) = preflight::announced_method(
                 methods,
@@ -446,23 +445,23 @@ impl<S: AuthService> Evaluation<'_, S> {
             .callers_for(&self.passed.callers, self.question.matched, policy)
     }
 
-    fn respond(&self, response: &Arc<FixedResponse>) -> Verdict {
+    fn respond(&self, response: &Arc<FixedResponse>) -> StepOutcome {
         match self
             .question
             .client
             .is_some_and(|address| response.exempt_addresses.contains(address))
         {
-            true => Verdict::Exempt("the address is exempt"),
-            false => Verdict::Refuses(Reason::Responds(Arc::clone(response))),
+            true => StepOutcome::Exempt("the address is exempt"),
+            false => StepOutcome::Refuses(Reason::Responds(Arc::clone(response))),
         }
     }
 
-    fn rate_limit(&mut self, attached: &AttachedPolicy) -> Verdict {
+    fn rate_limit(&mut self, attached: &AttachedPolicy) -> StepOutcome {
         let Some(policy) = &attached.policy else {
-            return Verdict::Passes;
+            return StepOutcome::Passes;
         };
         let Some(settings) = &policy.spec.rate_limit else {
-            return Verdict::Passes;
+            return StepOutcome::Passes;
         };
         let now =
             *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(time::now);
@@ -508,40 +507,40 @@ impl<S: AuthService> Evaluation<'_, S> {
             }
         };
         let verdict = if passes {
-            Verdict::Passes
+            StepOutcome::Passes
         } else {
-            Verdict::Refuses(refusal())
+            StepOutcome::Refuses(refusal())
         };
         self.passed.limits.push(state);
         verdict
     }
 
-    async fn external(&mut self, settings: &ExternalAuth) -> Verdict {
+    async fn external(&mut self, settings: &ExternalAuth) -> StepOutcome {
         match self.services.ask(settings, &self.passed.hidden).await {
             AuthAnswer::Passes { headers, cookies } => {
                 replace_headers(&mut self.passed.claim_headers, headers);
                 self.passed.cookies.extend(cookies);
-                Verdict::Passes
+                StepOutcome::Passes
             }
-            AuthAnswer::Responds(response) => Verdict::Refuses(Reason::Denied(response)),
-            AuthAnswer::Unavailable(reason) => Verdict::Refuses(Reason::NoAnswer(reason)),
-            AuthAnswer::NotAsked => Verdict::NotAsked,
+            AuthAnswer::Responds(response) => StepOutcome::Refuses(Reason::Denied(response)),
+            AuthAnswer::Unavailable(reason) => StepOutcome::Refuses(Reason::NoAnswer(reason)),
+            AuthAnswer::NotAsked => StepOutcome::NotAsked,
         }
     }
 
-    fn address(&self, rules: &AddressRules) -> Verdict {
+    fn address(&self, rules: &AddressRules) -> StepOutcome {
         if self
             .question
             .client
             .is_some_and(|address| rules.allows(address))
         {
-            Verdict::Passes
+            StepOutcome::Passes
         } else {
-            Verdict::Refuses(Reason::Address(self.question.client))
+            StepOutcome::Refuses(Reason::Address(self.question.client))
         }
     }
 
-    fn access(&self, policy: &Name, rules: &[AccessRule]) -> Verdict {
+    fn access(&self, policy: &Name, rules: &[AccessRule]) -> StepOutcome {
         if let Some(announced) = &self.preflight
             && rules
                 .iter()
@@ -574,9 +573,9 @@ impl<S: AuthService> Evaluation<'_, S> {
         };
         let is_nobody = callers.is_empty();
         if rules.iter().any(applies) {
-            Verdict::Passes
+            StepOutcome::Passes
         } else {
-            Verdict::Refuses(Reason::Forbidden { is_nobody })
+            StepOutcome::Refuses(Reason::Forbidden { is_nobody })
         }
     }
 }

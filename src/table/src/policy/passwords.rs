@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use super::guesses::{Admission, Digest, Guess, Guesses, Outcome, Source};
+use super::guesses::{Digest, Guess, GuessDecision, GuessRecord, Guesses, Outcome};
 use super::hashes::{DUMMY_HASH, verify};
 
 const THREADS: usize = 2;
@@ -50,7 +50,7 @@ pub(super) struct Login<'a> {
 }
 
 struct Job {
-    source: Source,
+    source: GuessRecord,
     guess: Guess,
     hash: Option<String>,
     password: Zeroizing<String>,
@@ -141,11 +141,11 @@ impl Passwords {
         // Check the limits first, because otherwise the cache would let a client test any number of
         // guesses.
         match cache.guesses.admit(source, guess, now) {
-            Admission::Locked(wait) => return Err(PasswordError::TooManyWrong(wait)),
-            Admission::KnownWrong => return Ok(Progress::Done(false)),
-            Admission::InFlight(outcome) => return Ok(Progress::Checking(outcome)),
-            Admission::Behind(outcome) => return Ok(Progress::Behind(outcome)),
-            Admission::Allowed => {}
+            GuessDecision::Locked(wait) => return Err(PasswordError::TooManyWrong(wait)),
+            GuessDecision::KnownWrong => return Ok(Progress::Done(false)),
+            GuessDecision::InFlight(outcome) => return Ok(Progress::Checking(outcome)),
+            GuessDecision::Behind(outcome) => return Ok(Progress::Behind(outcome)),
+            GuessDecision::Allowed => {}
         }
         let remembered = cache
             .correct

@@ -266,7 +266,7 @@ impl Snapshot {
     /// they belong to a trial, and other requests use the same service.
     #[doc(hidden)]
     #[inline]
-    pub fn shields(&self, service: &Service) -> bool {
+    pub fn spares_health_of(&self, service: &Service) -> bool {
         self.trial.is_some() && service.id.trial().is_none()
     }
 }

@@ -59,7 +59,7 @@ pub enum ClientBodyError {
 
 /// The request body of a stream.
 pub struct StreamBody {
-    source: Rc<Source>,
+    source: Rc<ReceivingStream>,
     /// Present if the client is waiting for `100 Continue`.
     go_ahead: Option<GoAhead>,
     /// Checks whether the received trailers are malformed in a way that h2 does not report.
@@ -67,13 +67,13 @@ pub struct StreamBody {
 }
 
 /// The receiving stream, shared by the body and its [`Remainder`].
-struct Source {
+struct ReceivingStream {
     received: RefCell<Box<dyn Body<Data = Bytes, Error = h2::Error> + Unpin>>,
     /// Wakes the [`Remainder`] when the body is dropped.
     remainder_waker: RefCell<Option<Waker>>,
 }
 
-impl fmt::Debug for Source {
+impl fmt::Debug for ReceivingStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Source").finish_non_exhaustive()
     }
@@ -81,7 +81,7 @@ impl fmt::Debug for Source {
 
 /// The part of a request body that is still unread when its reader is dropped.
 #[derive(Debug)]
-pub struct Remainder(Rc<Source>);
+pub struct Remainder(Rc<ReceivingStream>);
 
 impl Remainder {
     /// Returns true if the whole body has been read.
@@ -160,7 +160,7 @@ impl StreamBody {
         frames: impl Body<Data = Bytes, Error = h2::Error> + Unpin + 'static,
         go_ahead: Option<GoAhead>,
     ) -> StreamBody {
-        let source = Source {
+        let source = ReceivingStream {
             received: RefCell::new(Box::new(frames)),
             remainder_waker: RefCell::default(),
         };

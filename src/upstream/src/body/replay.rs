@@ -147,7 +147,7 @@ impl Drop for Kept {
 
 /// The state shared by all attempts of one request.
 #[derive(Debug)]
-struct Source {
+struct ReplayState {
     stream: Box<Stream>,
     /// The bytes received so far.
     kept: Kept,
@@ -162,7 +162,7 @@ struct Source {
 /// The body of one attempt. Each attempt tracks its own progress.
 #[derive(Debug)]
 pub struct Replay {
-    source: Rc<RefCell<Source>>,
+    source: Rc<RefCell<ReplayState>>,
     progress: Rc<BodyProgress>,
     /// The number of buffered bytes that this attempt has sent.
     sent: usize,
@@ -179,7 +179,7 @@ impl Replay {
             LONG_BYTES_MAX
         });
         let is_too_long = keep != Keep::Beginning && stream.size_hint().lower() > bytes_max as u64;
-        let source = Source {
+        let source = ReplayState {
             stream,
             kept: Kept::new(bytes_max),
             trailers: None,
@@ -189,7 +189,7 @@ impl Replay {
         Replay::of(Rc::new(RefCell::new(source)))
     }
 
-    fn of(source: Rc<RefCell<Source>>) -> Replay {
+    fn of(source: Rc<RefCell<ReplayState>>) -> Replay {
         Replay {
             source,
             progress: BodyProgress::new(),
@@ -307,7 +307,7 @@ impl Replay {
     }
 }
 
-impl Source {
+impl ReplayState {
     /// Stops buffering and frees the buffer.
     fn cut(&mut self) {
         self.is_cut = true;

@@ -18,10 +18,10 @@ use crate::http2::ResponseStream;
 /// At that point, an HTTP/1.1 connection returns to its pool if the request body is also complete,
 /// and is closed otherwise. Dropping the body early closes the connection or resets the stream.
 #[derive(Debug)]
-pub struct UpstreamBody(Source);
+pub struct UpstreamBody(BodyKind);
 
 #[derive(Debug)]
-enum Source {
+enum BodyKind {
     Done,
     /// The whole body arrived with the headers, and the connection is already back in the pool.
     Whole(Bytes),
@@ -44,21 +44,21 @@ impl UpstreamBody {
         is_switched: bool,
     ) -> UpstreamBody {
         if is_switched {
-            return UpstreamBody(Source::Http1 {
+            return UpstreamBody(BodyKind::Http1 {
                 connection,
                 endpoint,
             });
         }
         if connection.is_response_complete() {
             endpoint.take_back(connection);
-            return UpstreamBody(Source::Done);
+            return UpstreamBody(BodyKind::Done);
         }
         match connection.take_whole() {
             Some(bytes) => {
                 endpoint.take_back(connection);
-                UpstreamBody(Source::Whole(bytes))
+                UpstreamBody(BodyKind::Whole(bytes))
             }
-            None => UpstreamBody(Source::Http1 {
+            None => UpstreamBody(BodyKind::Http1 {
                 connection,
                 endpoint,
             }),
@@ -68,26 +68,27 @@ impl UpstreamBody {
     /// Creates the body of an HTTP/2 response. `rest` is `None` if the stream ended with the
     /// headers.
     pub(crate) fn of_http2(rest: Option<ResponseStream>) -> UpstreamBody {
-        UpstreamBody(rest.map_or(Source::Done, |rest| Source::Http2(Box::new(rest))))
+        UpstreamBody(rest.map_or(BodyKind::Done, |rest| BodyKind::Http2(Box::new(rest))))
     }
 
     /// Returns the connection after a 101 response has switched it to another protocol. Returns
     /// `self` as the error if the body does not own a connection.
     pub fn into_switched(self) -> Result<Switched, UpstreamBody> {
         match self.0 {
-            Source::Http1 { connection, .. } => Ok(connection.into_switched()),
-            source @ (Source::Done | Source::Whole(_) | Source::Http2(_) | Source::Broken(_)) => {
-                Err(UpstreamBody(source))
-            }
+            BodyKind::Http1 { connection, .. } => Ok(connection.into_switched()),
+            source @ (BodyKind::Done
+            | BodyKind::Whole(_)
+            | BodyKind::Http2(_)
+            | BodyKind::Broken(_)) => Err(UpstreamBody(source)),
         }
     }
 
     /// Returns the connection to its endpoint.
     fn finish(&mut self) {
-        if let Source::Http1 {
+        if let BodyKind::Http1 {
             connection,
             endpoint,
-        } = std::mem::replace(&mut self.0, Source::Done)
+        } = std::mem::replace(&mut self.0, BodyKind::Done)
         {
             endpoint.take_back(connection);
         }
@@ -103,46 +104,46 @@ impl Body for UpstreamBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
         let (polled, is_complete) = match &mut self.0 {
-            Source::Done => return Poll::Ready(None),
-            Source::Whole(bytes) => {
+            BodyKind::Done => return Poll::Ready(None),
+            BodyKind::Whole(bytes) => {
                 let bytes = std::mem::take(bytes);
                 (Some(Ok(Frame::data(bytes))), true)
             }
-            Source::Http1 { connection, .. } => {
+            BodyKind::Http1 { connection, .. } => {
                 let polled = ready!(connection.poll_frame(cx));
                 (
                     polled.map(|polled| polled.map_err(ExchangeError::Http1)),
                     connection.is_response_complete(),
                 )
             }
-            Source::Broken(error) => (error.take().map(Err), true),
-            Source::Http2(stream) => (ready!(stream.poll_frame(cx)), stream.is_end_stream()),
+            BodyKind::Broken(error) => (error.take().map(Err), true),
+            BodyKind::Http2(stream) => (ready!(stream.poll_frame(cx)), stream.is_end_stream()),
         };
         // The server discards unsent data when it gets an error, so yield once to let it flush.
-        if let (Source::Http1 { .. } | Source::Http2(_), Some(Err(_))) = (&self.0, &polled) {
-            self.0 = Source::Broken(polled.and_then(Result::err));
+        if let (BodyKind::Http1 { .. } | BodyKind::Http2(_), Some(Err(_))) = (&self.0, &polled) {
+            self.0 = BodyKind::Broken(polled.and_then(Result::err));
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         match &polled {
             Some(Ok(_)) if !is_complete => {}
-            Some(Err(_)) => self.0 = Source::Done,
+            Some(Err(_)) => self.0 = BodyKind::Done,
             Some(Ok(_)) | None => self.finish(),
         }
         Poll::Ready(polled)
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self.0, Source::Done)
+        matches!(self.0, BodyKind::Done)
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
-            Source::Done => SizeHint::with_exact(0),
-            Source::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Source::Http1 { connection, .. } => connection.size_hint(),
-            Source::Http2(stream) => stream.size_hint(),
-            Source::Broken(_) => SizeHint::new(),
+            BodyKind::Done => SizeHint::with_exact(0),
+            BodyKind::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            BodyKind::Http1 { connection, .. } => connection.size_hint(),
+            BodyKind::Http2(stream) => stream.size_hint(),
+            BodyKind::Broken(_) => SizeHint::new(),
         }
     }
 }

@@ -85,7 +85,7 @@ impl EndpointMonitor {
         }
         let (stop, stopped) = oneshot::channel();
         let (started, starting) = std::sync::mpsc::channel();
-        let clock = time::Source::current();
+        let clock = time::ThreadClock::current();
         let run = move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
             builder.max_blocking_threads(SYSTEM_LOOKUPS_MAX);

@@ -10,7 +10,7 @@
 //! | `retry_budget` | limits retries in proportion to requests |
 //! | `breaker` | stops requests while too many fail |
 //!
-//! A guest is a team that routes to a service which it does not own. It can use half of each limit,
+//! A foreign team is a team that routes to a service which it does not own. It can use half of each limit,
 //! and has its own retry budget.
 
 mod breaker;
@@ -42,12 +42,12 @@ pub struct ServiceLoad {
     connections_max: AtomicU32,
     retries: Arc<Mutex<RetryBudget>>,
     breaker: Mutex<Breaker>,
-    guests: Mutex<HashMap<Name, GuestLoad>>,
+    teams: Mutex<HashMap<Name, TeamLoad>>,
 }
 
-/// One guest's part of the load.
+/// One foreign team's part of the load.
 #[derive(Debug, Clone)]
-struct GuestLoad {
+struct TeamLoad {
     requests: Arc<Slots>,
     retries: Arc<Mutex<RetryBudget>>,
 }
@@ -70,7 +70,7 @@ pub struct Admission {
     owes_outcome: bool,
     retries: Arc<Mutex<RetryBudget>>,
     _slot: Option<Slot>,
-    guests_slot: Option<Slot>,
+    team_slot: Option<Slot>,
 }
 
 impl ServiceLoad {
@@ -88,15 +88,15 @@ impl ServiceLoad {
             .await
     }
 
-    /// Like [`ServiceLoad::admit`], but for a request of the team `guest`.
+    /// Like [`ServiceLoad::admit`], but for a request of the team `foreign`.
     #[doc(hidden)]
-    pub async fn admit_guest(
+    pub async fn admit_foreign_team(
         self: &Arc<Self>,
         policy: &Arc<OverloadPolicy>,
         service: &ServiceSpec,
-        guest: &Name,
+        foreign: &Name,
     ) -> Result<Admission, Refused> {
-        let own = self.load_of(guest);
+        let own = self.load_of(foreign);
         let limits = &policy.limits;
         // Over HTTP/1.1, each request occupies a connection.
         let connections = limits
@@ -115,17 +115,17 @@ impl ServiceLoad {
         let mut admission = self
             .enter(policy, waiting_max, wait_max, &own.retries)
             .await?;
-        admission.guests_slot = Some(slot);
+        admission.team_slot = Some(slot);
         Ok(admission)
     }
 
-    fn load_of(&self, guest: &Name) -> GuestLoad {
-        let mut guests = self.guests.lock();
-        let new = || GuestLoad {
+    fn load_of(&self, foreign: &Name) -> TeamLoad {
+        let mut teams = self.teams.lock();
+        let new = || TeamLoad {
             requests: Arc::default(),
-            retries: Arc::new(Mutex::new(RetryBudget::of_guest())),
+            retries: Arc::new(Mutex::new(RetryBudget::of_foreign_team())),
         };
-        guests.entry(guest.clone()).or_insert_with(new).clone()
+        teams.entry(foreign.clone()).or_insert_with(new).clone()
     }
 
     async fn enter(
@@ -164,7 +164,7 @@ impl ServiceLoad {
             owes_outcome: policy.breaker.is_some(),
             retries: Arc::clone(retries),
             _slot: slot,
-            guests_slot: None,
+            team_slot: None,
         })
     }
 

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(10);
 /// The number of retries per window that are always allowed (ten per second).
 const RETRIES_MIN: u32 = 100;
-/// The same for each guest of a service.
-const GUEST_RETRIES_MIN: u32 = 10;
+/// The same for each foreign team of a service.
+const FOREIGN_RETRIES_MIN: u32 = 10;
 
 /// The request and retry counts of the current and the previous window.
 #[derive(Debug, Default)]
 pub(super) struct RetryBudget {
-    is_of_guest: bool,
+    is_foreign: bool,
     began: Option<Instant>,
     current: Counts,
     last: Counts,
@@ -26,9 +26,9 @@ struct Counts {
 }
 
 impl RetryBudget {
-    pub(super) fn of_guest() -> RetryBudget {
+    pub(super) fn of_foreign_team() -> RetryBudget {
         RetryBudget {
-            is_of_guest: true,
+            is_foreign: true,
             ..RetryBudget::default()
         }
     }
@@ -45,8 +45,8 @@ impl RetryBudget {
         let sum = |of: fn(&Counts) -> u32| {
             f64::from(of(&self.current)) + f64::from(of(&self.last)) * (1.0 - passed)
         };
-        let least = if self.is_of_guest {
-            GUEST_RETRIES_MIN
+        let least = if self.is_foreign {
+            FOREIGN_RETRIES_MIN
         } else {
             RETRIES_MIN
         };

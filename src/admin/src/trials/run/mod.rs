@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use raftgate_model::NodeId;
 use raftgate_model::trial::{
-    Cause, Finding, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings,
+    Cause, ExcessResponse, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings,
     Symptom, Tally, TrialId, Verdict,
 };
 use raftgate_table::trial::GRANT_TIME;
@@ -235,7 +235,7 @@ impl Run {
         }
     }
 
-    fn worse(&self, finding: Finding, may_name: impl Fn(&str) -> bool) -> Verdict {
+    fn worse(&self, finding: ExcessResponse, may_name: impl Fn(&str) -> bool) -> Verdict {
         let subject = match finding.route.filter(|route| may_name(route)) {
             Some(route) => format!("the requests of route {route}"),
             None => "requests".to_owned(),

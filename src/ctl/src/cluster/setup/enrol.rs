@@ -7,8 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow, bail};
 use futures_util::future::join_all;
-use raftgate_identity::tls::enrolment::{self, Admission, Application, ConnectError, Decision};
-use raftgate_identity::tls::{NodeKey, Ticket};
+use raftgate_identity::tls::enrolment::{
+    self, ConnectError, EnrolmentRequest, EnrolmentResponse, NodeSetup,
+};
+use raftgate_identity::tls::{InvitationCode, NodeKey};
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Digest, Timestamp};
 use tokio::io::AsyncWriteExt as _;
@@ -31,7 +33,7 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reads the invitation from the `words` themselves, or from the file that they name.
-pub(super) fn read_ticket(words: &[String]) -> anyhow::Result<Ticket> {
+pub(super) fn read_ticket(words: &[String]) -> anyhow::Result<InvitationCode> {
     let text = words.concat();
     let source: Box<dyn Read> = match File::open(&text) {
         _ if text == "-" => Box::new(io::stdin()),
@@ -46,12 +48,12 @@ pub(super) fn read_ticket(words: &[String]) -> anyhow::Result<Ticket> {
         .take(FILE_BYTES_MAX)
         .read_to_end(&mut bytes)
         .context("the invitation's file")?;
-    Ok(Ticket::parse(&String::from_utf8_lossy(&bytes))?)
+    Ok(InvitationCode::parse(&String::from_utf8_lossy(&bytes))?)
 }
 
 pub(super) async fn run(
     layout: &Layout,
-    ticket: &Ticket,
+    ticket: &InvitationCode,
     host: Option<&str>,
     machine: &MachineArguments,
 ) -> anyhow::Result<()> {
@@ -79,7 +81,7 @@ pub(super) async fn run(
             .as_deref(),
     )?;
     layout.write_tls(&[("node-key.pem", &key.private)])?;
-    let application = Application {
+    let application = EnrolmentRequest {
         secret: ticket.secret,
         public_key: key.public,
         peer_address: file.advertised(),
@@ -94,7 +96,7 @@ pub(super) async fn run(
     };
     layout.write_tls(&[
         ("ca.pem", &admission.authority),
-        ("invitation-id", &Ticket::identify(&ticket.secret).0),
+        ("invitation-id", &InvitationCode::identify(&ticket.secret).0),
         ("node.pem", &admission.certificate),
     ])?;
     file.write(&admission.cluster_name, &admission.voters)?;
@@ -113,7 +115,7 @@ pub(super) async fn run(
 }
 
 /// Warns of each running member that this machine cannot reach.
-async fn check_links(ticket: &Ticket, admission: &Admission) {
+async fn check_links(ticket: &InvitationCode, admission: &NodeSetup) {
     let check = |(id, address)| async move {
         if let Err(ConnectError::Unreachable(error)) = connect_to(ticket, address).await {
             warning(&format!(
@@ -131,7 +133,10 @@ async fn check_links(ticket: &Ticket, admission: &Admission) {
     .await;
 }
 
-async fn connect_to(ticket: &Ticket, address: &str) -> Result<TlsStream<TcpStream>, ConnectError> {
+async fn connect_to(
+    ticket: &InvitationCode,
+    address: &str,
+) -> Result<TlsStream<TcpStream>, ConnectError> {
     let attempt =
         async { enrolment::connect(TcpStream::connect(address).await?, ticket.authority).await };
     timeout(CONNECT_TIMEOUT, attempt)
@@ -140,7 +145,7 @@ async fn connect_to(ticket: &Ticket, address: &str) -> Result<TlsStream<TcpStrea
 }
 
 /// Connects to the first member that responds, starting at the index `first`.
-async fn connect(ticket: &Ticket, first: usize) -> anyhow::Result<TlsStream<TcpStream>> {
+async fn connect(ticket: &InvitationCode, first: usize) -> anyhow::Result<TlsStream<TcpStream>> {
     let mut failures = Vec::new();
     for address in ticket
         .addresses
@@ -161,7 +166,10 @@ async fn connect(ticket: &Ticket, first: usize) -> anyhow::Result<TlsStream<TcpS
     Err(anyhow!("{address}: {error}"))
 }
 
-async fn apply(ticket: &Ticket, application: &Application) -> anyhow::Result<Admission> {
+async fn apply(
+    ticket: &InvitationCode,
+    application: &EnrolmentRequest,
+) -> anyhow::Result<NodeSetup> {
     let deadline = Instant::now() + DECISION_TIMEOUT;
     let mut attempt = 0;
     loop {
@@ -172,17 +180,17 @@ async fn apply(ticket: &Ticket, application: &Application) -> anyhow::Result<Adm
         };
         match dialogue
             .await
-            .unwrap_or_else(|error| Decision::Later(error.to_string()))
+            .unwrap_or_else(|error| EnrolmentResponse::Later(error.to_string()))
         {
-            Decision::Admitted(admission) => return Ok(admission),
-            Decision::Refused(reason) => bail!(reason),
-            Decision::Later(reason) if Instant::now() > deadline => bail!(
+            EnrolmentResponse::Admitted(admission) => return Ok(admission),
+            EnrolmentResponse::Refused(reason) => bail!(reason),
+            EnrolmentResponse::Later(reason) if Instant::now() > deadline => bail!(
                 "the cluster cannot admit a node now ({reason}); check `raftgate status` on a member, and repeat this command"
             ),
-            Decision::Later(reason) if attempt == 5 => {
+            EnrolmentResponse::Later(reason) if attempt == 5 => {
                 crate::output::print::note(format!("waiting for the cluster: {reason}"))
             }
-            Decision::Later(_) => sleep(RETRY_INTERVAL).await,
+            EnrolmentResponse::Later(_) => sleep(RETRY_INTERVAL).await,
         }
         attempt += 1;
     }

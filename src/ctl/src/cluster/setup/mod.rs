@@ -15,7 +15,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, bail, ensure};
 use raftgate_config::NodeConfig;
-use raftgate_identity::tls::{Authority, NodeKey, SigningKey, Subject, Ticket};
+use raftgate_identity::tls::{Authority, InvitationCode, NodeKey, SigningKey, Subject};
 use raftgate_model::access::Credential;
 use raftgate_model::upkeep::Invitation;
 use raftgate_model::{StatusChanges, Stored as _, Timestamp, pem};
@@ -85,8 +85,8 @@ fn create(arguments: &CreateArguments, found: Found) -> anyhow::Result<()> {
         .authority
         .certify(subject, &key.public, end)
         .context("--host")?;
-    let ticket = Ticket::new(signing.id, vec![file.advertised()])?;
-    let (id, hash) = Ticket::identify(&ticket.secret);
+    let ticket = InvitationCode::new(signing.id, vec![file.advertised()])?;
+    let (id, hash) = InvitationCode::identify(&ticket.secret);
     let invitation = Invitation {
         hash,
         authority: signing.id,
@@ -161,12 +161,16 @@ fn check_no_former_node(layout: &Layout, arguments: &CreateArguments) -> anyhow:
     )
 }
 
-fn join(ticket: &Ticket, host: Option<&str>, machine: &MachineArguments) -> anyhow::Result<()> {
+fn join(
+    ticket: &InvitationCode,
+    host: Option<&str>,
+    machine: &MachineArguments,
+) -> anyhow::Result<()> {
     let layout = Layout::checked(machine)?;
     if layout.has_node() {
         let used = fs::read_to_string(layout.tls("invitation-id")).unwrap_or_default();
         ensure!(
-            used == Ticket::identify(&ticket.secret).0,
+            used == InvitationCode::identify(&ticket.secret).0,
             "{} already has a node. To join again, first save that node's data, and move it away:{}",
             layout.data.display(),
             layout.steps_to_clear()

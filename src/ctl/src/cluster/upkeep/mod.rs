@@ -6,7 +6,7 @@ use itertools::Itertools as _;
 use raftgate_api::{
     ClusterStatus, Invitation, Invitations, KeyDismissal, NewInvitation, VoterGoal,
 };
-use raftgate_identity::tls::Ticket;
+use raftgate_identity::tls::InvitationCode;
 use reqwest::Method;
 
 use crate::arguments::{AnyClusterCommand, Connection, InviteArguments};
@@ -50,8 +50,8 @@ pub(crate) async fn run(
 
 async fn invite(client: &Client, arguments: InviteArguments) -> anyhow::Result<()> {
     if let Some(text) = arguments.revoke {
-        let id = Ticket::parse(&text).map_or(text.trim().to_owned(), |ticket| {
-            Ticket::identify(&ticket.secret).0
+        let id = InvitationCode::parse(&text).map_or(text.trim().to_owned(), |ticket| {
+            InvitationCode::identify(&ticket.secret).0
         });
         anyhow::ensure!(
             id.bytes().all(|byte| byte.is_ascii_hexdigit()),

@@ -66,9 +66,9 @@ pub(super) async fn check(
     let mut errors = Vec::new();
     for conflict in &conflicts {
         match compare_winners(client, conflict).await? {
-            Verdict::Same => {}
-            Verdict::Stored => warning(&stored_route_warning(conflict)),
-            Verdict::Other => errors.push(conflict_error(conflict, &gateways)),
+            ConflictResult::Same => {}
+            ConflictResult::Stored => warning(&stored_route_warning(conflict)),
+            ConflictResult::Other => errors.push(conflict_error(conflict, &gateways)),
         }
     }
     if is_truncated {
@@ -96,7 +96,7 @@ pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<
 
 /// The outcome of a conflict between two routes, compared with Kubernetes.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum ConflictResult {
     /// The same route wins as in Kubernetes, or both are already stored and nothing changes.
     Same,
     /// The stored route wins, although the other route wins in Kubernetes.
@@ -108,18 +108,18 @@ enum Verdict {
 async fn compare_winners(
     client: &Client,
     Conflict { first, second }: &Conflict,
-) -> Result<Verdict, CallError> {
+) -> Result<ConflictResult, CallError> {
     let is_stored = async |route: &Created| {
         let plural = route.kind.parse().unwrap_or(Kind::Route).plural();
         Ok::<_, CallError>(find(client, plural, &route.name).await?.is_some())
     };
     if is_stored(first).await? {
-        return Ok(Verdict::Same);
+        return Ok(ConflictResult::Same);
     }
     Ok(match is_stored(second).await? {
-        true => Verdict::Stored,
-        false if first.name < second.name => Verdict::Same,
-        false => Verdict::Other,
+        true => ConflictResult::Stored,
+        false if first.name < second.name => ConflictResult::Same,
+        false => ConflictResult::Other,
     })
 }
 

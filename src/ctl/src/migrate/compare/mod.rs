@@ -30,8 +30,8 @@ use self::accepted::Accepted;
 use self::causes::Found;
 use self::edges::Edge;
 use self::gateway::Gateway;
-use self::plan::{Plan, Request, Source};
-use self::response::{Response, Verdict, judge};
+use self::plan::{Plan, Purpose, Request};
+use self::response::{Comparison, Response, judge};
 use self::successes::Successes;
 use crate::arguments::CompareArguments;
 use crate::client::{CallError, Client};
@@ -86,11 +86,11 @@ pub(crate) async fn run(client: &Client, arguments: &CompareArguments) -> anyhow
         has_cut |= response.is_cut();
         // Two gateways agree about any host that neither knows.
         has_compared |= verdict.has_differences()
-            || (!matches!(verdict, Verdict::Differs(_)) && response.code() != Some(404));
+            || (!matches!(verdict, Comparison::Differs(_)) && response.code() != Some(404));
         match verdict {
-            Verdict::Same => {}
-            Verdict::Noisy => report.unstable.push(request.curl(arguments)),
-            Verdict::Differs(differences) => {
+            Comparison::Same => {}
+            Comparison::Noisy => report.unstable.push(request.curl(arguments)),
+            Comparison::Differs(differences) => {
                 let explanation = match probes {
                     Some(_) => explain(client, arguments, request).await,
                     None => None,
@@ -137,7 +137,7 @@ pub(crate) async fn run(client: &Client, arguments: &CompareArguments) -> anyhow
 }
 
 /// Returns a request's edge. Many gateways match a prefix only with its final slash, in any spelling.
-fn edge_of(request: &Request, source: Source, explanation: Option<&Explanation>) -> Option<Edge> {
+fn edge_of(request: &Request, source: Purpose, explanation: Option<&Explanation>) -> Option<Edge> {
     let prefix = explanation.and_then(|explanation| {
         explanation
             .outcome
@@ -180,8 +180,8 @@ async fn compare(
     old: &mut Gateway<'_>,
     new: &mut Gateway<'_>,
     request: &Request,
-    source: Source,
-) -> anyhow::Result<(Response, Verdict)> {
+    source: Purpose,
+) -> anyhow::Result<(Response, Comparison)> {
     let first = old.send(request).await?;
     let other = new.send(request).await?;
     let mut repeated = Vec::new();

@@ -34,7 +34,7 @@ pub(super) struct Request {
 
 /// The reason for sending a request.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Source {
+pub(super) struct Purpose {
     pub(super) edge: Option<Edge>,
     /// Whether it is logged, for a host that the new gateway should serve.
     pub(super) is_in_use: bool,
@@ -113,7 +113,7 @@ pub(super) struct Plan<'a> {
     /// The hosts for logged requests that name none.
     known_hosts: Arc<[String]>,
     has_dropped_query: bool,
-    requests: HashMap<Request, Source>,
+    requests: HashMap<Request, Purpose>,
     similar: HashMap<String, u8>,
     pub(super) report: Report,
 }
@@ -235,7 +235,7 @@ impl<'a> Plan<'a> {
         let hosts = named
             .as_ref()
             .map_or(&known_hosts[..], std::slice::from_ref);
-        let source = Source {
+        let source = Purpose {
             edge: path.contains("//").then_some(Edge::DoubleSlash),
             is_in_use: hosts.len() == 1,
             has_succeeded: matches!(status, Some(200..300 | 304)),
@@ -261,7 +261,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns whether the request is new, or `None` if it is not allowed after `count` others from its source.
-    fn add(&mut self, mut request: Request, source: Source, count: usize) -> Option<bool> {
+    fn add(&mut self, mut request: Request, source: Purpose, count: usize) -> Option<bool> {
         request.target = utf8_percent_encode(&request.target, ESCAPED).to_string();
         let reason = if let Some(known) = self.requests.get_mut(&request) {
             known.has_succeeded |= source.has_succeeded;
@@ -415,7 +415,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds the probes, and returns all requests.
-    pub(super) fn finish(mut self) -> (Vec<(Request, Source)>, Report) {
+    pub(super) fn finish(mut self) -> (Vec<(Request, Purpose)>, Report) {
         let patterns = BTreeSet::from_iter(self.probes.iter().map(|probe| &probe.host));
         for (request, source) in &mut self.requests {
             source.is_in_use &= patterns.is_empty()
@@ -427,9 +427,9 @@ impl<'a> Plan<'a> {
             for (request, edge) in self.around(probe).into_iter().flatten() {
                 let is_new = self.add(
                     request,
-                    Source {
+                    Purpose {
                         edge,
-                        ..Source::default()
+                        ..Purpose::default()
                     },
                     self.report.from_routes,
                 );

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio_rustls::rustls::{self, CertificateError};
 
 use super::edges::Edge;
-use super::plan::Source;
+use super::plan::Purpose;
 use super::words::{Change, change, is_separator};
 
 /// The length of the start of a body that is compared.
@@ -150,16 +150,16 @@ impl Difference {
     }
 }
 
-pub(super) enum Verdict {
+pub(super) enum Comparison {
     Same,
     /// The stable parts are the same.
     Noisy,
     Differs(Vec<Difference>),
 }
 
-impl Verdict {
+impl Comparison {
     pub(super) fn has_differences(&self) -> bool {
-        matches!(self, Verdict::Differs(all) if all.iter().any(|one| one.severity != Severity::NotCompared))
+        matches!(self, Comparison::Differs(all) if all.iter().any(|one| one.severity != Severity::NotCompared))
     }
 }
 
@@ -348,10 +348,10 @@ pub(super) fn judge(
     old: &Response,
     repeated: &[Response],
     new: &Response,
-    source: Source,
-) -> Verdict {
+    source: Purpose,
+) -> Comparison {
     let only = |severity, summary| {
-        Verdict::Differs(vec![Difference::new(severity, Part::Status, summary)])
+        Comparison::Differs(vec![Difference::new(severity, Part::Status, summary)])
     };
     if repeated.iter().any(|other| other.code() != old.code()) {
         return only(Severity::NotCompared, "the old status varies");
@@ -359,7 +359,7 @@ pub(super) fn judge(
     let mut differences = Vec::from_iter(of_sharing(old, new));
     if let Some(difference) = of_status(old, new, source) {
         differences.push(difference);
-        return Verdict::Differs(differences);
+        return Comparison::Differs(differences);
     }
     if old.is_endless != new.is_endless {
         let is_stable = repeated
@@ -384,9 +384,9 @@ pub(super) fn judge(
             .filter_map(|name| of_part(name, old, repeated, new)),
     );
     match differences[..] {
-        [] if names.is_empty() && !old.is_endless => Verdict::Same,
-        [] => Verdict::Noisy,
-        _ => Verdict::Differs(differences),
+        [] if names.is_empty() && !old.is_endless => Comparison::Same,
+        [] => Comparison::Noisy,
+        _ => Comparison::Differs(differences),
     }
 }
 
@@ -408,7 +408,7 @@ fn of_sharing(old: &Response, new: &Response) -> Option<Difference> {
     })
 }
 
-fn of_status(old: &Response, new: &Response, source: Source) -> Option<Difference> {
+fn of_status(old: &Response, new: &Response, source: Purpose) -> Option<Difference> {
     // A client may depend on an empty 200, such as that of a health check.
     let is_unserved = old.is_blank() && !source.is_in_use;
     let severity = match (old.code(), new.code()) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use itertools::Itertools as _;
 
-use super::plan::{Request, Source};
+use super::plan::{Purpose, Request};
 use super::response::Response;
 
 /// The old gateway's best response to each logged success, with any host and any headers.
@@ -23,7 +23,7 @@ enum Replay {
 }
 
 impl Successes {
-    pub(super) fn note(&mut self, request: &Request, source: Source, old: &Response) {
+    pub(super) fn note(&mut self, request: &Request, source: Purpose, old: &Response) {
         if !source.has_succeeded {
             return;
         }

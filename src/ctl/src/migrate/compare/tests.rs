@@ -182,10 +182,10 @@ fn only_the_unstable_words_are_ignored() {
         ],
     ] {
         let again = response(if again.is_empty() { old } else { again });
-        let found = match judge(&response(old), &[again], &response(new), Source::default()) {
-            Verdict::Same => "same".to_owned(),
-            Verdict::Noisy => "noisy".to_owned(),
-            Verdict::Differs(all) => all
+        let found = match judge(&response(old), &[again], &response(new), Purpose::default()) {
+            Comparison::Same => "same".to_owned(),
+            Comparison::Noisy => "noisy".to_owned(),
+            Comparison::Differs(all) => all
                 .iter()
                 .map(|one| format!("{:?} {}", one.severity, one.summary))
                 .join(", "),
@@ -223,8 +223,8 @@ fn an_accepted_difference_hides_no_other() {
         ..Request::default()
     });
     let found = |request, old, new| {
-        let Verdict::Differs(mut all) =
-            judge(&response(old), &[], &response(new), Source::default())
+        let Comparison::Differs(mut all) =
+            judge(&response(old), &[], &response(new), Purpose::default())
         else {
             panic!("{old} equals {new}")
         };
@@ -271,11 +271,11 @@ fn a_header_that_is_accepted_at_an_edge_does_not_cover_its_rule() {
         ..Request::default()
     });
     let found = |index: usize, edge| {
-        let Verdict::Differs(mut all) = judge(
+        let Comparison::Differs(mut all) = judge(
             &response("200||vary: a"),
             &[],
             &response("200"),
-            Source::default(),
+            Purpose::default(),
         ) else {
             panic!("no difference")
         };

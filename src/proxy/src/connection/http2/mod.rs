@@ -1,6 +1,6 @@
 //! HTTP/2 client connections (RFC 9113).
 //!
-//! Each stream has its own task (`stream`) and its own [`ClientConnection`], which tracks the
+//! Each stream has its own task (`stream`) and its own [`Downstream`], which tracks the
 //! stream's deadlines. The frames of all streams are written together (see [`Http2Io`]).
 //! `tunnel_stream` carries the data of a stream that has become a tunnel.
 //!
@@ -42,7 +42,7 @@ use super::super::framing;
 use super::super::worker::DRAIN_GRACE;
 use super::io::{PREFACE, Watched};
 use super::streams::{OpenStream, STREAMS_MAX};
-use super::{ClientConnection, Phase, Protocol};
+use super::{Downstream, Phase, Protocol};
 
 /// The per-request flow-control window, which limits the bytes in flight to the backend.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
@@ -88,7 +88,7 @@ pub(super) struct FrameInspectors {
 }
 
 /// Serves streams until the connection ends.
-pub(super) async fn serve<I>(connection: &Rc<ClientConnection>, mut io: Watched<I>)
+pub(super) async fn serve<I>(connection: &Rc<Downstream>, mut io: Watched<I>)
 where
     I: AsyncRead + AsyncWrite + Unpin + 'static,
 {
@@ -204,7 +204,7 @@ pub(super) fn reason_name(reason: Reason) -> &'static str {
 /// By itself, h2 would wait only for a PING acknowledgement, which some clients (such as nghttp2)
 /// send ahead of their queued requests.
 async fn accept<I>(
-    connection: &Rc<ClientConnection>,
+    connection: &Rc<Downstream>,
     handshake: Pin<Box<Handshake<Http2Io<I>, Bytes>>>,
     outbox: Http2Io<I>,
     findings: &Rc<Findings>,
@@ -274,7 +274,7 @@ where
 
 /// Spawns the task for one stream.
 fn begin(
-    connection: &Rc<ClientConnection>,
+    connection: &Rc<Downstream>,
     request: Request<RecvStream>,
     reply: SendResponse<Bytes>,
     findings: &Rc<Findings>,

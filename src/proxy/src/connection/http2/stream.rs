@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::super::streams::{
     RESET_AFTER, clear, complete, linger, note_cancelled, run_exchange, while_draining,
 };
-use super::super::{ClientConnection, Phase};
+use super::super::{Downstream, Phase};
 use super::blocks::Findings;
 use super::tunnel_stream::TunnelStream;
 use crate::exchange::respond::body::BodyError;
@@ -37,7 +37,7 @@ const RECENT_BYTES_MAX: usize = 512;
     reason = "an async fn would copy the request once more"
 )]
 pub(super) fn serve(
-    stream: Rc<ClientConnection>,
+    stream: Rc<Downstream>,
     request: Request<RecvStream>,
     reply: SendResponse<Bytes>,
     findings: Rc<Findings>,
@@ -155,7 +155,7 @@ impl Reply {
     /// responses that the future queues.
     async fn unless_reset<F: Future>(
         &self,
-        stream: &ClientConnection,
+        stream: &Downstream,
         mut future: Pin<&mut F>,
     ) -> Option<F::Output> {
         poll_fn(|cx| {

@@ -5,7 +5,7 @@
 //!                                     \-> body -------------------^
 //! ```
 //!
-//! Each request has its own task (`stream`) and its own [`ClientConnection`], as over HTTP/2, whose
+//! Each request has its own task (`stream`) and its own [`Downstream`], as over HTTP/2, whose
 //! deadlines and flood limits apply too. `control` handles the connection's other streams.
 //!
 //! Deliberately unsupported: server push, QPACK's dynamic table, priorities, and extended CONNECT.
@@ -33,7 +33,7 @@ use self::reader::Reader;
 use self::stream::Reply;
 use super::flood_limit::FloodLimit;
 use super::streams::OpenStream;
-use super::{ClientConnection, Peer, Protocol, Registration};
+use super::{Downstream, Peer, Protocol, Registration};
 use crate::listener::{Listener, ListenerOptions};
 use crate::tls::Secured;
 use crate::worker::Worker;
@@ -48,7 +48,7 @@ struct Gone;
 /// The state that the streams of a connection share.
 struct Session {
     quic: quinn::Connection,
-    connection: Rc<ClientConnection>,
+    connection: Rc<Downstream>,
     floods: RefCell<FloodLimit>,
     /// The size of the frames that have started to arrive on all streams.
     incomplete_bytes: Cell<usize>,
@@ -125,7 +125,7 @@ pub(crate) async fn serve(
     let Some(peer) = Peer::new(worker, listener, address, Some(secured)) else {
         return;
     };
-    let connection = Rc::new(ClientConnection::new(peer, Protocol::Http3, None));
+    let connection = Rc::new(Downstream::new(peer, Protocol::Http3, None));
     let _registration = Registration::new(&connection);
     let session = Rc::new(Session {
         quic,

@@ -24,7 +24,7 @@ use crate::connection::lingering_close::{LINGER_BYTES_MAX, LINGER_MAX};
 use crate::connection::streams::{
     RESET_AFTER, clear, complete, linger, note_cancelled, run_exchange, while_draining,
 };
-use crate::connection::{ClientConnection, Phase};
+use crate::connection::{Downstream, Phase};
 use crate::exchange::respond::body::ResponseBody;
 use crate::framing::HEAD_LONG;
 
@@ -128,7 +128,7 @@ impl Reply {
     }
 
     /// Sends the interim responses that the exchange has queued.
-    async fn write_interim(&mut self, stream: &ClientConnection) -> Result<(), Gone> {
+    async fn write_interim(&mut self, stream: &Downstream) -> Result<(), Gone> {
         for mut interim in stream.exchange.interim.take() {
             clear(interim.headers_mut());
             self.write_headers(Some(interim.status()), interim.headers())
@@ -165,7 +165,7 @@ impl Reply {
     /// Returns the response of an exchange, and sends its interim responses meanwhile.
     async fn await_response<F: Future>(
         &mut self,
-        stream: &ClientConnection,
+        stream: &Downstream,
         mut exchanging: Pin<&mut F>,
         mut stopped: Pin<&mut impl Future>,
     ) -> Result<F::Output, Gone> {
@@ -186,7 +186,7 @@ impl Reply {
 }
 
 /// Serves one request, until the client has received its response.
-pub(super) async fn serve(stream: Rc<ClientConnection>, reader: Reader, mut reply: Reply) {
+pub(super) async fn serve(stream: Rc<Downstream>, reader: Reader, mut reply: Reply) {
     stream.enter(Phase::Head);
     let mut stopped = pin!(reply.sending.stopped());
     match respond(&stream, reader, &mut reply, stopped.as_mut()).await {
@@ -201,7 +201,7 @@ pub(super) async fn serve(stream: Rc<ClientConnection>, reader: Reader, mut repl
 }
 
 async fn respond(
-    stream: &Rc<ClientConnection>,
+    stream: &Rc<Downstream>,
     reader: Reader,
     reply: &mut Reply,
     mut stopped: Pin<&mut impl Future>,
@@ -325,7 +325,7 @@ async fn receive(mut reader: Reader) -> Result<Option<(Request<()>, Frames)>, En
 
 /// Returns the body for the exchange. If the client expects a 100 (Continue) response, it is sent when
 /// the body is first read.
-fn client_body(stream: &Rc<ClientConnection>, headers: &HeaderMap, body: Frames) -> ClientBody {
+fn client_body(stream: &Rc<Downstream>, headers: &HeaderMap, body: Frames) -> ClientBody {
     if body.is_end_stream() {
         return ClientBody::Empty;
     }

@@ -6,7 +6,7 @@ use http::{HeaderValue, Method, StatusCode, request};
 use raftgate_model::redirect::HttpsRedirect;
 
 use super::Admitted;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
 
@@ -19,7 +19,7 @@ pub(crate) fn applies(head: &request::Parts, admitted: &Admitted<'_>) -> bool {
 /// Returns the response, or `None` if the request goes to the routes. An unknown challenge does,
 /// because a backend may use ACME too.
 pub(crate) fn respond(
-    connection: &ClientConnection,
+    connection: &Downstream,
     head: &request::Parts,
     admitted: &Admitted<'_>,
 ) -> Result<Option<Reply>, ProxyError> {

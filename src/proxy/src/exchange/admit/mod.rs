@@ -17,7 +17,7 @@ use raftgate_upstream::ClientBody;
 
 use super::prepare::NormalPath;
 use super::respond::Reply;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::framing::{self, FramingError};
 use crate::listener::ListenerOptions;
 use crate::message::authority::{Authority, authority};
@@ -47,7 +47,7 @@ impl Admitted<'_> {
 
 /// Returns true if a new connection for `host` would go to a TLS listener.
 #[cold]
-fn is_passed_on(connection: &ClientConnection, host: &str) -> bool {
+fn is_passed_on(connection: &Downstream, host: &str) -> bool {
     let table = connection.worker().live.load();
     table
         .stream_listener(&connection.listener().roles, host)
@@ -55,7 +55,7 @@ fn is_passed_on(connection: &ClientConnection, host: &str) -> bool {
 }
 
 pub(super) fn admit<'c>(
-    connection: &'c ClientConnection,
+    connection: &'c Downstream,
     head: &request::Parts,
     present: HeaderSet,
 ) -> Result<Admitted<'c>, ProxyError> {
@@ -114,7 +114,7 @@ pub(super) fn admit<'c>(
 /// Normalises a path with bytes outside ASCII or with an escaped slash.
 #[cold]
 fn unusual_path(
-    connection: &ClientConnection,
+    connection: &Downstream,
     options: &ListenerOptions,
     path: &str,
     has_checked_slash: &mut bool,
@@ -144,7 +144,7 @@ fn unusual_path(
 
 /// Counts a framing error in an HTTP/2 request and converts it to a [`ProxyError`]. Over HTTP/1.1,
 /// the framing guard rejects such requests earlier.
-fn refused(connection: &ClientConnection, error: &FramingError) -> ProxyError {
+fn refused(connection: &Downstream, error: &FramingError) -> ProxyError {
     connection.count_refusal(error.reason);
     ProxyError::refused(error)
 }
@@ -201,7 +201,7 @@ pub(super) fn remove_false_preflight(head: &mut request::Parts, body: &ClientBod
 /// Sets the headers that describe the client. This runs before routing, so that rules match the
 /// real values rather than values supplied by the client.
 pub(super) fn set_client_headers(
-    connection: &ClientConnection,
+    connection: &Downstream,
     head: &mut request::Parts,
     Admitted {
         authority, role, ..

@@ -25,7 +25,7 @@ use crate::cache::fill::{FillingBody, fill};
 use crate::cache::flights::Flight;
 use crate::cache::rules::{Directives, Sharing, Terms};
 use crate::cache::store::{Reservation, Store};
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::forward::{Forwarded, SendOptions};
 use crate::exchange::prepare::backend::Backend;
@@ -57,7 +57,7 @@ pub(super) enum Fetched {
 
 /// One request to the backend.
 pub(super) struct Fetch<'a> {
-    pub(super) connection: &'a Rc<ClientConnection>,
+    pub(super) connection: &'a Rc<Downstream>,
     pub(super) matched: &'a Matched,
     pub(super) backend: &'a Backend<'a>,
     pub(super) lookup: &'a Lookup,

@@ -37,7 +37,7 @@ use crate::cache::entry::{CACHE_TAG, Entry, Key, selecting};
 use crate::cache::flights::Turn;
 use crate::cache::rules::date;
 use crate::cache::store::Store;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::files::conditions::{Selection, Version};
 use crate::message::error::ProxyError;
 
@@ -61,7 +61,7 @@ struct Cached<'a> {
 
 /// Sends a request to the backend, within the service's limits.
 async fn send(
-    connection: &Rc<ClientConnection>,
+    connection: &Rc<Downstream>,
     matched: &Matched,
     backend: &Backend<'_>,
     request: Box<Request<RequestBody>>,

@@ -7,7 +7,7 @@ use raftgate_model::client_info::{X_FORWARDED_PROTO, scheme};
 use raftgate_table::policy::client_address;
 
 use super::ExchangeRecord;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 
 /// A trusted proxy's description of its client.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Reported {
 
 impl Reported {
     #[inline]
-    pub(super) fn of(connection: &ClientConnection, headers: &HeaderMap) -> Reported {
+    pub(super) fn of(connection: &Downstream, headers: &HeaderMap) -> Reported {
         if !connection.is_trusted() {
             return Reported::default();
         }

@@ -30,7 +30,7 @@ use self::failure::{FailureFacts, SLOW_SECONDS};
 use self::trace::TraceParent;
 use super::bill::Bill;
 use super::forward::outcome::Outcome;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
 use crate::worker::sampler::PendingShape;
@@ -44,7 +44,7 @@ const CAPTURE_BYTES_MAX: usize = 256;
 /// The data collected about one exchange.
 #[derive(Debug)]
 pub(crate) struct ExchangeRecord {
-    connection: Rc<ClientConnection>,
+    connection: Rc<Downstream>,
     started: Instant,
     method: &'static str,
     version: Version,
@@ -109,7 +109,7 @@ impl ExchangeRecord {
     /// Starts the record for a new request. It is boxed because it travels with the response body,
     /// which the HTTP library moves several times.
     pub(crate) fn begin(
-        connection: &Rc<ClientConnection>,
+        connection: &Rc<Downstream>,
         request: &Request<ClientBody>,
         present: HeaderSet,
     ) -> Box<ExchangeRecord> {
@@ -180,7 +180,7 @@ impl ExchangeRecord {
     }
 
     /// Starts the record for a request that no client waits for.
-    pub(crate) fn in_background(connection: &Rc<ClientConnection>) -> Box<ExchangeRecord> {
+    pub(crate) fn in_background(connection: &Rc<Downstream>) -> Box<ExchangeRecord> {
         let request = Request::new(ClientBody::Empty);
         let mut record =
             ExchangeRecord::begin(connection, &request, HeaderSet::of(request.headers()));

@@ -17,7 +17,7 @@ use raftgate_upstream::{
 use super::outcome::{ClientInfluence, Outcome, PassiveCheck, had_enough_time};
 use super::retry::{Decision, FailedRequest, Next, Retries};
 use super::{Destination, Forwarded, SendOptions, within};
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
@@ -30,7 +30,7 @@ const CONNECT_TIMEOUTS_MAX: u32 = 2;
 
 /// The state of the attempts for one request.
 pub(super) struct Attempts<'a> {
-    connection: &'a Rc<ClientConnection>,
+    connection: &'a Rc<Downstream>,
     rule: &'a Rule,
     backend: &'a Backend<'a>,
     options: &'a SendOptions,
@@ -227,7 +227,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<Step, ProxyError> {
         record.note_failed_attempt(&"no connection in time");
         let is_short = attempt.has_client_deadline()
-            || self.is_guests_timeout(attempt.deadline)
+            || self.is_foreign_timeout(attempt.deadline)
             || !had_enough_time(attempt.first_started, record.started());
         self.note_failed(record, is_short || attempt.endpoint.may_queue());
         attempt
@@ -275,18 +275,18 @@ impl<'a> Attempts<'a> {
     ) -> Result<Step, ProxyError> {
         record.note_failed_attempt(&"no response in time");
         let started = record.started();
-        let is_of_guest = self.is_guests_timeout(attempt.deadline);
+        let is_foreign = self.is_foreign_timeout(attempt.deadline);
         let is_to_blame = |sent| {
             let complete_since = attempt.client.complete_since(sent);
             !attempt.has_client_deadline()
-                && !is_of_guest
+                && !is_foreign
                 && complete_since.is_some_and(|since| had_enough_time(since, started))
         };
         // The service is judged on the duration of all attempts, but the endpoint only on the
         // duration of this attempt.
         self.note_failed(record, !is_to_blame(attempt.first_started));
-        // The service does the work of a guest's retry, so it counts against the budget.
-        self.retries.is_excused &= !is_of_guest;
+        // The service does the work of a foreign team's retry, so it counts against the budget.
+        self.retries.is_excused &= !is_foreign;
         if is_to_blame(attempt.client.started)
             && (!self.connection.is_stalled() || self.check().has_fallback())
         {
@@ -297,10 +297,10 @@ impl<'a> Attempts<'a> {
     }
 
     /// Returns true if an attempt has passed a deadline that the service's owner did not choose.
-    fn is_guests_timeout(&self, deadline: Option<Instant>) -> bool {
+    fn is_foreign_timeout(&self, deadline: Option<Instant>) -> bool {
         let is_late = deadline.is_some_and(|deadline| deadline <= time::now());
         let is_idle = self.connection.is_stalled() && self.backend.has_idle_timeout();
-        (is_late || is_idle) && self.backend.guest().is_some()
+        (is_late || is_idle) && self.backend.foreign_team().is_some()
     }
 
     /// Records the outcome of an attempt. The circuit breaker counts only the last attempt's

@@ -23,7 +23,7 @@ use self::outcome::Outcome;
 use self::retry::Next;
 use super::exchange_record::ExchangeRecord;
 use super::prepare::backend::{Backend, set_host};
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::message::error::ProxyError;
 use crate::message::upgrade::Upgrade;
 
@@ -33,7 +33,7 @@ pub(crate) type Forwarded = (Response<UpstreamBody>, Option<Instant>);
 /// The backend that a rule has chosen for a request on a connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Destination<'a> {
-    pub(super) connection: &'a Rc<ClientConnection>,
+    pub(super) connection: &'a Rc<Downstream>,
     pub(super) rule: &'a Rule,
     pub(super) backend: &'a Backend<'a>,
 }
@@ -180,7 +180,7 @@ pub(crate) struct SendOptions {
 /// A timer is created only if there is a deadline. The caller owns the future, because an async
 /// function moves its arguments more than once.
 pub(super) async fn within<F: Future>(
-    connection: &ClientConnection,
+    connection: &Downstream,
     deadline: Option<Instant>,
     mut future: Pin<&mut F>,
 ) -> Option<F::Output> {

@@ -119,7 +119,7 @@ impl<'a> PassiveCheck<'a> {
         PassiveCheck {
             upstreams: &worker.upstreams,
             service,
-            is_shielded: table.shields(service),
+            is_shielded: table.spares_health_of(service),
             table: Some(table),
         }
     }

@@ -27,7 +27,7 @@ pub(crate) async fn send(
     let worker = destination.connection.worker();
     let admission = match &service.spec.overload {
         None => None,
-        Some(policy) => Box::pin(admit(worker, service, policy, backend.guest()))
+        Some(policy) => Box::pin(admit(worker, service, policy, backend.foreign_team()))
             .await
             .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?,
     };
@@ -36,7 +36,7 @@ pub(crate) async fn send(
         return forwarded;
     };
     match record.outcome {
-        _ if backend.table().shields(service) => admission.excuse(),
+        _ if backend.table().spares_health_of(service) => admission.excuse(),
         Outcome::Success => note_outcome(&mut admission, service, false),
         Outcome::Failure => note_outcome(&mut admission, service, true),
         Outcome::Excused => admission.excuse(),
@@ -47,20 +47,23 @@ pub(crate) async fn send(
     forwarded
 }
 
-/// Waits until `service` can accept another request, and counts rejections. `guest` is the team
+/// Waits until `service` can accept another request, and counts rejections. `foreign` is the team
 /// that sends it, if that team does not own the service.
 pub(crate) async fn admit(
     worker: &Worker,
     service: &Service,
     policy: &Arc<OverloadPolicy>,
-    guest: Option<&Name>,
+    foreign: Option<&Name>,
 ) -> Result<Option<Admission>, Refused> {
     let Some(load) = worker.upstreams.load(service) else {
         return Ok(None);
     };
-    let admitted = match guest {
+    let admitted = match foreign {
         None => load.admit(policy, service.spec.connect_timeout).await,
-        Some(guest) => load.admit_guest(policy, &service.spec, guest).await,
+        Some(foreign) => {
+            load.admit_foreign_team(policy, &service.spec, foreign)
+                .await
+        }
     };
     admitted.map(Some).inspect_err(|refused| {
         let limit = match refused {

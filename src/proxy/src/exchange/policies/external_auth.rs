@@ -20,7 +20,7 @@ use raftgate_table::{AttachedPolicy, Attachment, Matched};
 use raftgate_upstream::RequestBody;
 
 use super::service_call::{CallError, ServiceCall};
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::admit::Admitted;
 use crate::exchange::prepare::backend::Backend;
 use crate::message::header_set::HeaderSet;
@@ -34,7 +34,7 @@ const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// The client for authorization services, which are looked up in the table that matched the
 /// request.
 pub(crate) struct AuthServices<'a> {
-    pub(crate) connection: &'a Rc<ClientConnection>,
+    pub(crate) connection: &'a Rc<Downstream>,
     pub(crate) head: &'a request::Parts,
     pub(crate) admitted: &'a Admitted<'a>,
     pub(crate) matched: &'a Matched,

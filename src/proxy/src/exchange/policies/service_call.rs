@@ -64,10 +64,10 @@ impl ServiceCall<'_> {
         };
         let mut admission = None;
         if let Some(policy) = &service.spec.overload {
-            let guest = snapshot.guest(&rule.route, &service.id.name);
+            let foreign = snapshot.foreign_team(&rule.route, &service.id.name);
             let admitted = timeout_at(
                 deadline,
-                overload::admit(self.worker, service, policy, guest),
+                overload::admit(self.worker, service, policy, foreign),
             )
             .await;
             admission = admitted
@@ -81,7 +81,7 @@ impl ServiceCall<'_> {
             .await;
         if let Some(admission) = admission
             .as_mut()
-            .filter(|_| !is_excused && !snapshot.shields(service))
+            .filter(|_| !is_excused && !snapshot.spares_health_of(service))
         {
             let has_failed = outcome
                 .as_ref()

@@ -18,7 +18,7 @@ use raftgate_upstream::balance::{choose, stable_hash};
 use super::first_report::await_first_report;
 use super::session::Session;
 use super::variables::Variables;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::Routed;
 use crate::message::filter;
 use crate::message::sub_path::{SubPath, after_prefix, is_same_host};
@@ -275,9 +275,9 @@ impl<'a> Backend<'a> {
     }
 
     /// Returns the team whose route this is, if that team does not own the service.
-    pub(crate) fn guest(&self) -> Option<&Name> {
+    pub(crate) fn foreign_team(&self) -> Option<&Name> {
         let Matched { snapshot, rule, .. } = self.matched;
-        snapshot.guest(&rule.route, &self.service.id.name)
+        snapshot.foreign_team(&rule.route, &self.service.id.name)
     }
 
     /// Returns the filters of the rule and those of the backend.
@@ -320,7 +320,7 @@ impl<'a> Backend<'a> {
 /// Chooses the backend of the client's session, or else one of the rule's backends by weight.
 #[inline]
 pub(crate) fn choose_backend<'a>(
-    connection: &ClientConnection,
+    connection: &Downstream,
     headers: &HeaderMap,
     matched: &'a Matched,
 ) -> (Option<usize>, Option<Box<Session<'a>>>) {

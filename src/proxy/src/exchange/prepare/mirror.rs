@@ -93,7 +93,7 @@ fn changes_request(filter: &Filter) -> bool {
 }
 
 /// The request that is mirrored.
-pub(super) struct Source<'a> {
+pub(super) struct Original<'a> {
     /// The headers after all of the rule's filters.
     pub(super) head: &'a request::Parts,
     pub(super) caller: Option<&'a CallerHeaders>,
@@ -108,7 +108,7 @@ pub(super) struct Source<'a> {
 pub(super) fn send_copies(
     worker: &Worker,
     matched: &Matched,
-    source: &Source<'_>,
+    source: &Original<'_>,
     before: impl Fn(usize) -> Option<request::Parts>,
     body: &mut RequestBody,
 ) {
@@ -125,7 +125,7 @@ pub(super) fn send_copies(
         } else {
             None
         };
-        let source = Source {
+        let source = Original {
             head: earlier.as_ref().unwrap_or(source.head),
             ..*source
         };
@@ -144,7 +144,7 @@ fn begin(
     worker: &Worker,
     matched: &Matched,
     mirror: &RequestMirror,
-    source: &Source<'_>,
+    source: &Original<'_>,
     body: &mut RequestBody,
 ) -> Result<(), &'static str> {
     let head = source.head;

@@ -135,7 +135,7 @@ pub(super) fn prepare(
                 }
                 filtered_copy(earlier, copy, path, matched)
             };
-            let source = mirror::Source {
+            let source = mirror::Original {
                 head: &head,
                 caller: caller.as_deref(),
                 filters,

@@ -29,7 +29,7 @@ use raftgate_upstream::Endpoint;
 use siphasher::sip::SipHasher24;
 
 use super::backend::Backend;
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 
 /// The number of cookies with the session's name that are tried. Several paths can each have one.
 const COOKIES_MAX: usize = 4;
@@ -67,7 +67,7 @@ struct Pin {
 impl<'a> Session<'a> {
     /// Reads the request's session. Returns `None` until the leader has created the secret.
     pub(crate) fn of(
-        connection: &ClientConnection,
+        connection: &Downstream,
         headers: &HeaderMap,
         matched: &Matched,
         settings: &'a SessionPersistence,
@@ -176,11 +176,7 @@ impl<'a> Session<'a> {
     }
 
     /// Gives a client whose response is from the cache an endpoint, and so a version of the application.
-    pub(crate) fn start_without_request(
-        &self,
-        connection: &ClientConnection,
-        backend: &Backend<'_>,
-    ) {
+    pub(crate) fn start_without_request(&self, connection: &Downstream, backend: &Backend<'_>) {
         let upstreams = &connection.worker().upstreams;
         let choose = || {
             upstreams

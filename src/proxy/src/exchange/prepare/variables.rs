@@ -12,7 +12,7 @@ use raftgate_table::Matched;
 use raftgate_table::policy::{client_address, cookie_values, parameter_value};
 use serde_json::Value;
 
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::admit::Admitted;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::policies::identity::CallerHeaders;
@@ -30,7 +30,7 @@ enum Recipient {
 
 /// A request before any filter has changed it.
 pub(crate) struct Variables<'a> {
-    pub(crate) connection: &'a ClientConnection,
+    pub(crate) connection: &'a Downstream,
     pub(crate) head: &'a request::Parts,
     pub(crate) admitted: &'a Admitted<'a>,
     pub(crate) matched: &'a Matched,

@@ -57,7 +57,7 @@ pub(crate) enum BodyError {
 /// A response body. Dropping it ends the exchange.
 #[derive(Debug)]
 pub(crate) struct ResponseBody {
-    source: Source,
+    source: BodyKind,
     trailers: Trailers,
     deadline: Option<Pin<Box<Sleep>>>,
     turn: Turn,
@@ -67,7 +67,7 @@ pub(crate) struct ResponseBody {
 }
 
 #[derive(Debug)]
-enum Source {
+enum BodyKind {
     Nothing,
     Whole(Bytes),
     Streamed(Streamed),
@@ -191,9 +191,9 @@ impl ResponseBody {
     /// Creates a body that the gateway generated itself.
     pub(crate) fn whole(bytes: Bytes, record: Box<ExchangeRecord>) -> ResponseBody {
         let source = if bytes.is_empty() {
-            Source::Nothing
+            BodyKind::Nothing
         } else {
-            Source::Whole(bytes)
+            BodyKind::Whole(bytes)
         };
         ResponseBody {
             source,
@@ -208,7 +208,7 @@ impl ResponseBody {
     /// Creates the empty body of a response that starts a tunnel.
     pub(crate) fn none() -> ResponseBody {
         ResponseBody {
-            source: Source::Nothing,
+            source: BodyKind::Nothing,
             trailers: Trailers::OfHead,
             deadline: None,
             turn: Turn(0),
@@ -227,7 +227,7 @@ impl ResponseBody {
     ) -> ResponseBody {
         if body.is_end_stream() {
             return ResponseBody {
-                source: Source::Nothing,
+                source: BodyKind::Nothing,
                 trailers,
                 deadline: None,
                 turn: Turn(0),
@@ -237,7 +237,7 @@ impl ResponseBody {
         }
         let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
         ResponseBody {
-            source: Source::Streamed(Streamed::Backend(body)),
+            source: BodyKind::Streamed(Streamed::Backend(body)),
             trailers,
             deadline,
             turn: Turn(0),
@@ -250,7 +250,7 @@ impl ResponseBody {
     pub(crate) fn file(body: FileBody, record: Box<ExchangeRecord>) -> ResponseBody {
         let mut whole = ResponseBody::whole(Bytes::new(), record);
         if !body.is_end_stream() {
-            whole.source = Source::Streamed(Streamed::File(body));
+            whole.source = BodyKind::Streamed(Streamed::File(body));
         }
         whole
     }
@@ -263,7 +263,7 @@ impl ResponseBody {
     ) -> ResponseBody {
         let mut whole = ResponseBody::whole(Bytes::new(), record);
         if !body.is_end_stream() {
-            whole.source = Source::Streamed(Streamed::Filling(body));
+            whole.source = BodyKind::Streamed(Streamed::Filling(body));
             whole.deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
         }
         whole
@@ -271,12 +271,14 @@ impl ResponseBody {
 
     #[cold]
     pub(crate) fn transform(&mut self, step: SharedTransform) {
-        self.source = match std::mem::replace(&mut self.source, Source::Nothing) {
-            Source::Whole(bytes) => step.borrow_mut().pass(bytes, true).map_or_else(
-                |error| Source::Failed(BodyError::Compression(error)),
-                Source::Whole,
+        self.source = match std::mem::replace(&mut self.source, BodyKind::Nothing) {
+            BodyKind::Whole(bytes) => step.borrow_mut().pass(bytes, true).map_or_else(
+                |error| BodyKind::Failed(BodyError::Compression(error)),
+                BodyKind::Whole,
             ),
-            Source::Streamed(body) => Source::Streamed(Streamed::Transformed(Box::new(body), step)),
+            BodyKind::Streamed(body) => {
+                BodyKind::Streamed(Streamed::Transformed(Box::new(body), step))
+            }
             other => other,
         };
     }
@@ -291,13 +293,13 @@ impl ResponseBody {
             self.transform(reader);
         }
         let Some(coding) = coding else { return self };
-        if let Source::Whole(bytes) = self.source {
-            self.source = Source::Streamed(Streamed::Buffered(bytes));
+        if let BodyKind::Whole(bytes) = self.source {
+            self.source = BodyKind::Streamed(Streamed::Buffered(bytes));
         }
         self.source = match self.source {
-            Source::Streamed(body) => match CompressedBody::new(body, coding) {
-                Ok(body) => Source::Compressed(Box::new(body)),
-                Err(error) => Source::Failed(BodyError::Compression(error)),
+            BodyKind::Streamed(body) => match CompressedBody::new(body, coding) {
+                Ok(body) => BodyKind::Compressed(Box::new(body)),
+                Err(error) => BodyKind::Failed(BodyError::Compression(error)),
             },
             other => other,
         };
@@ -306,8 +308,8 @@ impl ResponseBody {
 
     /// Sends the messages and the trailers as gRPC-Web.
     pub(crate) fn encode_for(&mut self, call: WebCall) {
-        if let Source::Whole(bytes) = &self.source {
-            self.source = Source::Streamed(Streamed::Buffered(bytes.clone()));
+        if let BodyKind::Whole(bytes) = &self.source {
+            self.source = BodyKind::Streamed(Streamed::Buffered(bytes.clone()));
         }
         self.web_call = Some(call);
         self.trailers = Trailers::OfGrpc;
@@ -365,7 +367,7 @@ impl ResponseBody {
                 (BodyError::Deadline | BodyError::Revoked, Trailers::OfGrpc)
             )
         {
-            self.source = Source::Nothing;
+            self.source = BodyKind::Nothing;
             let trailers = if matches!(error, BodyError::Revoked) {
                 grpc::unauthenticated(REVOKED)
             } else {
@@ -373,7 +375,7 @@ impl ResponseBody {
             };
             return Poll::Ready(Some(Ok(self.encoded(Frame::trailers(trailers)))));
         }
-        self.source = Source::Failed(error);
+        self.source = BodyKind::Failed(error);
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -389,16 +391,17 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
         match &mut this.source {
-            Source::Streamed(_) | Source::Compressed(_) => {}
-            Source::Nothing => return Poll::Ready(None),
-            Source::Whole(bytes) => {
+            BodyKind::Streamed(_) | BodyKind::Compressed(_) => {}
+            BodyKind::Nothing => return Poll::Ready(None),
+            BodyKind::Whole(bytes) => {
                 let bytes = std::mem::take(bytes);
-                this.source = Source::Nothing;
+                this.source = BodyKind::Nothing;
                 this.add_bytes(bytes.len());
                 return Poll::Ready(Some(Ok(Frame::data(bytes))));
             }
-            Source::Failed(_) => {
-                let Source::Failed(error) = std::mem::replace(&mut this.source, Source::Nothing)
+            BodyKind::Failed(_) => {
+                let BodyKind::Failed(error) =
+                    std::mem::replace(&mut this.source, BodyKind::Nothing)
                 else {
                     return Poll::Ready(None);
                 };
@@ -414,21 +417,21 @@ impl Body for ResponseBody {
             return this.fail(BodyError::Revoked, cx);
         }
         let polled = match &mut this.source {
-            Source::Streamed(body) => body.poll_frame(cx),
-            Source::Compressed(body) => Pin::new(body).poll_frame(cx),
-            Source::Nothing | Source::Whole(_) | Source::Failed(_) => Poll::Ready(None),
+            BodyKind::Streamed(body) => body.poll_frame(cx),
+            BodyKind::Compressed(body) => Pin::new(body).poll_frame(cx),
+            BodyKind::Nothing | BodyKind::Whole(_) | BodyKind::Failed(_) => Poll::Ready(None),
         };
         match polled {
             Poll::Ready(None) => {
-                this.source = Source::Nothing;
+                this.source = BodyKind::Nothing;
                 Poll::Ready(None)
             }
             Poll::Ready(Some(Err(error))) => this.fail(error, cx),
             Poll::Ready(Some(Ok(mut frame))) => {
                 let is_last = match &this.source {
-                    Source::Streamed(body) => body.is_end_stream(),
-                    Source::Compressed(body) => body.is_end_stream(),
-                    Source::Nothing | Source::Whole(_) | Source::Failed(_) => true,
+                    BodyKind::Streamed(body) => body.is_end_stream(),
+                    BodyKind::Compressed(body) => body.is_end_stream(),
+                    BodyKind::Nothing | BodyKind::Whole(_) | BodyKind::Failed(_) => true,
                 };
                 let bytes = frame.data_ref().map_or(0, Buf::remaining);
                 this.turn.0 += bytes;
@@ -442,12 +445,12 @@ impl Body for ResponseBody {
                     this.trailers.retain(trailers);
                     if trailers.is_empty() {
                         // Empty trailers are equivalent to the end of the body.
-                        this.source = Source::Nothing;
+                        this.source = BodyKind::Nothing;
                         return Poll::Ready(None);
                     }
                 }
                 if is_last {
-                    this.source = Source::Nothing;
+                    this.source = BodyKind::Nothing;
                 }
                 Poll::Ready(Some(Ok(this.encoded(frame))))
             }
@@ -470,15 +473,17 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self.source, Source::Nothing)
+        matches!(self.source, BodyKind::Nothing)
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.source {
-            Source::Nothing => SizeHint::with_exact(0),
-            Source::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Source::Streamed(body) if self.web_call.is_none() => body.size_hint(),
-            Source::Streamed(_) | Source::Compressed(_) | Source::Failed(_) => SizeHint::default(),
+            BodyKind::Nothing => SizeHint::with_exact(0),
+            BodyKind::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            BodyKind::Streamed(body) if self.web_call.is_none() => body.size_hint(),
+            BodyKind::Streamed(_) | BodyKind::Compressed(_) | BodyKind::Failed(_) => {
+                SizeHint::default()
+            }
         }
     }
 }

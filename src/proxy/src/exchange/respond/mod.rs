@@ -19,11 +19,11 @@ use super::exchange_record::ExchangeRecord;
 use super::forward::Forwarded;
 use super::prepare::backend::Backend;
 use crate::cache::fill::FillingBody;
-use crate::connection::{ClientConnection, Protocol};
+use crate::connection::{Downstream, Protocol};
 use crate::files::body::FileBody;
 use crate::listener::ListenerOptions;
 use crate::message::error::ProxyError;
-use crate::message::error_page::{self, Source};
+use crate::message::error_page::{self, ErrorOrigin};
 use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
 use crate::message::{edits, grpc, headers};
@@ -72,7 +72,7 @@ pub(super) fn error_response(error: &ProxyError, is_grpc: bool) -> (Response<()>
 /// `None` if the request did not reach a rule with policies.
 #[cold]
 pub(super) fn show_error_page(
-    connection: &ClientConnection,
+    connection: &Downstream,
     options: &ListenerOptions,
     reply: &mut Reply,
     pages: Option<Vec<Arc<ErrorPage>>>,
@@ -80,17 +80,17 @@ pub(super) fn show_error_page(
     record: &ExchangeRecord,
 ) {
     let source = match &reply.content {
-        _ if record.has_error() => Source::Gateway,
+        _ if record.has_error() => ErrorOrigin::Gateway,
         Content::Backend { .. }
         | Content::File(_)
         | Content::Buffered(_)
-        | Content::Filling { .. } => Source::Backend,
-        Content::Whole(body) if body.is_empty() => Source::Policy,
+        | Content::Filling { .. } => ErrorOrigin::Backend,
+        Content::Whole(body) if body.is_empty() => ErrorOrigin::Policy,
         Content::Whole(_) | Content::Tunnel(_) => return,
     };
     let pages = match pages {
         Some(pages) => pages,
-        None if source == Source::Backend => return,
+        None if source == ErrorOrigin::Backend => return,
         None => {
             let table = connection.worker().live.load();
             let policies = table
@@ -160,7 +160,7 @@ impl Content {
     /// `is_http10` describe the request.
     pub(super) fn is_last(
         &self,
-        connection: &ClientConnection,
+        connection: &Downstream,
         status: StatusCode,
         is_chunked: bool,
         is_http10: bool,
@@ -188,7 +188,7 @@ impl Content {
 /// Builds the client's response from the backend's.
 #[inline(always)]
 pub(super) fn respond(
-    connection: &ClientConnection,
+    connection: &Downstream,
     backend: &Backend<'_>,
     forwarded: Forwarded,
     takes_trailers: bool,
@@ -251,7 +251,7 @@ pub(super) fn edit_response(backend: &Backend<'_>, headers: &mut HeaderMap) {
 /// Converts the backend's response for the client. The headers are moved, not copied.
 #[inline(always)]
 fn convert(
-    connection: &ClientConnection,
+    connection: &Downstream,
     filters: [&[Filter]; 2],
     response: Response<UpstreamBody>,
     deadline: Option<Instant>,

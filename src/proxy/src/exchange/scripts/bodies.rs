@@ -10,7 +10,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body;
 use raftgate_base::memory::SCRIPT_BODIES;
 
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::forward::within;
 
 /// The bytes that one worker keeps for the scripts of one team or policy.
@@ -56,7 +56,7 @@ impl Share {
     /// Reads `body` to its end, and drops its trailers.
     pub(in crate::exchange) async fn read(
         &mut self,
-        connection: &ClientConnection,
+        connection: &Downstream,
         mut body: Pin<&mut impl Body<Data = Bytes>>,
         bytes_max: usize,
         deadline: Option<Instant>,

@@ -8,7 +8,7 @@ use itertools::Itertools as _;
 use raftgate_model::spec::{Guard, Sections};
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
-use raftgate_table::impact::{Amount, Comparison, Effect, Shape, Source};
+use raftgate_table::impact::{Amount, Comparison, Effect, ResponseOrigin, Shape};
 use raftgate_table::policy::{CheckedStep, Checks, Question, Section, explain_passed};
 use raftgate_table::witness::{Class, Finding, Findings};
 use raftgate_table::{AcceptedRoutes, AttachedPolicy, Matched, Snapshot};
@@ -211,7 +211,7 @@ impl Exchange<'_> {
             edit.old.find(&view).as_ref(),
         );
         shape.status = status(&before.response);
-        shape.source = Source::Gateway;
+        shape.source = ResponseOrigin::Gateway;
         let samples = [(
             shape,
             Amount {

@@ -210,14 +210,14 @@ impl Inner {
 
 /// The members inside and outside the majority.
 #[derive(Debug, PartialEq, Eq)]
-struct Verdict {
+struct Division {
     majority: BTreeSet<NodeId>,
     outside: BTreeSet<NodeId>,
 }
 
 /// Returns the verdict if a quorum of voters has the same digest. Learners are assigned to a side,
 /// but do not count towards the quorum.
-fn find_majority(digests: &BTreeMap<NodeId, Digest>, membership: &Membership) -> Option<Verdict> {
+fn find_majority(digests: &BTreeMap<NodeId, Digest>, membership: &Membership) -> Option<Division> {
     let mut sides: BTreeMap<Digest, BTreeSet<NodeId>> = BTreeMap::new();
     for (&id, &digest) in digests
         .iter()
@@ -238,7 +238,7 @@ fn find_majority(digests: &BTreeMap<NodeId, Digest>, membership: &Membership) ->
         .find(|(_, side)| is_quorum(side))
         .map(|(digest, _)| *digest)?;
     let majority = sides.remove(&digest)?;
-    Some(Verdict {
+    Some(Division {
         majority,
         outside: sides.into_values().flatten().collect(),
     })
@@ -432,7 +432,7 @@ pub(crate) async fn isolate_on_divergence(shared: Arc<Shared>) {
         let mut metrics = raft.server_metrics();
         loop {
             if metrics.borrow_and_update().current_leader == Some(core.node_id()) {
-                leader_transfer::hand_over(
+                leader_transfer::transfer_leadership(
                     &shared,
                     None,
                     Instant::now() + core.timing.for_commit(HAND_OVER_ATTEMPT_TIMEOUT),

@@ -27,7 +27,7 @@ const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time for a learner to show that it is alive, before it may wait for a snapshot.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Source = <TypeConfig as RaftTypeConfig>::ErrorSource;
+type SnapshotReader = <TypeConfig as RaftTypeConfig>::ErrorSource;
 
 impl Network {
     pub(super) async fn send_snapshot(
@@ -130,7 +130,7 @@ impl Network {
         result.map_err(|error| {
             StreamingError::StorageError(StorageError::read_snapshot(
                 None,
-                Source::from_error(&error),
+                SnapshotReader::from_error(&error),
             ))
         })
     }

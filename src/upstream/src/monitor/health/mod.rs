@@ -193,13 +193,13 @@ struct Ejected {
 /// The state of the active checks.
 #[derive(Debug, Default)]
 struct CheckState {
-    verdict: Option<Verdict>,
+    verdict: Option<CheckResult>,
     /// The number of consecutive checks that contradict the verdict.
     contrary: u32,
 }
 
 #[derive(Debug)]
-enum Verdict {
+enum CheckResult {
     /// No check has succeeded yet. The endpoint still gets requests if no other endpoint is
     /// available.
     Unchecked(SystemTime),
@@ -237,7 +237,7 @@ impl EndpointHealth {
         details
             .check
             .verdict
-            .get_or_insert_with(|| Verdict::Unchecked(time::wall()));
+            .get_or_insert_with(|| CheckResult::Unchecked(time::wall()));
         self.publish(&details);
     }
 
@@ -251,9 +251,9 @@ impl EndpointHealth {
         let exclusions = of(details.unreachable.is_some(), Exclusion::Unreachable)
             | of(details.ejected.is_some(), Exclusion::Ejected)
             | match details.check.verdict {
-                None | Some(Verdict::Healthy) => 0,
-                Some(Verdict::Unchecked(_)) => Exclusion::Unchecked.bit(),
-                Some(Verdict::Unhealthy(..)) => Exclusion::Unhealthy.bit(),
+                None | Some(CheckResult::Healthy) => 0,
+                Some(CheckResult::Unchecked(_)) => Exclusion::Unchecked.bit(),
+                Some(CheckResult::Unhealthy(..)) => Exclusion::Unhealthy.bit(),
             };
         let probe = details
             .unreachable
@@ -514,14 +514,17 @@ impl EndpointHealth {
         let mut details = self.lock();
         let state = &mut details.check;
         let (is_contrary, needed) = match (&state.verdict, &result) {
-            (None | Some(Verdict::Unchecked(_)), Ok(())) => (true, 1),
-            (None | Some(Verdict::Unchecked(_)), Err(_)) => (true, check.unhealthy_after),
-            (Some(Verdict::Healthy), Ok(())) | (Some(Verdict::Unhealthy(..)), Err(_)) => (false, 0),
-            (Some(Verdict::Healthy), Err(_)) => (true, check.unhealthy_after),
-            (Some(Verdict::Unhealthy(..)), Ok(())) => (true, check.healthy_after),
+            (None | Some(CheckResult::Unchecked(_)), Ok(())) => (true, 1),
+            (None | Some(CheckResult::Unchecked(_)), Err(_)) => (true, check.unhealthy_after),
+            (Some(CheckResult::Healthy), Ok(())) | (Some(CheckResult::Unhealthy(..)), Err(_)) => {
+                (false, 0)
+            }
+            (Some(CheckResult::Healthy), Err(_)) => (true, check.unhealthy_after),
+            (Some(CheckResult::Unhealthy(..)), Ok(())) => (true, check.healthy_after),
         };
         state.contrary = if is_contrary { state.contrary + 1 } else { 0 };
-        if let (Some(Verdict::Unhealthy(_, known)), Err(reason)) = (&mut state.verdict, &result) {
+        if let (Some(CheckResult::Unhealthy(_, known)), Err(reason)) = (&mut state.verdict, &result)
+        {
             known.clone_from(reason);
         }
         if !is_contrary || state.contrary < needed {
@@ -531,8 +534,8 @@ impl EndpointHealth {
         let is_change = state.verdict.is_some() || !is_healthy;
         state.contrary = 0;
         state.verdict = Some(match result {
-            Ok(()) => Verdict::Healthy,
-            Err(reason) => Verdict::Unhealthy(time::wall(), reason),
+            Ok(()) => CheckResult::Healthy,
+            Err(reason) => CheckResult::Unhealthy(time::wall(), reason),
         });
         self.publish(&details);
         is_change.then_some(is_healthy)
@@ -540,7 +543,7 @@ impl EndpointHealth {
 
     /// Returns true if active checks have found the endpoint healthy.
     pub(crate) fn is_checked_healthy(&self) -> bool {
-        matches!(self.lock().check.verdict, Some(Verdict::Healthy))
+        matches!(self.lock().check.verdict, Some(CheckResult::Healthy))
     }
 
     /// Discards the verdict, because the endpoint no longer has active checks.
@@ -566,7 +569,7 @@ impl EndpointHealth {
             &details.unreachable,
             &details.ejected,
         ) {
-            (Some(Verdict::Unhealthy(since, reason)), _, _) => {
+            (Some(CheckResult::Unhealthy(since, reason)), _, _) => {
                 report(Exclusion::Unhealthy, since, reason, None)
             }
             (_, Some(Unreachable { since, reason, .. }), _) => {
@@ -586,7 +589,7 @@ impl EndpointHealth {
                 reason,
                 Some(time::wall() + (*until - now)),
             ),
-            (Some(Verdict::Unchecked(since)), _, _) => report(
+            (Some(CheckResult::Unchecked(since)), _, _) => report(
                 Exclusion::Unchecked,
                 since,
                 "has not passed a check yet",

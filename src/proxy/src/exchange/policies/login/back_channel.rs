@@ -17,7 +17,7 @@ use raftgate_upstream::{ClientBody, RequestBody};
 use serde_json::Value;
 
 use super::{client, form_value, parameter, with_cookies};
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::respond::Reply;
 use crate::exchange::scripts::bodies::Share;
 use crate::message::error::ProxyError;
@@ -37,7 +37,7 @@ pub(super) fn applies(head: &request::Parts) -> bool {
 
 /// Responds with 200 once the logout is committed.
 pub(super) async fn respond(
-    connection: &ClientConnection,
+    connection: &Downstream,
     body: &mut ClientBody,
 ) -> Result<Reply, ProxyError> {
     let body = RequestBody::new(

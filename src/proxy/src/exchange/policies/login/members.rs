@@ -16,7 +16,7 @@ use raftgate_table::policy::Sessions;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::refresh::{Current, Outcome, Verdict};
+use super::refresh::{Current, Outcome, RefreshResult};
 use super::renewals::{Call, SLOW_FAILURE};
 use crate::worker::Worker;
 
@@ -92,7 +92,7 @@ pub(super) async fn renew_elsewhere(
             response.and_then(|response| opened::<Outcome>(sessions.table, &message, &response));
         // A quick failure may only mean that this voter has no way to the provider.
         let is_final = |outcome: &Outcome| {
-            outcome.verdict != Verdict::Outage
+            outcome.verdict != RefreshResult::Outage
                 || outcome.current.tokens.serial > old.tokens.serial
                 || time::since(started) >= SLOW_FAILURE
         };

@@ -34,7 +34,7 @@ use raftgate_table::{Live, Snapshot};
 use raftgate_upstream::{ClientBody, CodeFlow, LoginError, OpenIdClient, Tokens};
 use serde::{Deserialize, Serialize};
 
-use crate::connection::ClientConnection;
+use crate::connection::Downstream;
 use crate::exchange::admit::Admitted;
 use crate::exchange::respond::Reply;
 use crate::message::error::ProxyError;
@@ -144,13 +144,13 @@ fn evicted(headers: &HeaderMap, mut size: usize) -> impl Iterator<Item = &str> {
 }
 
 /// Returns true if [`respond`] handles the request, instead of a route.
-pub(crate) fn applies(connection: &ClientConnection, path: &str) -> bool {
+pub(crate) fn applies(connection: &Downstream, path: &str) -> bool {
     matches!(path, CALLBACK_PATH | LOGOUT_PATH) && connection.worker().live.load().has_logins()
 }
 
 /// Responds to the return from a provider, or to a logout.
 pub(crate) async fn respond(
-    connection: &ClientConnection,
+    connection: &Downstream,
     head: &request::Parts,
     body: &mut ClientBody,
     admitted: &Admitted<'_>,

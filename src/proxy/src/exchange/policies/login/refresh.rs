@@ -28,7 +28,7 @@ impl Current {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Verdict {
+pub(super) enum RefreshResult {
     Renewed,
     /// The provider could not confirm the session.
     Outage,
@@ -38,7 +38,7 @@ pub(super) enum Verdict {
 /// The result of a call. Members exchange it as JSON.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Outcome {
-    pub(super) verdict: Verdict,
+    pub(super) verdict: RefreshResult,
     pub(super) current: Current,
 }
 
@@ -55,15 +55,15 @@ enum RenewalError {
 pub(super) async fn call(worker: &Worker, sessions: Sessions<'_>, mut current: Current) -> Outcome {
     let policy = sessions.policy;
     let report = |problem, cause: &str| worker.metrics.note_login_failure(policy, problem, cause);
-    let mut verdict = Verdict::Ended;
+    let mut verdict = RefreshResult::Ended;
     match refresh(worker, sessions, &mut current).await {
-        Ok(()) => verdict = Verdict::Renewed,
+        Ok(()) => verdict = RefreshResult::Renewed,
         Err(RenewalError::Provider(error)) if error.is_temporary() => {
             report(
                 "the provider is not available, so sessions are not renewed",
                 error.cause().unwrap_or(&error.to_string()),
             );
-            verdict = Verdict::Outage;
+            verdict = RefreshResult::Outage;
         }
         Err(RenewalError::Provider(error))
             if error.cause().is_some_and(|cause| cause.contains(REPLACED)) =>

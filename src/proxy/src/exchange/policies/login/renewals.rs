@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::members::{self, Members};
-use super::refresh::{self, Current, Outcome, Verdict};
+use super::refresh::{self, Current, Outcome, RefreshResult};
 use crate::worker::Worker;
 
 /// The maximum number of sessions whose last renewal or logout is kept.
@@ -140,7 +140,7 @@ impl Call {
                 Some(outcome) => outcome,
                 None => refresh::call(&worker, sessions, old).await,
             };
-            if outcome.verdict == Verdict::Outage && started.elapsed() >= SLOW_FAILURE {
+            if outcome.verdict == RefreshResult::Outage && started.elapsed() >= SLOW_FAILURE {
                 worker.renewals.paused.insert(policy, Instant::now());
             }
             sender.send_replace(Some((outcome, Instant::now())));
@@ -154,10 +154,12 @@ impl Call {
         };
         current.tokens.serial < old.tokens.serial
             || match verdict {
-                Verdict::Renewed => current.is_due(sessions),
-                Verdict::Outage if current.is_usable(sessions) => at.elapsed() >= RETRY_INTERVAL,
-                Verdict::Outage => at.elapsed() >= URGENT_RETRY_INTERVAL,
-                Verdict::Ended => at.elapsed() >= END_LIFETIME,
+                RefreshResult::Renewed => current.is_due(sessions),
+                RefreshResult::Outage if current.is_usable(sessions) => {
+                    at.elapsed() >= RETRY_INTERVAL
+                }
+                RefreshResult::Outage => at.elapsed() >= URGENT_RETRY_INTERVAL,
+                RefreshResult::Ended => at.elapsed() >= END_LIFETIME,
             }
     }
 
@@ -203,6 +205,6 @@ pub(super) async fn renewal(
         call.outcome().await
     };
     outcome.map_or(Some(old), |outcome| {
-        (outcome.verdict != Verdict::Ended).then_some(outcome.current)
+        (outcome.verdict != RefreshResult::Ended).then_some(outcome.current)
     })
 }
