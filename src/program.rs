@@ -123,7 +123,7 @@ fn serve(arguments: &ServeArguments, takeover: Option<Takeover>) -> anyhow::Resu
     if option_env!("AWS_LC_SYS_NO_JITTER_ENTROPY").is_none() {
         tracing::warn!(
             "this build seeds its random numbers from CPU jitter, which aborts on some virtual \
-         machines; install it again with AWS_LC_SYS_NO_JITTER_ENTROPY=1"
+             machines; install it again with AWS_LC_SYS_NO_JITTER_ENTROPY=1"
         );
     }
     observe::arm_crash_points();

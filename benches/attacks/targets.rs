@@ -201,10 +201,11 @@ async fn haproxy(backend: SocketAddr) -> Option<Target> {
     let directory = testbed.path();
     let address = reserve_port();
     let text = format!(
-        "global\n  nbthread 1\n  maxconn 9000\ndefaults\n  mode http\n  option http-keep-alive\n  http-reuse always\n  timeout connect 1s\n\
-         \x20 timeout http-request 10s\n  timeout http-keep-alive 60s\n  timeout client 300s\n  timeout server 300s\n\
-         frontend gateway\n  bind {address} backlog 1024\n  http-request set-header X-Forwarded-For %[src]\n  default_backend backend\n\
-         backend backend\n  server one {backend}\n"
+        "global\n  nbthread 1\n  maxconn 9000\ndefaults\n  mode http\n  option http-keep-alive\n  \
+         http-reuse always\n  timeout connect 1s\n\x20 timeout http-request 10s\n  timeout \
+         http-keep-alive 60s\n  timeout client 300s\n  timeout server 300s\nfrontend gateway\n  \
+         bind {address} backlog 1024\n  http-request set-header X-Forwarded-For %[src]\n  \
+         default_backend backend\nbackend backend\n  server one {backend}\n"
     );
     let config = directory.join("haproxy.cfg");
     fs::write(&config, text).unwrap();

@@ -158,7 +158,8 @@ pub(super) async fn backend() -> SocketAddr {
 
 fn route(index: usize, weight: u64) -> Value {
     let path = json!({"type": "PathPrefix", "value": format!("/svc-{index}/v1")});
-    json!({"hostnames": [HOST], "rules": [{"matches": [{"path": path}], "backendRefs": [{"name": "backend", "weight": weight}]}]})
+    json!({"hostnames": [HOST],
+        "rules": [{"matches": [{"path": path}], "backendRefs": [{"name": "backend", "weight": weight}]}]})
 }
 
 async fn fill(raftgate: &Raftgate, size: usize, backend: SocketAddr) {
@@ -173,8 +174,12 @@ pub(super) async fn put_configuration(
     weights: [u64; 2],
     backend: SocketAddr,
 ) -> Value {
-    let service = json!({"kind": "Service", "name": "backend", "spec": {"endpoints": [{"address": backend.to_string()}]}});
-    let item = move |index| json!({"kind": "Route", "name": format!("r{index}"), "spec": route(index, weights[usize::from(index > 0)])});
+    let service = json!({"kind": "Service", "name": "backend",
+        "spec": {"endpoints": [{"address": backend.to_string()}]}});
+    let item = move |index| {
+        json!({"kind": "Route", "name": format!("r{index}"),
+        "spec": route(index, weights[usize::from(index > 0)])})
+    };
     let chunk = move |first: usize| {
         let items: Vec<String> = (first..size.min(first + LOAD_ITEMS))
             .map(|index| format!(",\n{}", item(index)))

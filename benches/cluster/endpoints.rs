@@ -261,9 +261,10 @@ fn haproxies() -> (Vec<String>, Proxies) {
     let start = |number: usize| {
         let file = directory.join(format!("{number}.cfg"));
         let text = format!(
-            "global\n  nbthread 1\ndefaults\n  mode http\n  http-reuse always\n  timeout connect 1s\n  timeout client 30s\n  timeout server 1s\n  \
-             retries 2\n  option redispatch 1\n  retry-on all-retryable-errors\nfrontend f\n  bind 127.211.0.{number}:8080\n  default_backend b\n\
-             backend b\n  option httpchk GET /\n{servers}"
+            "global\n  nbthread 1\ndefaults\n  mode http\n  http-reuse always\n  timeout connect \
+             1s\n  timeout client 30s\n  timeout server 1s\n  retries 2\n  option redispatch 1\n  \
+             retry-on all-retryable-errors\nfrontend f\n  bind 127.211.0.{number}:8080\n  \
+             default_backend b\nbackend b\n  option httpchk GET /\n{servers}"
         );
         fs::write(&file, text).unwrap();
         Command::new("haproxy")

@@ -65,7 +65,8 @@ fn monotonic_nanos() -> u128 {
 }
 
 fn document(path: &str) -> Value {
-    json!({"hostnames": ["bench.example.com"], "rules": [{"matches": [{"path": {"type": "PathPrefix", "value": path}}], "backendRefs": [{"name": "backend"}]}]})
+    json!({"hostnames": ["bench.example.com"], "rules": [{"matches": [{"path": {"type": "PathPrefix",
+        "value": path}}], "backendRefs": [{"name": "backend"}]}]})
 }
 
 /// The results of one round of load.
@@ -128,7 +129,8 @@ fn print_rounds(label: &str, mut rounds: Vec<Round>) -> f64 {
         cpu,
     } = median;
     println!(
-        "{label:<39} {rate:>6.0}/s ({low:.0}-{high:.0})   p50 {p50:>8.2?}   p99 {p99:>8.2?}   CPU {:>4} us",
+        "{label:<39} {rate:>6.0}/s ({low:.0}-{high:.0})   p50 {p50:>8.2?}   p99 {p99:>8.2?}   CPU \
+         {:>4} us",
         cpu.as_micros()
     );
     median.rate
@@ -306,8 +308,7 @@ async fn main() {
     let etcd = Etcd::start(&[]).await.map(Arc::new);
     if etcd.is_none() {
         println!(
-            "etcd is not installed (Debian package etcd-server), so only raftgate will be \
-             measured"
+            "etcd is not installed (Debian package etcd-server), so only raftgate will be measured"
         );
     }
     // Without the routes' service, each write would also build a warning.

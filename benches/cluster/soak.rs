@@ -118,7 +118,8 @@ pub(crate) async fn measure(minutes: u64) {
         "MISSED"
     };
     println!(
-        "{changes} changes, {failed} requests failed, memory {growth:+.1} % since the first minute: {verdict}"
+        "{changes} changes, {failed} requests failed, memory {growth:+.1} % since the first \
+         minute: {verdict}"
     );
 }
 

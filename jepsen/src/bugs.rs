@@ -241,9 +241,9 @@ impl Bugs {
             names()
         );
         let mut worst = Outcome::Pass;
-        let mut table =
-            "| bug | breaks | workload, fault | caught with seed | by | the sound program |\n|---|---|---|---|---|---|\n"
-                .to_owned();
+        let mut table = "| bug | breaks | workload, fault | caught with seed | by | the sound \
+                         program |\n|---|---|---|---|---|---|\n"
+            .to_owned();
         for case in cases {
             let (line, outcome) = self.try_to_catch(case, test_env).await?;
             writeln!(table, "{line}")?;
@@ -324,8 +324,8 @@ impl Bugs {
             let is_built = log.contains("built with known bugs") && log.contains(bug);
             anyhow::ensure!(
                 is_built,
-                "the program was built without the bug {bug}; build it with --features \
-                 known-bugs and pass its path with --binary"
+                "the program was built without the bug {bug}; build it with --features known-bugs \
+                 and pass its path with --binary"
             );
         }
         Ok(finished.results)

@@ -132,7 +132,8 @@ impl fmt::Display for Totals {
         let longest = greatest("recovery max s");
         writeln!(
             f,
-            "| recovery (healed until a write and a read at every node): median of the tests' medians, longest | {median}, {longest} |"
+            "| recovery (healed until a write and a read at every node): median of the tests' \
+             medians, longest | {median}, {longest} |"
         )?;
         writeln!(
             f,
@@ -264,9 +265,11 @@ impl Matrix {
         };
         let mut lines = vec![
             format!(
-                "| `matrix --nodes {nodes} --time {time} --seed {seed}{only}`{so_far} | {nodes} nodes |\n|---|---|\n{totals}\n"
+                "| `matrix --nodes {nodes} --time {time} --seed {seed}{only}`{so_far} | {nodes} \
+                 nodes |\n|---|---|\n{totals}\n"
             ),
-            "| test | seed | verdict | ok | failed | unknown | faults | proxied | failed | excused | recovery s | write gap s |"
+            "| test | seed | verdict | ok | failed | unknown | faults | proxied | failed | \
+             excused | recovery s | write gap s |"
                 .to_owned(),
             "|---".repeat(COLUMNS) + "|",
         ];

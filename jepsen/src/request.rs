@@ -221,7 +221,8 @@ impl Request {
         } = self;
         let nemesis = nemesis.join(",");
         format!(
-            "test --workload {workload} --nemesis {nemesis} --nodes {nodes} --time {time} --seed {seed}"
+            "test --workload {workload} --nemesis {nemesis} --nodes {nodes} --time {time} --seed \
+             {seed}"
         )
     }
 

@@ -380,8 +380,8 @@ mod tests {
 
     fn load(more: &str) -> Result<NodeConfig, ConfigError> {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let start = "cluster.peer_address = '127.0.0.1:1'\nadmin.address = '127.0.0.1:2'\n\
-                     [[listener]]\naddress = '127.0.0.1:3'\n";
+        let start = "cluster.peer_address = '127.0.0.1:1'\nadmin.address = \
+                     '127.0.0.1:2'\n[[listener]]\naddress = '127.0.0.1:3'\n";
         std::fs::write(&file, [start, more].concat()).unwrap();
         let config = internal::NodeConfig::load(Some(file.path()), Default::default())?;
         let released = NodeConfig::without_loss(config.clone())?;

@@ -130,7 +130,8 @@ impl Certificates {
                 }
                 Ok(false) => {}
                 Err(error) => {
-                    warn!(section, key = error.key, %error, "the changed certificates cannot be used; keeping the previous ones")
+                    warn!(section, key = error.key, %error,
+                        "the changed certificates cannot be used; keeping the previous ones")
                 }
             }
         }
@@ -225,7 +226,8 @@ fn check_data(config: &NodeConfig) -> Result<(), ServerError> {
     if config.renewal.is_some() && config.cluster.tls.as_ref().is_some_and(is_lost) {
         return Err(system("configuration key `data_dir`")(
             std::io::Error::other(format!(
-                "{} lacks this node's certificates; mount its disk, or if that is lost, run `raftgate cluster invite --replace ID` on another node",
+                "{} lacks this node's certificates; mount its disk, or if that is lost, run \
+                 `raftgate cluster invite --replace ID` on another node",
                 config.data_dir.display()
             )),
         ));
@@ -244,7 +246,8 @@ fn check_client_ca(
         && peer.ca != *client_ca
         && read(client_ca).iter().any(|ca| read(&peer.ca).contains(ca))
     {
-        let problem = "it has a copy of the cluster's CA, which a rotation would not replace; use the path in `cluster.tls.ca`";
+        let problem = "it has a copy of the cluster's CA, which a rotation would not replace; use \
+                       the path in `cluster.tls.ca`";
         return Err(system("configuration key `admin.tls.client_ca`")(
             std::io::Error::other(problem),
         ));
@@ -275,8 +278,7 @@ fn warn_if_world_readable(section: &'static str, key: &Path) {
     let mode = key.metadata().map(|found| found.permissions().mode());
     if mode.is_ok_and(|mode| mode & 0o004 != 0) {
         warn!(
-            "configuration key `{section}.key`: {} is world-readable; restrict \
-             it with chmod 600",
+            "configuration key `{section}.key`: {} is world-readable; restrict it with chmod 600",
             key.display()
         );
     }

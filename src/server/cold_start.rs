@@ -69,15 +69,15 @@ async fn from_disk(node: &Node, deadline: Instant) {
     sleep_until(deadline).await;
     if node.status().removed.is_some() {
         warn!(
-            "no table: this node was removed from the cluster, so its listeners refuse \
-             connections"
+            "no table: this node was removed from the cluster, so its listeners refuse connections"
         );
         return std::future::pending().await;
     }
     let mut applied = node.applied();
     if !has_member(&applied.borrow(), node.node_id()) {
         info!(
-            "no table yet: the listeners refuse connections until this node is a member of a cluster"
+            "no table yet: the listeners refuse connections until this node is a member of a \
+             cluster"
         );
     }
     if applied

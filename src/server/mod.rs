@@ -18,7 +18,8 @@
 //!
 //! SIGHUP reloads the configuration and updates the listeners and tokens ([`reload`]). All other settings keep
 //! their startup values. The table's `Listener` resources open further ports
-//! ([`listener_resources`]). [`shutdown`] stops the parts in reverse order, and [`restart`] passes the ports to a new process.
+//! ([`listener_resources`]). [`shutdown`] stops the parts in reverse order, and [`restart`] passes
+//! the ports to a new process.
 
 mod addresses;
 mod admin_threads;
@@ -271,7 +272,8 @@ impl Server {
         match self.live.held() {
             Some(held) if state.at(held).is_none() => {
                 Err(system("--hold-revision")(io::Error::other(format!(
-                    "this node cannot restore revision {held}; its latest one is {}, so choose one shortly before that",
+                    "this node cannot restore revision {held}; its latest one is {}, so choose \
+                     one shortly before that",
                     state.revision()
                 ))))
             }

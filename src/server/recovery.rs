@@ -60,8 +60,9 @@ impl fmt::Display for Recovery {
         }
         writeln!(f, "{NEXT_STEP}")?;
         f.write_str(
-            "the other members are refused from now on, but their disks have the cluster's keys; if \
-             those may be in other hands, run `raftgate cluster rotate` before you invite a node",
+            "the other members are refused from now on, but their disks have the cluster's keys; \
+             if those may be in other hands, run `raftgate cluster rotate` before you invite a \
+             node",
         )
     }
 }
@@ -89,8 +90,9 @@ where
     let mut description = describe(survivor.report());
     if let Some(leader) = survivor.better_survivor() {
         description.push_str(&format!(
-            "\n- This node has started from an older copy of its disk, so recovering from it loses \
-             acknowledged writes. Start or recover node {leader} instead, if its disk exists."
+            "\n- This node has started from an older copy of its disk, so recovering from it \
+             loses acknowledged writes. Start or recover node {leader} instead, if its disk \
+             exists."
         ));
     }
     if survivor.has_accounts() {
@@ -112,7 +114,8 @@ where
 /// Copies the cluster's sealing keys into the recovered data directory.
 fn keep_keys(config: &NodeConfig, recovered: &Recovered) {
     if let Err(error) = ClusterKeys::keep(&recovered.kept, &config.data_dir) {
-        tracing::error!(%error, from = %recovered.kept.display(), "failed to copy the encryption keys: copy cluster-keys.json manually");
+        tracing::error!(%error, from = %recovered.kept.display(),
+            "failed to copy the encryption keys: copy cluster-keys.json manually");
     }
 }
 
@@ -167,7 +170,8 @@ impl fmt::Display for Restored {
         } = self;
         writeln!(
             f,
-            "restored as cluster {cluster_id}, at revision {revision} with {resource_count} resources"
+            "restored as cluster {cluster_id}, at revision {revision} with {resource_count} \
+             resources"
         )?;
         unopened
             .iter()
@@ -184,9 +188,9 @@ impl fmt::Display for Restored {
 }
 
 /// The instructions printed after a single-node cluster has been created.
-const NEXT_STEP: &str = "start this node with `raftgate serve`, and add each further node with `raftgate cluster \
-     invite` and `join`; without `cluster.tls.ca_key`, start it with an empty data directory and \
-     `raftgate serve --join` instead";
+const NEXT_STEP: &str = "start this node with `raftgate serve`, and add each further node with \
+                         `raftgate cluster invite` and `join`; without `cluster.tls.ca_key`, \
+                         start it with an empty data directory and `raftgate serve --join` instead";
 
 /// Creates a new cluster from the file `backup`. The node that `config` describes becomes its only
 /// member. `key_files` contain the encryption keys for the backup's secrets. Blocks on disk I/O.
@@ -218,8 +222,7 @@ pub(super) fn found(
     if peer_address.ends_with(":0") {
         return Err(config_error(
             "cluster.peer_address",
-            "port 0 changes at every start, but other nodes need a fixed address to join this \
-             one",
+            "port 0 changes at every start, but other nodes need a fixed address to join this one",
         ));
     }
     // Read the keys first, so that nothing is written if they are unusable.
@@ -306,9 +309,9 @@ fn import_warnings(import: Import, keyring: &Keyring) -> impl Iterator<Item = St
     } = import;
     let of_new = (keyring.sealing_id().as_ref() == Some(&new_key)).then(|| {
         format!(
-            "a rotation may have retired the backup's keys, so new secrets get the new key {new_key}; \
-             save it with `raftgate secrets export`, and if the backup is older than a rotation, run \
-             `raftgate cluster rotate` again"
+            "a rotation may have retired the backup's keys, so new secrets get the new key \
+             {new_key}; save it with `raftgate secrets export`, and if the backup is older than a \
+             rotation, run `raftgate cluster rotate` again"
         )
     });
     let of_dropped = (dropped_count > 0).then(|| {
@@ -348,8 +351,8 @@ fn lost_keys(backup: &Backup, keyring: &Keyring) -> impl Iterator<Item = String>
     let ids = secrets.filter_map(|(holder, id)| matches!(holder, Holder::Status(_)).then_some(id));
     BTreeSet::from_iter(ids).into_iter().map(|id| {
         format!(
-            "the key {id} is missing, so the cluster will order its certificates again; \
-             to keep them, move the new data directory away, and restore with --key-file"
+            "the key {id} is missing, so the cluster will order its certificates again; to keep \
+             them, move the new data directory away, and restore with --key-file"
         )
     })
 }
@@ -425,9 +428,9 @@ fn describe(report: &SurvivorReport) -> String {
         "This creates a new cluster with a new id, and makes this node its only member. Use it \
          only if a majority of the members have permanently lost their disks."
             .to_owned(),
-        "- Entries that the other members committed but this node had not received are lost. \
-         The remaining disks cannot show whether there are any, so recover the surviving node \
-         with the highest last entry, by term and then by index."
+        "- Entries that the other members committed but this node had not received are lost. The \
+         remaining disks cannot show whether there are any, so recover the surviving node with \
+         the highest last entry, by term and then by index."
             .to_owned(),
     ];
     lines.push(match report.uncommitted_count() {
@@ -446,8 +449,8 @@ fn describe(report: &SurvivorReport) -> String {
             .to_owned(),
     );
     lines.push(
-        "- The current contents of the data directory are kept, next to it or inside it. \
-             The exact location is printed at the end."
+        "- The current contents of the data directory are kept, next to it or inside it. The \
+         exact location is printed at the end."
             .to_owned(),
     );
     lines.join("\n")

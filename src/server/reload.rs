@@ -39,8 +39,8 @@ enum ReloadError {
     Listener(#[from] ServerError),
     /// The admin API would be open, or no client could use it.
     #[error(
-        "configuration key `admin.tokens`: the admin API would be left without any credential; keep \
-         a token, or create an admin account with `raftgate access init`"
+        "configuration key `admin.tokens`: the admin API would be left without any credential; \
+         keep a token, or create an admin account with `raftgate access init`"
     )]
     NoCredential,
     /// The task that reads the configuration panicked.
@@ -71,7 +71,8 @@ impl Server {
                     "configuration refused: the listeners stay as they are, and so do the tokens"
                 );
                 let reason = format!(
-                    "The reload was refused, so the former listeners and tokens still apply: {error}. Fix that, and reload again."
+                    "The reload was refused, so the former listeners and tokens still apply: \
+                     {error}. Fix that, and reload again."
                 );
                 self.live.troubles().set(Trouble::Reload, vec![reason]);
                 "refused"

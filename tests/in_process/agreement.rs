@@ -135,7 +135,8 @@ fn random_route(random: &mut fastrand::Rng) -> Bytes {
         matches["queryParams"] = json!([{"name": "debug", "value": "1"}]);
     }
     let service = format!("service-{}", random.u8(..5));
-    let mut spec = json!({"rules": [{"matches": [matches], "backendRefs": [{"name": service, "weight": random.u32(1..10)}]}]});
+    let mut spec = json!({"rules": [{"matches": [matches],
+        "backendRefs": [{"name": service, "weight": random.u32(1..10)}]}]});
     if let Some(host) = host {
         spec["hostnames"] = json!([host]);
     }

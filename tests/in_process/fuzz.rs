@@ -251,10 +251,12 @@ fn likely_rule(kind: Kind, choices: &mut Choices<'_>) -> Value {
         json!({"matches": matches, "backendRefs": [{"name": "s", "weight": choices.number(3)}]});
     match choices.number(8) {
         0 => {
-            rule["filters"] = json!([{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "x", "value": "1"}]}}])
+            rule["filters"] = json!([{"type": "RequestHeaderModifier",
+                "requestHeaderModifier": {"set": [{"name": "x", "value": "1"}]}}])
         }
         1 if kind == Kind::Route => {
-            let path = json!({"type": "ReplaceFullPath", "replaceFullPath": choices.text(&["/", "a", "{id}", "{", "%2e"])});
+            let path = json!({"type": "ReplaceFullPath",
+                "replaceFullPath": choices.text(&["/", "a", "{id}", "{", "%2e"])});
             rule["filters"] = json!([{"type": "URLRewrite", "urlRewrite": {"path": path}}]);
         }
         2 if kind == Kind::Route => {
@@ -277,7 +279,8 @@ fn likely_match(choices: &mut Choices<'_>) -> Value {
             json!({"type": "PathTemplate", "value": choices.text(&["/a", "/b", "/{id}", "/{x}", "/{*rest}"])})
         }
         _ => {
-            json!({"type": "RegularExpression", "value": choices.text(&["/", "a", "b", ".*", "(a|b)", "[ab]+", "?", "("])})
+            json!({"type": "RegularExpression",
+                "value": choices.text(&["/", "a", "b", ".*", "(a|b)", "[ab]+", "?", "("])})
         }
     };
     let mut found = json!({"path": path});
@@ -301,7 +304,8 @@ fn likely_call(choices: &mut Choices<'_>) -> Value {
     let mut found = match choices.number(5) {
         0 => json!({"method": {"service": service, "method": method}}),
         4 => {
-            json!({"method": {"type": "RegularExpression", "service": choices.text(&["a", "b", ".*", "[ab]", "|", "(", "/"])}})
+            json!({"method": {"type": "RegularExpression",
+                "service": choices.text(&["a", "b", ".*", "[ab]", "|", "(", "/"])}})
         }
         1 => json!({"method": {"service": service}}),
         2 => json!({"method": {"method": method}}),

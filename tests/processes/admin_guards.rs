@@ -37,7 +37,8 @@ fn check_validates_kubernetes_objects_without_a_cluster() {
     let secret = "{secretKeyRef: {name: keys, key: a}}";
     let named = |kind| {
         format!(
-            "rules: [{{filters: [{{type: ExtensionRef, extensionRef: {{group: raftgate.internal, kind: {kind}, name: a}}}}]}}]"
+            "rules: [{{filters: [{{type: ExtensionRef, extensionRef: {{group: raftgate.internal, \
+             kind: {kind}, name: a}}}}]}}]"
         )
     };
     for (kind, spec, error) in [

@@ -25,7 +25,8 @@ async fn members_that_are_down_or_removed() {
         .await;
     cluster.nodes[2].start();
     cluster.wait_ready(2).await;
-    let remove = "all_up() { raftgate cluster status | grep '^3 .* yes'; }; soon all_up; raftgate cluster remove 3";
+    let remove = "all_up() { raftgate cluster status | grep '^3 .* yes'; }; soon all_up; raftgate \
+                  cluster remove 3";
     cluster
         .expect(
             remove,
@@ -171,7 +172,8 @@ async fn typos_are_reported_with_suggestions() {
             &["document 1: GRPCRoute", "different `hostnames`"],
         ),
         (
-            "echo '{kind: Route, name: r, spec: {rules: [{sessionPersistence: {idleTimout: 1m}}]}}' | raftgate apply -f -",
+            "echo '{kind: Route, name: r, spec: {rules: [{sessionPersistence: {idleTimout: \
+             1m}}]}}' | raftgate apply -f -",
             1,
             &["!did you mean"],
         ),
@@ -204,7 +206,8 @@ async fn a_directory_is_compared_and_applied() {
     let cluster = Cluster::start_single("").await;
     cluster.write(
         "d/a.YML",
-        "{kind: Service, name: s, spec: {}}\n---\n{kind: Route, name: r, spec: {rules: [{backendRefs: [{name: t}]}]}}",
+        "{kind: Service, name: s, spec: {}}\n---\n{kind: Route, name: r, spec: {rules: \
+         [{backendRefs: [{name: t}]}]}}",
     );
     cluster.write(
         "d/below/b.json",
@@ -279,7 +282,8 @@ items:
 - apiVersion: gateway.networking.k8s.io/v1
   kind: HTTPRoute
   metadata: {name: socket}
-  spec: {rules: [{filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: Upgrade, value: websocket}], remove: [connection]}}]}]}";
+  spec: {rules: [{filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: \
+      Upgrade, value: websocket}], remove: [connection]}}]}]}";
     let files: [(&str, i32, &[&str]); _] = [
         (
             "- &a {kind: Service, name: a, spec: {}}\n- {<<: [{name: b}, *a]}\n- {name: c, <<: *a}",
@@ -311,7 +315,8 @@ items:
             &["d created"],
         ),
         (
-            "{\"kind\": \"Service\", \"name\": \"e\", \"spec\": {}}\n---\nkind: Service\nname: f\nspec: {}",
+            "{\"kind\": \"Service\", \"name\": \"e\", \"spec\": {}}\n---\nkind: Service\nname: \
+             f\nspec: {}",
             0,
             &["f created"],
         ),

@@ -167,8 +167,9 @@ async fn routes_of_two_gateways_are_bound_to_their_listeners() {
     let cluster = start().await;
     let route = |name: &str, gateway: &str, year: u16| {
         format!(
-            "---\napiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata:\n  name: {name}\n  creationTimestamp: \
-             \"{year}-01-01T00:00:00Z\"\nspec:\n  parentRefs: [{{name: {gateway}}}]\n  rules:\n  - backendRefs: [{{name: {name}, port: 80}}]\n"
+            "---\napiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata:\n  name: \
+             {name}\n  creationTimestamp: \"{year}-01-01T00:00:00Z\"\nspec:\n  parentRefs: \
+             [{{name: {gateway}}}]\n  rules:\n  - backendRefs: [{{name: {name}, port: 80}}]\n"
         )
     };
     let file = cluster.path().join("routes.yaml");

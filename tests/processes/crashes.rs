@@ -50,7 +50,8 @@ async fn kill_one(pick: impl Fn(usize) -> usize) {
         );
     }
     eprintln!(
-        "killed node {} (leader was {}): {} writes acknowledged, {} not applied, {} unknown; gap {gap:?}; revision {revision} digest {digest}",
+        "killed node {} (leader was {}): {} writes acknowledged, {} not applied, {} unknown; gap \
+         {gap:?}; revision {revision} digest {digest}",
         victim + 1,
         leader + 1,
         acknowledged.routes.len(),

@@ -56,8 +56,9 @@ impl DnsServer {
         let options = &self.options;
         let arguments = match self.program {
             "dnsmasq" => format!(
-                "--keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --user=root --pid-file= --local-ttl=1 --bind-interfaces \
-                 --listen-address={host} --addn-hosts={dir}/hosts"
+                "--keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --user=root \
+                 --pid-file= --local-ttl=1 --bind-interfaces --listen-address={host} \
+                 --addn-hosts={dir}/hosts"
             ),
             "unbound" => {
                 // A caching resolver backed by the zone file. It refuses other names and queries no
@@ -73,8 +74,10 @@ impl DnsServer {
             }
             _ => {
                 let settings = format!(
-                    "options {{ directory \"{dir}\"; listen-on {{ {host}; }}; listen-on-v6 {{ none; }}; recursion no; pid-file none; \
-                     session-keyfile none; dnssec-validation no; {options} }};\ncontrols {{ }};\nzone \"test\" {{ type primary; file \"zone\"; }};\n"
+                    "options {{ directory \"{dir}\"; listen-on {{ {host}; }}; listen-on-v6 {{ \
+                     none; }}; recursion no; pid-file none; session-keyfile none; \
+                     dnssec-validation no; {options} }};\ncontrols {{ }};\nzone \"test\" {{ type \
+                     primary; file \"zone\"; }};\n"
                 );
                 fs::write(self.dir.join("named.conf"), settings + &self.statements).unwrap();
                 format!("-f -c {dir}/named.conf")

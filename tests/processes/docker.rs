@@ -93,7 +93,8 @@ fn container(project: &str, address: &str, labels: Value) -> Value {
         .as_object_mut()
         .unwrap()
         .extend(labels.as_object().unwrap().clone());
-    entry["Ports"] = json!([{"IP": "0.0.0.0", "PrivatePort": address.port(), "PublicPort": address.port(), "Type": "tcp"}]);
+    entry["Ports"] = json!([{"IP": "0.0.0.0", "PrivatePort": address.port(),
+        "PublicPort": address.port(), "Type": "tcp"}]);
     entry["NetworkSettings"]["Networks"]["site_default"]["IPAddress"] = json!(address.ip());
     entry
 }
@@ -479,7 +480,8 @@ async fn containers_beyond_the_limit_of_a_service_are_reported() {
     let (cluster, engine, _backend, shop) = shop().await;
     let all = Vec::from_iter((0..=10_000).map(|number| {
         let address = std::net::Ipv4Addr::from(0x7f09_0001 + number);
-        json!({"Id": number.to_string(), "Names": ["/many"], "State": "running", "NetworkSettings": {"Networks": {"a": {"IPAddress": address}}}})
+        json!({"Id": number.to_string(), "Names": ["/many"], "State": "running",
+            "NetworkSettings": {"Networks": {"a": {"IPAddress": address}}}})
     }));
     cluster
         .put(

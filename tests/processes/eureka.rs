@@ -12,7 +12,8 @@ use crate::harness::{Backend, Cluster, eventually};
 
 fn instance(backend: &Backend, overridden: &str) -> Value {
     let port = json!({"$": backend.address.rsplit(':').next(), "@enabled": "true"});
-    json!({"hostName": "127.0.0.1", "status": "UP", "overriddenStatus": overridden, "port": port, "securePort": {"$": 443, "@enabled": "false"}})
+    json!({"hostName": "127.0.0.1", "status": "UP", "overriddenStatus": overridden, "port": port,
+        "securePort": {"$": 443, "@enabled": "false"}})
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,7 +36,8 @@ async fn routes_follow_statuses_and_outlast_an_empty_registry() {
     .await;
     // The first server is not Eureka.
     let addresses = [&one, &server].map(|server| format!("http://{}/eureka/v2/", server.address));
-    let spec = json!({"type": "Eureka", "addresses": addresses, "username": "a", "password": "b", "routes": {"include": ["ORD*"]}});
+    let spec = json!({"type": "Eureka", "addresses": addresses, "username": "a", "password": "b",
+        "routes": {"include": ["ORD*"]}});
     cluster.put(0, "/v1/discoveries/e", &spec).await;
     let page = async || {
         let response = cluster

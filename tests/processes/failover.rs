@@ -114,7 +114,14 @@ async fn a_credential_is_sealed_and_cannot_be_sent_elsewhere() {
     let mut cluster = Cluster::start().await;
     let echo = async |headers: http::HeaderMap| headers["authorization"].as_bytes().to_vec();
     let backend = Backend::serve("127.0.0.1:0", axum::Router::new().fallback(echo)).await;
-    cluster.put(0, "/v1/services/t", &json!({"endpoints": [backend.address], "credentials": {"headers": {"Authorization": SECRET}}})).await;
+    cluster
+        .put(
+            0,
+            "/v1/services/t",
+            &json!({"endpoints": [backend.address],
+        "credentials": {"headers": {"Authorization": SECRET}}}),
+        )
+        .await;
     cluster
         .put(0, "/v1/services/s", &json!({"fallback": "t"}))
         .await;

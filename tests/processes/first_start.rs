@@ -183,7 +183,8 @@ async fn joining_at_an_admin_address_reports_the_peer_address() {
     let member = &cluster.nodes[0].host;
     let own = &cluster.nodes[1].host;
     let join = format!(
-        "raftgate serve --join {member}:9081 --peer-address {own}:0 --admin-address {own}:0 --address {own}:0"
+        "raftgate serve --join {member}:9081 --peer-address {own}:0 --admin-address {own}:0 \
+         --address {own}:0"
     );
     cluster
         .expect(

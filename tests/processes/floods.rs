@@ -149,8 +149,12 @@ async fn floods_of_calls_to_the_leader_cause_no_election() {
     .await;
     assert!(lists.count(StatusCode::OK) > 0, "{lists:?}");
     // Every operation in this transaction is invalid.
-    let wrong: Vec<Value> =
-        (0..1000).map(|name| json!({"op": "put", "kind": "Service", "name": format!("s{name}"), "spec": {"x": 1}})).collect();
+    let wrong: Vec<Value> = (0..1000)
+        .map(|name| {
+            json!({"op": "put", "kind": "Service", "name": format!("s{name}"),
+            "spec": {"x": 1}})
+        })
+        .collect();
     let wrong = json!({"operations": wrong}).to_string();
     let refused = flood(
         &node.admin("/v1/transactions"),

@@ -134,7 +134,8 @@ async fn nginx_serves_no_guarded_page() {
         .concat();
     let server = format!("server {{ listen {address}; root site/ROOT; }}");
     let config = format!(
-        "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {temporary} {server} }}"
+        "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {temporary} \
+         {server} }}"
     );
     cluster.write("nginx.conf", &config);
     let _nginx = Running::spawn(

@@ -108,7 +108,8 @@ async fn a_check_that_times_out_while_the_node_is_paused_does_not_count() {
     let cluster = Cluster::start_single("").await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let active = json!({"interval": "3s", "timeout": "3s", "unhealthyAfter": 1});
-    let service = json!({"endpoints": [{"address": listener.local_addr().unwrap()}], "healthCheck": {"active": active}});
+    let service = json!({"endpoints": [{"address": listener.local_addr().unwrap()}],
+        "healthCheck": {"active": active}});
     cluster.put(0, "/v1/services/s", &service).await;
     let is_unhealthy = || cluster.nodes[0].log().contains("the endpoint is unhealthy");
     let _first = listener.accept().await.unwrap();

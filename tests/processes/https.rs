@@ -260,7 +260,8 @@ async fn every_ca_in_a_bundle_is_trusted_however_the_files_were_joined() {
             (join(&first, &server_ca), 200),
         ] {
             let tls = json!({"hostname": "shop.example", "caCertificates": bundle});
-            let service = json!({"protocol": "https", "tls": tls, "endpoints": [{"address": format!("{}:8083", node.host)}]});
+            let service = json!({"protocol": "https", "tls": tls,
+                "endpoints": [{"address": format!("{}:8083", node.host)}]});
             cluster.put(0, "/v1/services/over-tls", &service).await;
             let response = cluster
                 .client

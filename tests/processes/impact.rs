@@ -16,7 +16,8 @@ const SHOP: &str = "
 ---
 {kind: Policy, name: keys, spec: {authentication: {apiKey: {}}}}
 ---
-{kind: Route, name: admin, spec: {hostnames: [shop.test], policies: [keys], rules: [{matches: [{path: /admin}], backendRefs: [api]}]}}
+{kind: Route, name: admin, spec: {hostnames: [shop.test], policies: [keys], rules: [{matches: \
+    [{path: /admin}], backendRefs: [api]}]}}
 ";
 
 /// The dangerous changes, each with its command, its warning and its problem.
@@ -78,7 +79,8 @@ impl Shop {
         let everywhere = |name, spec| {
             format!("{{kind: Policy, name: {name}, spec: {{listeners: ['*'], {spec}}}}}")
         };
-        let all = "{kind: Route, name: all, spec: {hostnames: [shop.test], rules: [{matches: [{path: {type: RegularExpression, value: /.*}}], backendRefs: [site]}]}}";
+        let all = "{kind: Route, name: all, spec: {hostnames: [shop.test], rules: [{matches: \
+                   [{path: {type: RegularExpression, value: /.*}}], backendRefs: [site]}]}}";
         for (name, text) in [
             ("shop", SHOP),
             ("all", all),
@@ -408,7 +410,11 @@ async fn ordinary_work_raises_nothing_and_shapes_can_be_switched_off() {
     }
     // This is reported after all earlier revisions have been checked.
     shop.make(MISTAKES[4]).await;
-    shop.cluster.write("unused.yaml", "{kind: Policy, name: unused, spec: {appliesTo: {paths: [/admin]}, authentication: {apiKey: {}}}}");
+    shop.cluster.write(
+        "unused.yaml",
+        "{kind: Policy, name: unused, spec: {appliesTo: {paths: [/admin]}, authentication: \
+         {apiKey: {}}}}",
+    );
     let output = shop.succeed("apply --strict -f unused.yaml").await;
     assert!(output.contains("applies to nothing yet"), "{output}");
 
@@ -516,7 +522,8 @@ async fn some_mistakes_need_no_traffic_and_a_team_sees_only_its_own() {
         "no node has `files.roots.www`",
     )
     .await;
-    let rest = "{kind: Route, name: rest, spec: {hostnames: [shop.test], rules: [{matches: [{path: {type: PathTemplate, value: '/{*rest}'}}], backendRefs: [site]}]}}";
+    let rest = "{kind: Route, name: rest, spec: {hostnames: [shop.test], rules: [{matches: \
+                [{path: {type: PathTemplate, value: '/{*rest}'}}], backendRefs: [site]}]}}";
     shop.cluster.write("rest.yaml", rest);
     let output = shop
         .prints(
@@ -552,13 +559,18 @@ async fn some_mistakes_need_no_traffic_and_a_team_sees_only_its_own() {
             .into()
     };
     shop.cluster.environment = vec![("RAFTGATE_TOKEN", token(shop.succeed("access init").await))];
-    shop.succeed("account set team --role editor --prefix team- --host shop.test/api/orders --network 127.0.0.0/8").await;
+    shop.succeed(
+        "account set team --role editor --prefix team- --host shop.test/api/orders --network \
+         127.0.0.0/8",
+    )
+    .await;
     shop.cluster.environment = vec![(
         "RAFTGATE_TOKEN",
         token(shop.succeed("token create team").await),
     )];
-    let team = "{kind: Service, name: team-s, spec: {endpoints: ['127.0.0.1:1']}}\n---\n\
-        {kind: Route, name: team-r, spec: {hostnames: [shop.test], rules: [{matches: [{path: /api/orders}], backendRefs: [team-s]}]}}";
+    let team = "{kind: Service, name: team-s, spec: {endpoints: ['127.0.0.1:1']}}\n---\n{kind: \
+                Route, name: team-r, spec: {hostnames: [shop.test], rules: [{matches: [{path: \
+                /api/orders}], backendRefs: [team-s]}]}}";
     shop.cluster.write("team.yaml", team);
     let (_, output) = shop.run("apply -f team.yaml --dry-run --impact").await;
     assert!(

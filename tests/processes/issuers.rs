@@ -278,7 +278,8 @@ async fn credentials_in_the_query_are_never_logged() {
         json!({"jwt": [jwt], "apiKey": {"queryParam": "key"}}),
     )
     .await;
-    let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"path": {"type": "ReplaceFullPath", "replaceFullPath": "/"}}});
+    let redirect = json!({"type": "RequestRedirect",
+        "requestRedirect": {"path": {"type": "ReplaceFullPath", "replaceFullPath": "/"}}});
     cluster
         .put(
             0,

@@ -196,7 +196,8 @@ async fn a_logout_by_any_name_ends_only_that_users_sessions() {
         site.pages("authorization", &bearer(false)).await,
         ["403"; 3]
     );
-    let access = json!({"listeners": ["*"], "access": {"allow": [{"claims": {"email": "bob@example.com", "email_verified": "false"}}]}});
+    let access = json!({"listeners": ["*"],
+        "access": {"allow": [{"claims": {"email": "bob@example.com", "email_verified": "false"}}]}});
     site.cluster
         .put(0, "/v1/policies/only-bob?wait=live", &access)
         .await;

@@ -141,7 +141,8 @@ async fn a_rolling_restart_fails_no_request_and_loses_no_write() {
         check_nothing_lost(&cluster, &[0, 1, 2], &acknowledged).await;
     }
     eprintln!(
-        "rolling restart of the leader, three times: longest time without an acknowledged write {gaps:?}"
+        "rolling restart of the leader, three times: longest time without an acknowledged write \
+         {gaps:?}"
     );
 }
 

@@ -110,7 +110,8 @@ fn prepare(
     authority.certify(number, &host, &tls);
     let (peer, admin) = settings(&tls);
     let config = format!(
-        "node_id = {number}\ndata_dir = {:?}\n[cluster]\nname = \"test\"\npeer_address = \"{host}:7081\"\n{place}\n{peer}[admin]\naddress = \
+        "node_id = {number}\ndata_dir = {:?}\n[cluster]\nname = \"test\"\npeer_address = \
+         \"{host}:7081\"\n{place}\n{peer}[admin]\naddress = \
          \"{host}:9081\"\n{admin}[[listener]]\naddress = \"{host}:8081\"\n",
         dir.join("data"),
     );

@@ -65,7 +65,8 @@ async fn a_stopping_node_serves_for_its_delay_but_not_beyond_the_drain_timeout()
     for (drain_timeout, script, part) in [
         (
             "1h",
-            "soon grep stopping node1/log; curl -fsS --rate 20/s -H 'Connection: close' \"$PROXY/[1-20]\" 2>&1 | grep -c 404; curl -si $RAFTGATE_SERVER/readyz",
+            "soon grep stopping node1/log; curl -fsS --rate 20/s -H 'Connection: close' \
+             \"$PROXY/[1-20]\" 2>&1 | grep -c 404; curl -si $RAFTGATE_SERVER/readyz",
             "20\nHTTP/1.1 503",
         ),
         ("0s", "soon grep ' stopped' node1/log; echo done", "done"),

@@ -18,8 +18,9 @@ use crate::harness::{Cluster, WAIT_TIMEOUT, bare, eventually};
 fn start(cluster: &Cluster) -> Child {
     let node = &cluster.nodes[0];
     let config = format!(
-        "node_id = 1\ndata_dir = {:?}\nlog = \"trace\"\n[cluster]\nname = \"test\"\npeer_address = \"{host}:7081\"\ninitial_members = {{ 1 = \
-         \"{host}:7081\" }}\n[admin]\naddress = \"{host}:9081\"\n[[listener]]\naddress = \"{host}:8081\"\n[access_log]\npath = \"-\"\n",
+        "node_id = 1\ndata_dir = {:?}\nlog = \"trace\"\n[cluster]\nname = \"test\"\npeer_address \
+         = \"{host}:7081\"\ninitial_members = {{ 1 = \"{host}:7081\" }}\n[admin]\naddress = \
+         \"{host}:9081\"\n[[listener]]\naddress = \"{host}:8081\"\n[access_log]\npath = \"-\"\n",
         node.data_dir(),
         host = node.host,
     );

@@ -182,7 +182,8 @@ async fn tokens_of_a_real_provider_pass_during_key_rotation_and_an_outage() {
     let backend = Backend::start("in").await;
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     let jwt = json!([{"issuer": issuer, "audiences": ["orders"]}]);
-    let policy = json!({"listeners": ["*"], "authentication": {"jwt": jwt}, "access": {"allow": [{"claims": {"scope": ["orders:read"]}}]}});
+    let policy = json!({"listeners": ["*"], "authentication": {"jwt": jwt},
+        "access": {"allow": [{"claims": {"scope": ["orders:read"]}}]}});
     cluster.put(0, "/v1/policies/login", &policy).await;
     cluster.put(0, "/v1/routes/r", &route("/", "s")).await;
     let client = cluster.client.clone();
@@ -290,7 +291,8 @@ async fn htpasswd_entries_are_accepted() {
         json!({"filters": [{"type": "Policy", "policy": {"name": "login", "enabled": false}}]});
     let backend = Backend::start("in").await;
     cluster.put(0, "/v1/services/s", &backend.service()).await;
-    let route = json!({"rules": [{"backendRefs": [{"name": "s"}]}, {"matches": [{"path": {"value": "/open"}}], "backendRefs": [{"name": "s"}], "filters": rule["filters"]}]});
+    let route = json!({"rules": [{"backendRefs": [{"name": "s"}]},
+        {"matches": [{"path": {"value": "/open"}}], "backendRefs": [{"name": "s"}], "filters": rule["filters"]}]});
     cluster.put(0, "/v1/routes/r", &route).await;
     let status_of = async |path: &str, password: &str| {
         let request = cluster

@@ -20,7 +20,13 @@ async fn estimates_and_a_renaming_are_reported() {
         )
         .await;
     for name in ["old", "new"] {
-        cluster.write(&format!("{name}.yaml"), &format!("{{kind: Route, name: m, spec: {{hostnames: [m.test], policies: [{name}], rules: [{{backendRefs: [api]}}]}}}}"));
+        cluster.write(
+            &format!("{name}.yaml"),
+            &format!(
+                "{{kind: Route, name: m, spec: {{hostnames: [m.test], policies: [{name}], rules: \
+                 [{{backendRefs: [api]}}]}}}}"
+            ),
+        );
         cluster
             .put(
                 0,
@@ -58,7 +64,8 @@ async fn a_health_check_gets_the_credentials_only_with_the_option() {
     for sends in [false, true] {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let credentials = json!({"headers": {"x-key": "secret"}, "forHealthCheck": sends});
-        let service = json!({"endpoints": [listener.local_addr().unwrap()], "credentials": credentials, "healthCheck": {"active": {"path": "/"}}});
+        let service = json!({"endpoints": [listener.local_addr().unwrap()], "credentials": credentials,
+            "healthCheck": {"active": {"path": "/"}}});
         cluster.put(0, "/v1/services/s", &service).await;
         let head = eventually("a check", || async {
             let mut stream = BufReader::new(listener.accept().await.ok()?.0);

@@ -29,7 +29,8 @@ pub(crate) async fn set_limit(cluster: &Cluster, policy: &str, limit: u64) -> u6
     } else {
         "Etc/GMT+6"
     };
-    let spec = json!({"listeners": ["*"], "authentication": {"apiKey": {}}, "quota": {"limit": limit, "timeZone": zone}});
+    let spec = json!({"listeners": ["*"], "authentication": {"apiKey": {}},
+        "quota": {"limit": limit, "timeZone": zone}});
     cluster
         .put(0, &format!("/v1/policies/{policy}?wait=live"), &spec)
         .await

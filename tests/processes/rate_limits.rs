@@ -81,7 +81,8 @@ async fn a_limit_is_cluster_wide_and_persists_across_a_restart() {
         )
         .await;
     for (path, warns) in [("/t/{id}", true), ("/t/{tenant}", false)] {
-        let rule = json!({"matches": [{"path": {"type": "PathTemplate", "value": path}}], "backendRefs": [{"name": "s"}]});
+        let rule = json!({"matches": [{"path": {"type": "PathTemplate", "value": path}}],
+            "backendRefs": [{"name": "s"}]});
         let spec = json!({"policies": ["tenants"], "rules": [rule]});
         let (_, response) = cluster
             .call(0, Method::PUT, "/v1/routes/t", &spec)

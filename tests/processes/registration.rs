@@ -239,7 +239,8 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
 #[ignore = "needs node and python3"]
 async fn the_examples_of_the_manual_register_and_deregister() {
     let mut cluster = Cluster::prepare_light();
-    let token = "\n[[admin.tokens]]\nname = \"ops\"\ntoken = \"o\"\n[[admin.tokens]]\nname = \"orders\"\ntoken = \"s\"\nrole = \"endpoints\"\nservices = [\"orders\"]\n";
+    let token = "\n[[admin.tokens]]\nname = \"ops\"\ntoken = \"o\"\n[[admin.tokens]]\nname = \
+                 \"orders\"\ntoken = \"s\"\nrole = \"endpoints\"\nservices = [\"orders\"]\n";
     cluster.prepare_single("registration", token);
     cluster.nodes[0].start();
     let url = |path: &str| cluster.nodes[0].admin(path);

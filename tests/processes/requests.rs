@@ -127,7 +127,8 @@ async fn a_customers_failure_is_found_from_any_node_after_a_flood() {
         }
     };
     tokio::select! {
-    (_, output) = cluster.command(0, "tail --consumer acme -n 2 -o json") => assert_eq!(output.matches("\"live\"").count(), 2, "{output}"),
+    (_, output) = cluster.command(0, "tail --consumer acme -n 2 -o json") =>
+        assert_eq!(output.matches("\"live\"").count(), 2, "{output}"),
     _ = traffic => {}
     }
 

@@ -96,10 +96,12 @@ async fn tables_accept_missing_and_unknown_fields() {
                 "nodes": [
                     {"id": 1, "revision": 7, "opensResources": true},
                     {"id": 2, "revision": 6, "opensResources": true},
-                    {"id": 3, "revision": 6, "opensResources": true, "failures": [{"listener": "old", "state": "Conflicted", "reason": "x"}]},
+                    {"id": 3, "revision": 6, "opensResources": true,
+                        "failures": [{"listener": "old", "state": "Conflicted", "reason": "x"}]},
                 ],
             }),
-            "node 1: Programmed node 2, 3: Pending: the node does not have this revision yet node 3: old is Conflicted",
+            "node 1: Programmed node 2, 3: Pending: the node does not have this revision yet node \
+             3: old is Conflicted",
         ),
         (
             "rollback 1",

@@ -141,11 +141,14 @@ async fn the_cluster_moves_all_secrets_to_a_new_encryption_key() {
         ),
         (
             "/v1/acmeissuers/ca",
-            json!({"server": nowhere, "agreeToTerms": true, "externalAccountBinding": {"keyId": "k", "key": "AAAA"}, "dns": {"webhook": {"url": nowhere, "token": OLD}}}),
+            json!({"server": nowhere, "agreeToTerms": true, "externalAccountBinding": {"keyId": "k",
+                "key": "AAAA"}, "dns": {"webhook": {"url": nowhere, "token": OLD}}}),
         ),
         (
             "/v1/policies/staff",
-            json!({"authentication": {"oidc": {"issuer": nowhere, "clientId": "c", "clientSecret": OLD}}, "script": {"source": "function envoy_on_request(h) end", "secrets": {"a": OLD}}}),
+            json!({"authentication": {"oidc": {"issuer": nowhere, "clientId": "c",
+                "clientSecret": OLD}},
+                    "script": {"source": "function envoy_on_request(h) end", "secrets": {"a": OLD}}}),
         ),
     ];
     let mut last = 0;
@@ -486,7 +489,14 @@ async fn an_ephemeral_node_follows_the_key_and_no_node_seals_with_a_retired_one(
 async fn an_undo_warns_if_it_revives_an_expired_key() {
     let cluster = Cluster::start_single("").await;
     for end in ["2999-01-01", "2020-01-01"] {
-        cluster.put(0, "/v1/consumers/ada", &json!({"apiKeys": [{"name": "a", "key": "a-long-key-of-the-consumer", "expiresAt": end}]})).await;
+        cluster
+            .put(
+                0,
+                "/v1/consumers/ada",
+                &json!({"apiKeys": [{"name": "a", "key":
+            "a-long-key-of-the-consumer", "expiresAt": end}]}),
+            )
+            .await;
     }
     let (code, output) = cluster.command(0, "undo 2 --strict").await;
     assert!(

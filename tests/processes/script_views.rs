@@ -166,7 +166,8 @@ async fn a_script_sees_the_same_request_live_in_explain_and_in_an_example() {
                 .iter()
                 .map(|(name, value)| (name.to_string(), json!(value)))
                 .collect();
-            let example = json!({"request": {"path": target, "headers": stated}, "sent": {"headers": {"x-seen": live}}});
+            let example = json!({"request": {"path": target, "headers": stated},
+                "sent": {"headers": {"x-seen": live}}});
             let policy = json!({"script": {"source": DESCRIBE, "examples": [example]}});
             let (status, body) = cluster
                 .call(0, Method::PUT, "/v1/policies/example", &policy)

@@ -11,8 +11,8 @@ async fn the_command_line_resolves_secrets_without_printing_them() {
     let cluster = Cluster::start_single("").await;
     cluster.write(
         "config/team/ada.yaml",
-        "{kind: consumer, name: ada, spec: {apiKeys: [\
-         {name: a, key: {fromFile: ../key}}, {name: b, key: {fromEnv: ADA_KEY}}]}}",
+        "{kind: consumer, name: ada, spec: {apiKeys: [{name: a, key: {fromFile: ../key}}, {name: \
+         b, key: {fromEnv: ADA_KEY}}]}}",
     );
     cluster.write("config/key", "hush-2tgWVCbXmd8Yf0RrUqTj\r\n");
     let certificate = r#"
@@ -22,8 +22,8 @@ async fn the_command_line_resolves_secrets_without_printing_them() {
             sed 's/secretDigest: .*/fromEnv: PEM/' > certificate.yaml
         grep fromEnv certificate.yaml
         PEM=$(< certs/node1-key.pem) raftgate apply -f certificate.yaml"#;
-    let unset = "ada.yaml: document 1: Consumer ada: /spec/apiKeys/1/key: the environment variable \
-                 ADA_KEY is not set";
+    let unset = "ada.yaml: document 1: Consumer ada: /spec/apiKeys/1/key: the environment \
+                 variable ADA_KEY is not set";
     let steps: [(&str, i32, &[&str]); _] = [
         ("unset ADA_KEY; raftgate apply -f config", 1, &[unset, HUSH]),
         ("ADA_KEY= raftgate check config", 1, &["ADA_KEY is empty"]),

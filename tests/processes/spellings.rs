@@ -8,8 +8,8 @@ async fn files_are_applied_and_deleted() {
     let cluster = Cluster::start_single("").await;
     cluster.write(
         "shop.yaml",
-        "{kind: service, metadata: {name: shop}, spec: {}}\n---\n\
-         {kind: route, name: shop, spec: {rules: [{backendRefs: [{name: shop}]}]}}",
+        "{kind: service, metadata: {name: shop}, spec: {}}\n---\n{kind: route, name: shop, spec: \
+         {rules: [{backendRefs: [{name: shop}]}]}}",
     );
     let steps: [(&str, i32, &[&str]); _] = [
         (

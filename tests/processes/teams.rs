@@ -225,7 +225,8 @@ async fn sighup_reloads_the_tokens_but_never_opens_the_api() {
     let first = "tokens = [{name = 'ops', token = 'first'}]\n";
     let hash = raftgate::model::access::sha256("second");
     let second = &format!(
-        "tokens = [{{name = 'ops', token_sha256 = '{hash}'}}, {{name = 'eye', token = 'third', role = 'viewer'}}]\n"
+        "tokens = [{{name = 'ops', token_sha256 = '{hash}'}}, {{name = 'eye', token = 'third', \
+         role = 'viewer'}}]\n"
     );
     cluster.set_admin("", first);
     cluster.nodes[0].start();
@@ -254,7 +255,8 @@ async fn sighup_reloads_the_tokens_but_never_opens_the_api() {
             .then_some(())
     };
     eventually("the reload is refused", is_refused).await;
-    let close = "refused 401 raftgate get routes; raftgate --token second access init > admin.token 2> /dev/null";
+    let close = "refused 401 raftgate get routes; raftgate --token second access init > \
+                 admin.token 2> /dev/null";
     cluster.script(close, &[]).await;
     cluster.nodes[0].signal(Signal::HUP);
     let accounts_only = r#"

@@ -15,7 +15,11 @@ async fn advice_fails_only_lint_and_can_be_dismissed() {
         "dav.yaml",
         "{kind: Policy, name: dav, spec: {access: {allow: [{methods: [propfnd]}]}}}",
     );
-    shop.cluster.write("keys.yaml", "{kind: Policy, name: keys, spec: {authentication: {apiKey: {}}, appliesTo: {exceptPaths: [/admin/health]}}}");
+    shop.cluster.write(
+        "keys.yaml",
+        "{kind: Policy, name: keys, spec: {authentication: {apiKey: {}}, appliesTo: {exceptPaths: \
+         [/admin/health]}}}",
+    );
     let advice = "advice: Policy dav: PROPFND is not";
     expect(
         &shop,
@@ -66,7 +70,11 @@ async fn commands_name_their_surprising_effects() {
         "two.yaml",
         "{kind: Service, name: two, spec: {endpoints: ['127.0.0.1:1', '127.0.0.1:2']}}",
     );
-    shop.cluster.write("keys.yaml", "{kind: Route, name: keys, spec: {hostnames: [shop.test], rules: [{matches: [{path: /b}], preservePath: true, literalPath: true, backendRefs: [api]}]}}");
+    shop.cluster.write(
+        "keys.yaml",
+        "{kind: Route, name: keys, spec: {hostnames: [shop.test], rules: [{matches: [{path: /b}], \
+         preservePath: true, literalPath: true, backendRefs: [api]}]}}",
+    );
     expect(
         &shop,
         &[
@@ -139,7 +147,11 @@ async fn check_status() -> Shop {
             "{checked}"
         );
     }
-    shop.cluster.write("inner.yaml", "{kind: Policy, name: inner, spec: {addresses: {allow: [127.0.0.0/8]}, authentication: {jwt: [{issuer: 'http://127.0.0.1:1'}]}}}");
+    shop.cluster.write(
+        "inner.yaml",
+        "{kind: Policy, name: inner, spec: {addresses: {allow: \
+        [127.0.0.0/8]}, authentication: {jwt: [{issuer: 'http://127.0.0.1:1'}]}}}",
+    );
     shop.succeed("apply -f inner.yaml").await;
     shop.cluster
         .client

@@ -15,8 +15,10 @@ const ROUTES: usize = 12_000;
 
 /// Builds a configuration in which all routes go to `service`.
 fn configuration(services: &[Value], service: &str) -> Value {
-    let routes =
-        (0..ROUTES).map(|n| json!({"kind": "Route", "name": format!("r{n}"), "spec": route(&format!("/r{n}"), service)}));
+    let routes = (0..ROUTES).map(|n| {
+        json!({"kind": "Route", "name": format!("r{n}"),
+            "spec": route(&format!("/r{n}"), service)})
+    });
     json!({"items": services.iter().cloned().chain(routes).collect::<Vec<_>>()})
 }
 

@@ -166,13 +166,22 @@ async fn a_refused_caller_cannot_have_a_stricter_policy_undone() {
     let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
     let rule = |path: &str, policy: &str| {
         format!(
-            "{{matches: [{{path: {path}}}], filters: [{{type: Policy, policy: {{name: {policy}}}}}], backendRefs: [api]}}"
+            "{{matches: [{{path: {path}}}], filters: [{{type: Policy, policy: {{name: \
+             {policy}}}}}], backendRefs: [api]}}"
         )
     };
-    let policies = "{kind: Policy, name: staff, spec: {addresses: {allow: [127.0.0.0/8, 10.0.0.0/8]}}}, {kind: Policy, name: admins, spec: {addresses: {allow: [10.0.0.0/8]}}}";
+    let policies = "{kind: Policy, name: staff, spec: {addresses: {allow: [127.0.0.0/8, \
+                    10.0.0.0/8]}}}, {kind: Policy, name: admins, spec: {addresses: {allow: \
+                    [10.0.0.0/8]}}}";
     for policy in ["staff", "admins"] {
         let rules = [rule("/api", policy), rule("/other", "admins")].join(", ");
-        shop.cluster.write(&format!("{policy}.yaml"), &format!("[{policies}, {{kind: Route, name: api, spec: {{hostnames: [shop.test], rules: [{rules}]}}}}]"));
+        shop.cluster.write(
+            &format!("{policy}.yaml"),
+            &format!(
+                "[{policies}, {{kind: Route, name: api, spec: {{hostnames: [shop.test], rules: \
+                 [{rules}]}}}}]"
+            ),
+        );
     }
     expect(
         &shop,

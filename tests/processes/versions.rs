@@ -158,13 +158,19 @@ async fn two_versions_agree_until_all_support_the_next_level() {
     assert_eq!(cluster.nodes[old].stop(), Some(0));
     start_as(&mut cluster, old, Path::new(env!("CARGO_BIN_EXE_raftgate")));
     eventually("the old version reports why it cannot follow", || async {
-        let control = cluster.client.get(cluster.nodes[old].admin("/readyz/control")).send().await.ok();
+        let control = cluster
+            .client
+            .get(cluster.nodes[old].admin("/readyz/control"))
+            .send()
+            .await
+            .ok();
         let message = match control {
             Some(response) => response.text().await.ok()?,
             None => cluster.nodes[old].log(),
         };
         let refusal = format!(
-            "the cluster is at feature level {NEXT_LEVEL}, but this version supports up to {FEATURE_LEVEL_MAX}: run a later version"
+            "the cluster is at feature level {NEXT_LEVEL}, but this version supports up to \
+             {FEATURE_LEVEL_MAX}: run a later version"
         );
         message.contains(&refusal).then_some(())
     })
@@ -178,7 +184,8 @@ async fn two_versions_agree_until_all_support_the_next_level() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_serves_the_kinds_of_the_highest_common_level() {
     let cluster = Cluster::start().await;
-    let calls = json!({"rules": [{"matches": [{"method": {"service": "shop.Orders"}}], "backendRefs": [{"name": "none"}]}]});
+    let calls = json!({"rules": [{"matches": [{"method": {"service": "shop.Orders"}}],
+        "backendRefs": [{"name": "none"}]}]});
     eventually("the highest feature level", || async {
         (cluster.get(2, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX))
             .then_some(())

@@ -40,7 +40,8 @@ pub(crate) fn key(number: u64) -> ResourceKey {
 fn spec(number: u64, tag: &str, filler: usize) -> Bytes {
     let description = "x".repeat(filler);
     let path = json!({"type": "PathPrefix", "value": format!("/r{number}")});
-    let headers = json!([{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "x-filler", "value": description}]}}]);
+    let headers = json!([{"type": "RequestHeaderModifier",
+        "requestHeaderModifier": {"set": [{"name": "x-filler", "value": description}]}}]);
     let rule =
         json!({"matches": [{"path": path}], "filters": headers, "backendRefs": [{"name": tag}]});
     canonical(&json!({"rules": [rule]})).unwrap()

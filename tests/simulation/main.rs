@@ -209,7 +209,8 @@ fn every_seed_preserves_the_invariants() {
 fn assert_passed(failed: &BTreeMap<u64, String>) {
     for (seed, reason) in failed {
         println!(
-            "seed {seed}: {reason}\n  again: {SEEDS_VARIABLE}={seed}..{} cargo test --test simulation",
+            "seed {seed}: {reason}\n  again: {SEEDS_VARIABLE}={seed}..{} cargo test --test \
+             simulation",
             seed + 1
         );
     }

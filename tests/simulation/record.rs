@@ -102,7 +102,8 @@ impl Record {
         let (known, holder) = *inner.digests.entry(revision).or_insert((digest, node));
         if known != digest {
             inner.broken.push(format!(
-                "I4: revision {revision} has one digest on node {holder} and another on node {node}"
+                "I4: revision {revision} has one digest on node {holder} and another on node \
+                 {node}"
             ));
         }
     }

@@ -261,7 +261,8 @@ impl World<'_> {
             let table = live.load().revision;
             let failed = node.storage_failed().borrow().clone();
             format!(
-                "node {}: leader {leader:?}, {log_id:?}, revision {revision}, table {table}, storage {failed:?}",
+                "node {}: leader {leader:?}, {log_id:?}, revision {revision}, table {table}, \
+                 storage {failed:?}",
                 context.id
             )
         };

@@ -9,10 +9,12 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::content_length;
 
 /// The headers of a typical application.
-const HEADERS: &str = "Server: shop\r\nDate: Fri, 01 Jan 2027 12:00:00 GMT\r\nETag: \"6b38a2c0-1000\"\r\n\
-    Last-Modified: Thu, 31 Dec 2026 09:30:00 GMT\r\nCache-Control: private, max-age=0\r\nVary: Origin\r\n\
-    X-Content-Type-Options: nosniff\r\nX-Runtime: 0.012\r\n\
-    Content-Security-Policy: default-src 'self'; img-src 'self' data:; frame-ancestors 'none'\r\n";
+const HEADERS: &str = "Server: shop\r\nDate: Fri, 01 Jan 2027 12:00:00 GMT\r\nETag: \
+                       \"6b38a2c0-1000\"\r\nLast-Modified: Thu, 31 Dec 2026 09:30:00 \
+                       GMT\r\nCache-Control: private, max-age=0\r\nVary: \
+                       Origin\r\nX-Content-Type-Options: nosniff\r\nX-Runtime: \
+                       0.012\r\nContent-Security-Policy: default-src 'self'; img-src 'self' \
+                       data:; frame-ancestors 'none'\r\n";
 
 static PLAIN: LazyLock<String> = LazyLock::new(|| response(1024, ""));
 static LARGE: LazyLock<String> = LazyLock::new(|| response(1024 * 1024, ""));
@@ -23,7 +25,8 @@ static ASSET: LazyLock<String> = LazyLock::new(|| response(256 * 1024, HEADERS))
 fn response(size: usize, headers: &str) -> String {
     let body = "x".repeat(size);
     format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {size}\r\n{headers}\r\n{body}"
+        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: \
+         {size}\r\n{headers}\r\n{body}"
     )
 }
 

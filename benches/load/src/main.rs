@@ -31,8 +31,9 @@ fn main() -> anyhow::Result<()> {
             writes::run(mode == "etcd", clients.parse()?, seconds.parse()?, nodes)
         }
         _ => bail!(
-            "usage: raftgate-load backend|http2-backend PORT | relay PORT BACKEND_PORT | grpc PORT PATH SECONDS AUTHORIZATION \
-             | paced PORT PATH SECONDS | routes|etcd CLIENTS SECONDS ADDRESS..."
+            "usage: raftgate-load backend|http2-backend PORT | relay PORT BACKEND_PORT | grpc \
+             PORT PATH SECONDS AUTHORIZATION | paced PORT PATH SECONDS | routes|etcd CLIENTS \
+             SECONDS ADDRESS..."
         ),
     }
 }

@@ -217,7 +217,8 @@ fn excuses(
         }
         Class::Paused => window.hits(node) && on(window.begin, aftereffect_end),
         Class::Backend => {
-            let right = matches!(operation.op(), Op::Request { response: Some(response), .. } if blames(window, response));
+            let right = matches!(operation.op(),
+                Op::Request { response: Some(response), .. } if blames(window, response));
             right && on(window.begin, aftereffect_end)
         }
         Class::Other => false,
@@ -260,7 +261,8 @@ impl ServedTimes {
     fn gather(operations: &[Operation<'_>]) -> ServedTimes {
         let mut served: HashMap<u32, Vec<u64>> = HashMap::new();
         for operation in operations.iter().filter(|operation| operation.is_ok()) {
-            let serves = matches!(operation.op(), Op::Request { response: Some(response), .. } if response.status < 500);
+            let serves = matches!(operation.op(),
+                Op::Request { response: Some(response), .. } if response.status < 500);
             if let (true, Some(node)) = (serves, operation.node()) {
                 served.entry(node).or_default().push(operation.invoke.time);
             }

@@ -50,7 +50,8 @@ pub(crate) fn check(history: &[Event]) -> Finding {
     if named.crc32c != found {
         let named = named.crc32c;
         return unknown(format!(
-            "the end event does not match: it records the checksum {named:08x}, but the actual checksum is {found:08x}"
+            "the end event does not match: it records the checksum {named:08x}, but the actual \
+             checksum is {found:08x}"
         ));
     }
     Finding::new(

@@ -351,7 +351,8 @@ mod tests {
         history.fault("stuck-disk", &[1]);
         requests(&mut history, 10);
         let (outcome, detail) = judged(history.heal("stuck-disk", &[1]));
-        let named = "the mix chose 5 fault kinds, of which 3 took effect, never kill-majority, pause-leader";
+        let named = "the mix chose 5 fault kinds, of which 3 took effect, never kill-majority, \
+                     pause-leader";
         assert!(
             outcome == Outcome::Pass && detail.contains(named),
             "{detail}"

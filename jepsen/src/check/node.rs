@@ -177,7 +177,8 @@ fn across_lives(responses: &[Served<'_>], faults: &Faults<'_>, violations: &mut 
         };
         if response.revision < before.saved {
             violations.push(format!(
-                "{} was served revision {} in life {}, but life {} had already served {} more than 200 ms before it ended",
+                "{} was served revision {} in life {}, but life {} had already served {} more \
+                 than 200 ms before it ended",
                 response.operation.place(),
                 response.revision,
                 response.life,

@@ -102,7 +102,8 @@ pub(crate) fn pair(history: &[Event]) -> (Vec<Operation<'_>>, Vec<String>) {
         if event.kind == Kind::Invoke {
             if let Some(at) = retired.get(&event.process) {
                 errors.push(format!(
-                    "event {}: its process must not continue after the unknown outcome of event {at}",
+                    "event {}: its process must not continue after the unknown outcome of event \
+                     {at}",
                     event.index
                 ));
             }

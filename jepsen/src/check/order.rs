@@ -115,11 +115,16 @@ fn sweep(operations: &[Operation<'_>], effects: &Effects<'_>, found: &mut Found)
         // Writes that change the table are checked below. That check uses the write's first
         // attempt, because a retry returns the original revision.
         if !changed {
-            let stale = at_begin[at].filter(|(least, _)| revision < *least).map(|(least, by)| {
-                let place = operation.place();
-let before = operations[by].place();
-                format!("stale: {place} completed at revision {revision}, after {before} was at {least}")
-            });
+            let stale = at_begin[at]
+                .filter(|(least, _)| revision < *least)
+                .map(|(least, by)| {
+                    let place = operation.place();
+                    let before = operations[by].place();
+                    format!(
+                        "stale: {place} completed at revision {revision}, after {before} was at \
+                         {least}"
+                    )
+                });
             found.read(operation, stale);
         }
         floor = floor.max(Some((revision, at)));

@@ -11,7 +11,10 @@ pub(crate) const NOT_NAMED: &str = "not named by status on both sides within 10 
 
 /// Returns the finding, or `None` if the history has no such fault.
 pub(super) fn check(operations: &[Operation<'_>]) -> Option<Finding> {
-    let is_clone = |operation: &&Operation<'_>| matches!(operation.op(), Op::Fault { name, heals: false, .. } if name == "clone");
+    let is_clone = |operation: &&Operation<'_>| {
+        matches!(operation.op(),
+        Op::Fault { name, heals: false, .. } if name == "clone")
+    };
     let clones: Vec<_> = operations.iter().filter(is_clone).collect();
     let errors = clones
         .iter()

@@ -96,7 +96,8 @@ pub(crate) fn check(
         )
     } else {
         let description = format!(
-            "acknowledged writes in the last reads of the nodes ({pairs} pairs of a write and a node)"
+            "acknowledged writes in the last reads of the nodes ({pairs} pairs of a write and a \
+             node)"
         );
         Finding::of("I1", checked.len() as u64, &description, &violations)
     };

@@ -62,7 +62,8 @@ fn judge(
                 Ok(())
             } else {
                 Err(format!(
-                    "{place}: route {key} named {named} at revision {revision}, but the response blames {blamed}"
+                    "{place}: route {key} named {named} at revision {revision}, but the response \
+                     blames {blamed}"
                 ))
             });
         }

@@ -106,7 +106,8 @@ fn late(log: &TrialLog, &(node, version, sent_at): &(u32, u32, Duration)) -> Opt
             .map(|_| "the abort")?,
     };
     Some(format!(
-        "at {sent_at:?}, node {node} served the trial of version {version}, over {GRANT_MAX:?} after {cause}"
+        "at {sent_at:?}, node {node} served the trial of version {version}, over {GRANT_MAX:?} \
+         after {cause}"
     ))
 }
 

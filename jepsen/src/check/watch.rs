@@ -73,7 +73,8 @@ pub(super) fn check(
     }
     let (resumed, across_faults) = count_resumptions(operations, faults);
     let description = format!(
-        "revisions delivered by watches, which resumed {resumed} times, {across_faults} times across a fault"
+        "revisions delivered by watches, which resumed {resumed} times, {across_faults} times \
+         across a fault"
     );
     let had_faults = faults.windows.iter().any(|window| window.effect.is_some());
     let is_tested = if had_faults {

@@ -341,9 +341,10 @@ fn transaction(write_spec: &WriteSpec) -> Json {
     let preconditions =
         preconditions.map(|(key, revision)| json!({"kind": "Route", "name": routes::name(*key), "revision": revision}));
     let operations = write_spec.writes.iter();
-    let operations = operations.map(
-        |(key, value)| json!({"op": "put", "kind": "Route", "name": routes::name(*key), "spec": routes::spec(*key, *value)}),
-    );
+    let operations = operations.map(|(key, value)| {
+        json!({"op": "put", "kind": "Route", "name": routes::name(*key),
+            "spec": routes::spec(*key, *value)})
+    });
     json!({"preconditions": preconditions.collect::<Vec<_>>(), "operations": operations.collect::<Vec<_>>()})
 }
 

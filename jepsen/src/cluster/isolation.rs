@@ -67,7 +67,8 @@ fn refusal() -> Option<String> {
     if !missing.is_empty() {
         return Some(format!("not installed: {}", missing.join(", ")));
     }
-    let trial = "mount -t tmpfs none /mnt && ip link add trial type bridge && nft add table inet trial && ls /dev/loop-control";
+    let trial = "mount -t tmpfs none /mnt && ip link add trial type bridge && nft add table inet \
+                 trial && ls /dev/loop-control";
     let tried = unshare()
         .args(["sh", "-c", trial])
         .stdin(Stdio::null())

@@ -451,9 +451,10 @@ mod tests {
 
     #[test]
     fn the_kernels_table_is_read() {
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   \
-                     0: 0100007F:1F90 0100007F:0051 06 00000000:00000000 03:00000000 00000000     0        0 0 3 0\n   \
-                     1: 0100007F:1F90 0100007F:0050 01 00000000:00000000 00:00000000 00000000     0        0 4242 1 0 100 0 0 10 0\n";
+        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  \
+             timeout inode\n   0: 0100007F:1F90 0100007F:0051 06 00000000:00000000 03:00000000 \
+             00000000     0        0 0 3 0\n   1: 0100007F:1F90 0100007F:0050 01 \
+             00000000:00000000 00:00000000 00000000     0        0 4242 1 0 100 0 0 10 0\n";
         let between = |local: u16, remote: u16| {
             inode(
                 table,

@@ -399,7 +399,8 @@ fn configuration(
     writeln!(text, "tokens = [{{ name = \"suite\", token = {token:?} }}]")?;
     writeln!(
         text,
-        "[[listener]]\nname = \"public\"\naddress = \"{}\"\ndebug_headers = true\nmin_revision = true",
+        "[[listener]]\nname = \"public\"\naddress = \"{}\"\ndebug_headers = true\nmin_revision = \
+         true",
         node.proxy
     )?;
     Ok(text)

@@ -60,7 +60,8 @@ impl Namespaces {
             run("ip", &["netns", "delete", name]).await?;
         }
         let mut script = format!(
-            "link set lo up\nlink add {BRIDGE} type bridge\naddr add {SUITE_HOST}/24 dev {BRIDGE}\nlink set {BRIDGE} up\n"
+            "link set lo up\nlink add {BRIDGE} type bridge\naddr add {SUITE_HOST}/24 dev \
+             {BRIDGE}\nlink set {BRIDGE} up\n"
         );
         for &node in nodes {
             let name = name(node);
@@ -153,11 +154,13 @@ fn directions((one, other): (u32, u32), direction: Direction) -> String {
     let chain = match direction {
         Direction::Right => String::new(),
         Direction::Reset => format!(
-            "chain output {{ type filter hook output priority 0; ip daddr {{ {one}, {other} }} tcp dport {PEER_PORT} reject with tcp reset; }}\n"
+            "chain output {{ type filter hook output priority 0; ip daddr {{ {one}, {other} }} \
+             tcp dport {PEER_PORT} reject with tcp reset; }}\n"
         ),
         Direction::Swapped => format!(
-            "chain output {{ type nat hook output priority -100; ip daddr {one} tcp dport {PEER_PORT} dnat to {other}; \
-             ip daddr {other} tcp dport {PEER_PORT} dnat to {one}; }}\n"
+            "chain output {{ type nat hook output priority -100; ip daddr {one} tcp dport \
+             {PEER_PORT} dnat to {other}; ip daddr {other} tcp dport {PEER_PORT} dnat to {one}; \
+             }}\n"
         ),
     };
     format!("table ip directions\ndelete table ip directions\ntable ip directions {{\n{chain}}}\n")
@@ -232,7 +235,8 @@ mod tests {
             },
         )]);
         assert!(!self::script(2, &delayed).contains("saddr"));
-        let listing = "ip saddr 10.77.0.1 counter packets 7 bytes 420 drop\nip saddr 10.77.0.10 counter packets 9 bytes 1 drop\n";
+        let listing = "ip saddr 10.77.0.1 counter packets 7 bytes 420 drop\nip saddr 10.77.0.10 \
+                       counter packets 9 bytes 1 drop\n";
         assert_eq!(
             met(listing, "10.77.0.1"),
             Affected {

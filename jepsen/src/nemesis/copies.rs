@@ -55,7 +55,8 @@ pub(super) async fn revert(act: &mut Act<'_>) -> Result<(), FaultError> {
         None if term().await != term_before => act.healed("there was an election"),
         None => {
             return Err(FaultError::Product(format!(
-                "the leader did not demote and promote node {id}, which had started from an old disk"
+                "the leader did not demote and promote node {id}, which had started from an old \
+                 disk"
             )));
         }
     }

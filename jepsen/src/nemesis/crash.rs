@@ -84,8 +84,8 @@ pub(super) fn refusal(program: &Path) -> Option<String> {
     (!has_points).then(|| {
         let program = program.display();
         format!(
-            "{program} was built without crash points: cargo build --features crash-points --target-dir \
-             target/crash-points, and --binary target/crash-points/debug/raftgate"
+            "{program} was built without crash points: cargo build --features crash-points \
+             --target-dir target/crash-points, and --binary target/crash-points/debug/raftgate"
         )
     })
 }

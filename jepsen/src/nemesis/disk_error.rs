@@ -87,8 +87,7 @@ async fn check_failure(act: &mut Act<'_>) -> Result<(), FaultError> {
             .await?;
         if status != 503 || body["outcome"] != "notApplied" {
             return Err(FaultError::Product(format!(
-                "node {id} responded to a write with {status} {body} after its storage had \
-                 failed"
+                "node {id} responded to a write with {status} {body} after its storage had failed"
             )));
         }
         let (status, body) = cluster

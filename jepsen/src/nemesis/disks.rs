@@ -158,8 +158,7 @@ pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.kill(id).await?;
     act.start(id).await?;
     act.healed(format!(
-        "space freed and node restarted; storage failure reported before the restart: \
-         {failed:?}"
+        "space freed and node restarted; storage failure reported before the restart: {failed:?}"
     ));
     Ok(())
 }

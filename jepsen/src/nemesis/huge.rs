@@ -72,8 +72,7 @@ pub(super) async fn change(act: &mut Act<'_>) -> Result<(), FaultError> {
         )));
     }
     act.healed(format!(
-        "removed after {} ms; resident memory in KiB: {before:?} before, peak growth \
-         {growths:?}",
+        "removed after {} ms; resident memory in KiB: {before:?} before, peak growth {growths:?}",
         took.as_millis()
     ));
     Ok(())

@@ -62,25 +62,37 @@ pub(crate) fn refusal(fault: Fault, settings: &Settings, workload: Workload) -> 
         | Fault::HungDiskMajority
         | Fault::DiskError => images(),
         Fault::SlowDisk => images().or_else(crate::cluster::Throttle::refusal),
-        fault if fault.acts_on_clocks() => {
-            settings.faketime.is_none().then(|| "libfaketime is not installed (Debian: apt-get install faketime)".to_owned())
-        }
+        fault if fault.acts_on_clocks() => settings
+            .faketime
+            .is_none()
+            .then(|| "libfaketime is not installed (Debian: apt-get install faketime)".to_owned()),
         fault if fault.slows_syncs() => (!shell::exists("cc"))
             .then(|| "cc is not installed (Debian: apt-get install gcc)".to_owned()),
-        fault if fault.filters_leader() => (!namespaces)
-            .then(|| "packets can be filtered only in namespaces: run as root, with --isolation namespaces".to_owned()),
+        fault if fault.filters_leader() => (!namespaces).then(|| {
+            "packets can be filtered only in namespaces: run as root, with --isolation namespaces"
+                .to_owned()
+        }),
         Fault::CrashPoint => crash::refusal(&settings.binary),
-        fault if fault.acts_on_connections() => namespaces
-            .then(|| "this fault acts on TCP connections, not packets: run it alone, or with \
-                 --isolation loopback".to_owned()),
-        Fault::WrongPeer => (!namespaces)
-            .then(|| "addresses can be swapped only in namespaces: run as root, with --isolation namespaces".to_owned()),
-        Fault::Clone => (!namespaces)
-            .then(|| "a clone needs the network of its original: run as root, with --isolation namespaces".to_owned()),
-        Fault::RollingUpgrade => settings.other_binary.is_none().then(|| "needs another build: --other-binary PATH".to_owned()),
-        Fault::SwapStorm => {
-            (workload == Workload::Set).then(|| "the set workload writes each route only once: choose another --workload".to_owned())
-        }
+        fault if fault.acts_on_connections() => namespaces.then(|| {
+            "this fault acts on TCP connections, not packets: run it alone, or with --isolation \
+             loopback"
+                .to_owned()
+        }),
+        Fault::WrongPeer => (!namespaces).then(|| {
+            "addresses can be swapped only in namespaces: run as root, with --isolation namespaces"
+                .to_owned()
+        }),
+        Fault::Clone => (!namespaces).then(|| {
+            "a clone needs the network of its original: run as root, with --isolation namespaces"
+                .to_owned()
+        }),
+        Fault::RollingUpgrade => settings
+            .other_binary
+            .is_none()
+            .then(|| "needs another build: --other-binary PATH".to_owned()),
+        Fault::SwapStorm => (workload == Workload::Set).then(|| {
+            "the set workload writes each route only once: choose another --workload".to_owned()
+        }),
         _ => None,
     }
 }

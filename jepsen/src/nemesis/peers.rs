@@ -45,8 +45,8 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let refused = refused.await;
     if let Some(now) = &refused {
         act.took_effect(format!(
-            "nodes {targets:?} refused messages meant for each other; refusal counts: \
-             {before:?} before, {now:?} now"
+            "nodes {targets:?} refused messages meant for each other; refusal counts: {before:?} \
+             before, {now:?} now"
         ));
         act.hold().await;
         act.heal();

@@ -310,8 +310,8 @@ pub(super) async fn fall_behind(act: &mut Act<'_>) -> Result<(), FaultError> {
     });
     if installed.await.is_none() {
         return Err(FaultError::Product(format!(
-            "node {behind} did not receive a snapshot within {SNAPSHOT_TIMEOUT:?} after the \
-             fault was healed"
+            "node {behind} did not receive a snapshot within {SNAPSHOT_TIMEOUT:?} after the fault \
+             was healed"
         )));
     }
     act.healed(format!("node {behind} installed a snapshot"));
@@ -340,7 +340,10 @@ pub(super) async fn fill_log(
     })?;
     let deadline = Instant::now() + FILL_TIMEOUT;
     for round in 0u32.. {
-        let endpoint = |n: u32| json!({"address": format!("10.{}.{}.{}:{}", n % 250, n / 250, round % 250, 1000 + round / 250)});
+        let endpoint = |n: u32| {
+            json!({"address": format!("10.{}.{}.{}:{}", n % 250, n / 250,
+            round % 250, 1000 + round / 250)})
+        };
         let body = json!({"endpoints": (0..FILLER_ENDPOINTS).map(endpoint).collect::<Vec<_>>()});
         let node = others[round as usize % others.len()];
         // Ignore errors, because the loop's exit condition depends only on the log indexes.

@@ -22,9 +22,11 @@ const WIDTH_PX_MAX: f64 = 100_000.0;
 const ROW_PX: f64 = 14.0;
 const TOP_PX: f64 = 24.0;
 
-const STYLE: &str = "body{font:13px sans-serif;margin:12px}table{border-collapse:collapse}td{padding:2px 10px;vertical-align:top}\
-    .chart{overflow-x:auto;border:1px solid #aaa;margin-top:12px}.ok{fill:#6fa8dc}.info{fill:#e69138}.fail{fill:#cc0066}\
-    rect:hover{stroke:#000}";
+const STYLE: &str = "body{font:13px \
+                     sans-serif;margin:12px}table{border-collapse:collapse}td{padding:2px \
+                     10px;vertical-align:top}.chart{overflow-x:auto;border:1px solid \
+                     #aaa;margin-top:12px}.ok{fill:#6fa8dc}.info{fill:#e69138}.fail{fill:#\
+                     cc0066}rect:hover{stroke:#000}";
 
 /// Draws the page.
 pub(crate) fn draw(
@@ -82,7 +84,8 @@ pub(crate) fn draw(
         let width = (right - left).max(2.0);
         let name = escape(&name_of(window));
         let shade = format_args!(
-            "<rect x=\"{left:.1}\" y=\"0\" width=\"{width:.1}\" height=\"{height:.0}\" fill=\"{}\" fill-opacity=\"0.25\"><title>{name}</title></rect>\n",
+            "<rect x=\"{left:.1}\" y=\"0\" width=\"{width:.1}\" height=\"{height:.0}\" \
+             fill=\"{}\" fill-opacity=\"0.25\"><title>{name}</title></rect>\n",
             colour_of(window)
         );
         push(&mut page, shade);
@@ -105,7 +108,8 @@ pub(crate) fn draw(
         let width = (x(end) - left).max(2.0);
         let class = class_of(operation);
         let bar = format_args!(
-            "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.0}\" width=\"{width:.1}\" height=\"{:.0}\"><title>{}</title></rect>\n",
+            "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.0}\" width=\"{width:.1}\" \
+             height=\"{:.0}\"><title>{}</title></rect>\n",
             ROW_PX - 2.0,
             escape(&text_of(operation))
         );

@@ -167,7 +167,10 @@ async fn read(context: TestContext, http: reqwest::Client, node: u32) {
             log.hits += u32::from(status.as_bytes().starts_with(b"raftgate; hit"));
             if version < least && log.violations.len() < 10 {
                 let time = context.recorder.elapsed();
-                log.violations.push(format!("at {time:?}, node {node} served version {version} after it had confirmed the purge for version {least}"));
+                log.violations.push(format!(
+                    "at {time:?}, node {node} served version {version} after it had confirmed the \
+                     purge for version {least}"
+                ));
             }
         }
         tokio::time::sleep(PAUSE).await;

@@ -30,8 +30,7 @@ pub(crate) async fn initial_writes(context: &TestContext) -> anyhow::Result<Opti
         let (kind, _) = client.write(1, &write_spec).await;
         if kind != Kind::Ok {
             return Ok(Some(format!(
-                "the first write of keys {pair:?} ended as {kind:?} before any fault was \
-                 injected"
+                "the first write of keys {pair:?} ended as {kind:?} before any fault was injected"
             )));
         }
     }

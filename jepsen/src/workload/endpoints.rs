@@ -350,8 +350,7 @@ pub(crate) async fn conclude(context: &TestContext) -> Vec<String> {
                 .collect();
             if found != expected {
                 last = format!(
-                    "at the end, node {node} has the endpoints {found:?} instead of \
-                     {expected:?}"
+                    "at the end, node {node} has the endpoints {found:?} instead of {expected:?}"
                 );
             }
         }

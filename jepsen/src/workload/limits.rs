@@ -51,7 +51,8 @@ pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
         ),
     ] {
         let name = name(role);
-        let route = json!({"hostnames": [name], "policies": [name], "rules": [{"backendRefs": [{"name": backend_of(0)}]}]});
+        let route = json!({"hostnames": [name], "policies": [name],
+            "rules": [{"backendRefs": [{"name": backend_of(0)}]}]});
         for (kind, spec) in [("policies", json!({"rateLimit": limit})), ("routes", route)] {
             let path = format!("/v1/{kind}/{name}");
             let put = || async {

@@ -319,7 +319,7 @@ async fn change_until(
     changed.ok_or_else(|| {
         format!(
             "{method} of member {id}: not read back within {CHANGE_TIMEOUT:?}; last response: \
-         {last}"
+             {last}"
         )
     })
 }

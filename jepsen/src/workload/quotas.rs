@@ -52,10 +52,12 @@ async fn run(context: TestContext, http: Client, node: u32) {
         (
             "Route",
             "metered".to_owned(),
-            json!({"hostnames": ["metered"], "policies": ["metered"], "rules": [{"backendRefs": [{"name": backend_of(0)}]}]}),
+            json!({"hostnames": ["metered"], "policies": ["metered"],
+                "rules": [{"backendRefs": [{"name": backend_of(0)}]}]}),
         ),
     ];
-    let body = json!({"operations": items.map(|(kind, name, spec)| json!({"op": "put", "kind": kind, "name": name, "spec": spec}))});
+    let body = json!({"operations": items.map(|(kind, name,
+        spec)| json!({"op": "put", "kind": kind, "name": name, "spec": spec}))});
     let write = || async {
         context
             .cluster
@@ -133,7 +135,8 @@ pub(crate) async fn conclude(context: &TestContext) -> Vec<String> {
         let expected = log.get(&node);
         if total == 0 || expected.is_none_or(|range| !range.contains(&total)) {
             wrong.push(format!(
-                "the consumer of node {node} has a total of {total}, but its requests allow {expected:?}"
+                "the consumer of node {node} has a total of {total}, but its requests allow \
+                 {expected:?}"
             ));
         }
     }

@@ -84,7 +84,8 @@ impl AdminState {
             .filter(|_| !self.listeners().is_empty())?;
         if self.served_zone().is_none() {
             return Some(format!(
-                "Service {first} has `preferZone`, but the node has no zone; set `zone` in its file"
+                "Service {first} has `preferZone`, but the node has no zone; set `zone` in its \
+                 file"
             ));
         }
         let (name, _) = table.zones().iter().find(|(name, zones)| {

@@ -25,7 +25,8 @@ pub(crate) fn check_issuer_keys(
 ) -> Result<Vec<String>, Vec<FieldError>> {
     let [login, old] = [policy, stored].map(|it| &it["authentication"]["oidc"]);
     if login["clientSecret"].is_object() && old.is_object() && login["issuer"] != old["issuer"] {
-        let message = "cannot keep the stored secret when `issuer` changes, because the new provider would receive it; provide the secret as text";
+        let message = "cannot keep the stored secret when `issuer` changes, because the new \
+                       provider would receive it; provide the secret as text";
         return Err(vec![at("/authentication/oidc/clientSecret", message)]);
     }
     let is_shared = |key: &Value| key["k"].is_string();

@@ -215,14 +215,14 @@ impl Sealer {
                 let path = format!("/{PRIVATE_KEY}/secretDigest");
                 let (sealed, certificate) = stored.ok_or_else(|| {
                     let message = format!(
-                        "{key} does not exist, so there is no stored key to keep: send the key \
-                         in PEM format"
+                        "{key} does not exist, so there is no stored key to keep: send the key in \
+                         PEM format"
                     );
                     at(path.clone(), message)
                 })?;
                 if sealed.digest != *digest {
-                    let message = "does not match the stored digest: read the resource again, or send the \
-                         key in PEM format";
+                    let message = "does not match the stored digest: read the resource again, or \
+                                   send the key in PEM format";
                     return Err(at(path, message));
                 }
                 // An unchanged chain has already been checked, so even a node without the sealing
@@ -238,7 +238,7 @@ impl Sealer {
             }
             Secret::Sealed(_) => {
                 let message = "a sealed key is not accepted: send it in PEM format, or send only \
-                     {\"secretDigest\"} as returned by a read";
+                               {\"secretDigest\"} as returned by a read";
                 Err(at(format!("/{PRIVATE_KEY}"), message))
             }
         }

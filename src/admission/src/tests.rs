@@ -119,7 +119,8 @@ fn a_digest_keeps_a_secret_only_for_the_same_server() {
 fn a_spec_that_parses_but_cannot_work_is_refused() {
     let mut mismatched = certificate();
     mismatched["privateKey"] = certificate()["privateKey"].take();
-    let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "authorization", "value": HIDDEN}]}});
+    let filter = json!({"type": "RequestHeaderModifier",
+        "requestHeaderModifier": {"set": [{"name": "authorization", "value": HIDDEN}]}});
     let masked = json!({"rules": [{"filters": [filter], "backendRefs": [{"name": "b"}]}]});
     for (kind, spec, path) in [
         (Kind::Discovery, consul(8500, "${TOKEN}"), "/spec/token"),

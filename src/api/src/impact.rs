@@ -73,7 +73,8 @@ pub struct RevisionVerdict {
     /// The revision.
     pub revision: Revision,
     /// The result so far: `harm`, `harmless`, `quiet` for too few requests, `ended` for harm that is over,
-    /// `accepted` for dismissed harm, `unclear` for new failures that are not shown to be its harm, `undone`, or `unjudged`.
+    /// `accepted` for dismissed harm, `unclear` for new failures that are not shown to be its harm,
+    /// `undone`, or `unjudged`.
     pub result: String,
     /// The result in words.
     pub summary: String,

@@ -10,7 +10,8 @@ use super::MissingNode;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeptRequests {
-    /// The requests, oldest first. If more match than the limit, these are the latest of each route, cause and consumer.
+    /// The requests, oldest first. If more match than the limit, these are the latest of each
+    /// route, cause and consumer.
     pub items: Vec<KeptRequest>,
     /// The number of kept requests that match.
     pub matches: usize,
@@ -84,7 +85,8 @@ pub struct KeptRequest {
     pub tries: Vec<KeptAttempt>,
     /// The status. It is 499 if the client left before the response, and 0 for a connection.
     pub status: u16,
-    /// The kind of cause: `backend`, `grpc_status`, `own_response`, `client_left`, `slow`, or the type of the gateway's error.
+    /// The kind of cause: `backend`, `grpc_status`, `own_response`, `client_left`, `slow`, or the
+    /// type of the gateway's error.
     pub code: String,
     /// The cause, whose wording may change.
     pub cause: String,

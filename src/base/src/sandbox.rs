@@ -56,9 +56,9 @@ mod tests {
 
     #[test]
     fn only_the_innermost_mount_decides_whether_a_directory_is_private() {
-        let mounts = "1 0 8:1 / / ro - ext4 /dev/sda1 rw\n\
-            2 1 8:1 /var/tmp/systemd-private-1-raftgate.service-a/tmp /var/tmp rw - ext4 /dev/sda1 rw\n\
-            3 2 8:1 /var/tmp/kept /var/tmp/kept rw - ext4 /dev/sda1 rw";
+        let mounts = "1 0 8:1 / / ro - ext4 /dev/sda1 rw\n2 1 8:1 \
+                      /var/tmp/systemd-private-1-raftgate.service-a/tmp /var/tmp rw - ext4 \
+                      /dev/sda1 rw\n3 2 8:1 /var/tmp/kept /var/tmp/kept rw - ext4 /dev/sda1 rw";
         for (dir, expected) in [
             ("/var/tmp/backups", true),
             ("/var/tmp/kept/backups", false),

@@ -165,7 +165,10 @@ fn bypassed_redirect(change: &Change, listener: &OpenListener) -> Option<Finding
 }
 
 fn redirects_to_https(rule: &Rule) -> bool {
-    let is_https = |filter: &Filter| matches!(filter, Filter::RequestRedirect(redirect) if redirect.scheme == Some(RedirectScheme::Https));
+    let is_https = |filter: &Filter| {
+        matches!(filter,
+        Filter::RequestRedirect(redirect) if redirect.scheme == Some(RedirectScheme::Https))
+    };
     rule.filters.iter().any(is_https)
 }
 

@@ -231,7 +231,8 @@ impl Present<'_> {
     }
 }
 
-/// Returns the revoked credentials that an ordinary write brings back. Enabling a consumer or extending a key is deliberate.
+/// Returns the revoked credentials that an ordinary write brings back. Enabling a consumer or
+/// extending a key is deliberate.
 pub fn of_consumers(state: &State, operations: &[Operation], now: Timestamp) -> Vec<Finding> {
     let past = LazyCell::new(|| past_consumers(state));
     let consumers = operations

@@ -54,10 +54,12 @@ pub(super) fn check_exposure(config: &NodeConfig) -> Result<(), ConfigError> {
     }
     let message = match &admin.tls {
         None => {
-            "is not a loopback address, and the admin API would be unencrypted: set `admin.tls`, or `insecure = true` to allow it"
+            "is not a loopback address, and the admin API would be unencrypted: set `admin.tls`, \
+             or `insecure = true` to allow it"
         }
         Some(tls) if tls.client_ca.is_none() && admin.tokens.is_empty() => {
-            "is not a loopback address, and the admin API would accept unauthenticated requests: set `admin.tokens` or `admin.tls.client_ca`, or `insecure = true` to allow it"
+            "is not a loopback address, and the admin API would accept unauthenticated requests: \
+             set `admin.tokens` or `admin.tls.client_ca`, or `insecure = true` to allow it"
         }
         Some(_) => return Ok(()),
     };
@@ -126,7 +128,8 @@ fn check_shared_address(
         Some(TLS_OF_HTTP3) => (
             "tls",
             format!(
-                "must be the same as in listener[{other_index}], because both use `http3` on the same address"
+                "must be the same as in listener[{other_index}], because both use `http3` on the \
+                 same address"
             ),
         ),
         Some(key) => (

@@ -62,7 +62,8 @@ impl AdminConfig {
         weak.map(|(index, _)| {
             format!(
                 "configuration key `admin.tokens[{index}].token`: a token of fewer than \
-                 {TOKEN_CHARS_MIN} characters can be guessed; use the output of `openssl rand -hex 32`"
+                 {TOKEN_CHARS_MIN} characters can be guessed; use the output of `openssl rand \
+                 -hex 32`"
             )
         })
     }

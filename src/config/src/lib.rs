@@ -175,7 +175,9 @@ impl NodeConfig {
         let is_dropped = self.audit_log.path.is_none()
             && raftgate_observe::logging::drops_audit_lines(&self.log);
         is_dropped.then(|| {
-            "configuration key `log` drops the audit lines: add `,audit=info` to it, or set `audit_log.path`".to_owned()
+            "configuration key `log` drops the audit lines: add `,audit=info` to it, or set \
+             `audit_log.path`"
+                .to_owned()
         })
     }
 
@@ -479,8 +481,8 @@ pub enum ConfigError {
     },
     /// The file is a Traefik configuration.
     #[error(
-        "configuration file {0}: this is a Traefik configuration, which raftgate cannot \
-         convert; see docs/start/moving-in.md"
+        "configuration file {0}: this is a Traefik configuration, which raftgate cannot convert; \
+         see docs/start/moving-in.md"
     )]
     Traefik(PathBuf),
     /// A key is unknown, missing, or has an invalid value.

@@ -48,7 +48,10 @@ pub(super) fn resolve(index: usize, file: &mut ListenerFile) -> Checked<Listener
         if choice(key("tls.mode"), section.mode.as_deref(), &modes)? == Some(true) {
             let problem = match stream.replace(StreamMode::Passthrough) {
                 None => Some("passthrough needs `protocol = \"tls\"`"),
-                Some(_) => section.has_settings().then_some("passthrough allows no other key in `tls`, because the backend runs the handshake"),
+                Some(_) => section.has_settings().then_some(
+                    "passthrough allows no other key in `tls`, because the backend runs the \
+                     handshake",
+                ),
             };
             problem.map_or(Ok(()), |it| Err(ConfigError::key(key("tls.mode"), it)))?;
         }

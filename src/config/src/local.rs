@@ -66,10 +66,14 @@ impl LocalConfig {
         self.roots.first_key_value()?;
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let error = openat2(CWD, "/", flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS).err();
-        error.filter(|it| matches!(*it, Errno::NOSYS | Errno::PERM)).map(|_| {
-            "`files.roots` cannot be served, because the system call `openat2` is not available; use Linux 5.6 or later, \
-             allow the call in a container's seccomp profile, and remove `RestrictSUIDSGID` from a systemd unit".to_owned()
-        })
+        error
+            .filter(|it| matches!(*it, Errno::NOSYS | Errno::PERM))
+            .map(|_| {
+                "`files.roots` cannot be served, because the system call `openat2` is not \
+                 available; use Linux 5.6 or later, allow the call in a container's seccomp \
+                 profile, and remove `RestrictSUIDSGID` from a systemd unit"
+                    .to_owned()
+            })
     }
 }
 

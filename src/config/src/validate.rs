@@ -124,8 +124,8 @@ fn tracing(file: TracingFile) -> Checked<TracingConfig> {
         |message| ConfigError::key("tracing.otlp_endpoint", format!("`{endpoint}` {message}"));
     if endpoint.starts_with("https://") {
         return Err(refused(
-            "is not supported yet; send spans unencrypted to a collector on the same host and \
-             let the collector forward them",
+            "is not supported yet; send spans unencrypted to a collector on the same host and let \
+             the collector forward them",
         ));
     }
     let address = endpoint
@@ -170,8 +170,8 @@ fn secrets(file: SecretsFile) -> Checked<SecretsConfig> {
         previous_key_files,
     } = file;
     if key_file.is_none() && !previous_key_files.is_empty() {
-        let message = "only decrypts existing secrets, so `secrets.key_file` must also be set to encrypt \
-             new ones";
+        let message = "only decrypts existing secrets, so `secrets.key_file` must also be set to \
+                       encrypt new ones";
         return Err(ConfigError::key("secrets.previous_key_files", message));
     }
     within(
@@ -197,8 +197,7 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
     {
         return Err(ConfigError::key(
             "cluster.name",
-            "must be 1 to 253 characters long and contain only letters, digits, `-`, `.` and \
-             `_`",
+            "must be 1 to 253 characters long and contain only letters, digits, `-`, `.` and `_`",
         ));
     }
     let initial_members = members(file.initial_members, node_id)?;
@@ -209,13 +208,14 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
         host_and_port("cluster.advertise", address)?;
     }
     if file.join.is_some() && !initial_members.is_empty() {
-        let message = "cannot be combined with `cluster.initial_members`; either join a running cluster \
-             or form a new one";
+        let message = "cannot be combined with `cluster.initial_members`; either join a running \
+                       cluster or form a new one";
         return Err(ConfigError::key("cluster.join", message));
     }
     if file.advertise.is_some() && !initial_members.is_empty() {
         let message = "applies only to a joining node, but this node's address is already in \
-             `cluster.initial_members`; if the cluster has been formed, remove `initial_members`";
+                       `cluster.initial_members`; if the cluster has been formed, remove \
+                       `initial_members`";
         return Err(ConfigError::key("cluster.advertise", message));
     }
     let short = Duration::from_millis(5);
@@ -383,8 +383,7 @@ fn listener(index: usize, mut file: ListenerFile) -> Checked<ListenerConfig> {
     {
         return Err(ConfigError::key(
             key("name"),
-            "must be 1 to 253 characters long and contain only letters, digits, `-`, `.` and \
-             `_`",
+            "must be 1 to 253 characters long and contain only letters, digits, `-`, `.` and `_`",
         ));
     }
     let hostname = file

@@ -223,7 +223,8 @@ impl Backups {
 
     fn report(&self, config: &BackupConfig, problem: &str) {
         let detail = format!(
-            "In {}: {problem}. Fix that, or change `backup.dir` and reload. Older backups are kept.",
+            "In {}: {problem}. Fix that, or change `backup.dir` and reload. Older backups are \
+             kept.",
             config.dir.display()
         );
         self.schedule
@@ -254,7 +255,9 @@ impl Backups {
             .unexported_key()
             .filter(|key| KeyExport::read(self.cluster.state().status(), key).is_none())?;
         Some(format!(
-            "The secrets in backups need the key {key}. On node {}, run `raftgate secrets export --data-dir {} FILE`, and keep the file on another machine. `raftgate dismiss key-export` ends this notice.",
+            "The secrets in backups need the key {key}. On node {}, run `raftgate secrets export \
+             --data-dir {} FILE`, and keep the file on another machine. `raftgate dismiss \
+             key-export` ends this notice.",
             self.cluster.node()?.node_id(),
             self.data_dir.as_ref()?.display()
         ))

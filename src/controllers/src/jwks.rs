@@ -325,14 +325,14 @@ async fn get(client: IssuerClient<'_>, url: &str, urls: &mut Vec<String>) -> Res
         })?;
         if uri.scheme_str() != Some("https") {
             return Err(format!(
-                "{url} redirects to a URL that is not https; set `jwksUrl` to the direct \
-                     URL of the keys"
+                "{url} redirects to a URL that is not https; set `jwksUrl` to the direct URL of \
+                 the keys"
             ));
         }
     }
     Err(format!(
-        "{url} redirects more than {REDIRECTS_MAX} times; set `jwksUrl` to the direct URL \
-             of the keys"
+        "{url} redirects more than {REDIRECTS_MAX} times; set `jwksUrl` to the direct URL of the \
+         keys"
     ))
 }
 

@@ -1,7 +1,8 @@
 //! Sends this node's counts for quotas to the log. It runs on every node.
 //!
 //! Reports that cannot be sent are saved, together with drafts of the following ones, and the next process sends them
-//! under their original IDs. The file is removed before a further report is made, because that would reuse a draft's ID.
+//! under their original IDs. The file is removed before a further report is made, because that
+//! would reuse a draft's ID.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

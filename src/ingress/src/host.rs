@@ -126,7 +126,8 @@ impl<'a> Planner<'a, '_> {
                     && guarded.iter().any(|(_, it)| std::ptr::eq(*it, path))
                 {
                     let text = format!(
-                        "{host}{} is served only because it is guarded; ingress-nginx prefers the older Ingress {}",
+                        "{host}{} is served only because it is guarded; ingress-nginx prefers the \
+                         older Ingress {}",
                         path.path,
                         older.label()
                     );
@@ -134,7 +135,8 @@ impl<'a> Planner<'a, '_> {
                     continue;
                 }
                 let text = format!(
-                    "{host}{} is not served, and its annotations do not apply, because the older Ingress {} has it; remove the path from one of them",
+                    "{host}{} is not served, and its annotations do not apply, because the older \
+                     Ingress {} has it; remove the path from one of them",
                     path.path,
                     older.label()
                 );

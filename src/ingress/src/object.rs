@@ -269,7 +269,8 @@ impl Ingress {
         }
         self.options.guards.attached = policies;
         if self.options.canary.is_some() {
-            let problem = "a canary with a RequestPolicy gets no requests, because only the policies of its main Ingress apply";
+            let problem = "a canary with a RequestPolicy gets no requests, because only the \
+                           policies of its main Ingress apply";
             self.paths.clear();
             self.findings.push(Finding::refused(problem));
             return Err(problem);

@@ -88,7 +88,8 @@ pub(crate) struct Planner<'a, 'c> {
 pub fn own_listeners(discovery: &Name, settings: &IngressSettings) -> Vec<(String, Value)> {
     let owner = ManagedBy::new(discovery, "IngressClass", "", &settings.class);
     let listener = |(protocol, port, bind_port): (&str, u16, u16)| {
-        let mut spec = json!({"port": port, "bindPort": bind_port, "protocol": protocol, "routes": "Named", "managedBy": owner});
+        let mut spec = json!({"port": port, "bindPort": bind_port, "protocol": protocol, "routes":
+            "Named", "managedBy": owner});
         settings.front.write(&mut spec);
         (
             format!("{discovery}_ingress-{}", protocol.to_ascii_lowercase()),

@@ -65,7 +65,8 @@ impl<'a> Planner<'a, '_> {
             Known::Missing => return Err(format!("the Secret {secret} does not exist")),
             Known::Unknown => {
                 let text = format!(
-                    "`auth-secret` works only if the Secret {secret} has bcrypt, apr1 or SHA-crypt hashes; pass it to the check"
+                    "`auth-secret` works only if the Secret {secret} has bcrypt, apr1 or \
+                     SHA-crypt hashes; pass it to the check"
                 );
                 self.note(ingress, Finding::differs(text));
                 return Ok(None);
@@ -80,9 +81,16 @@ impl<'a> Planner<'a, '_> {
             };
             match format {
                 Ok(format) => {
-                    passwords.push(json!({"username": username, "password": {"hash": hash, "secretDigest": digest(hash)}}));
+                    passwords.push(json!({"username": username,
+                        "password": {"hash": hash, "secretDigest": digest(hash)}}));
                     if format == Format::Md5 {
-                        self.note(ingress, Finding::unchanged(format!("the Secret {secret} has apr1 or MD5 hashes, which are weak; {REHASH}")));
+                        self.note(
+                            ingress,
+                            Finding::unchanged(format!(
+                                "the Secret {secret} has apr1 or MD5 hashes, which are weak; \
+                                 {REHASH}"
+                            )),
+                        );
                     }
                 }
                 Err(fix) => {
@@ -112,7 +120,8 @@ impl<'a> Planner<'a, '_> {
             .enumerate()
             .map(consumer)
             .collect::<Result<_, _>>()?;
-        let spec = json!({"authentication": {"basic": {"realm": basic.realm}}, "access": {"allow": [{"consumers": consumers}]}});
+        let spec = json!({"authentication": {"basic": {"realm": basic.realm}},
+            "access": {"allow": [{"consumers": consumers}]}});
         self.add(Kind::Policy, &ingress.owner, "_basic", spec)
             .map(Some)
     }
@@ -126,7 +135,8 @@ impl<'a> Planner<'a, '_> {
     ) -> Result<(&'h str, &'h str), String> {
         let outside = || {
             format!(
-                "{host} is neither a Service nor in `ingress.authHosts`; add it there, or write NAME.NAMESPACE.svc"
+                "{host} is neither a Service nor in `ingress.authHosts`; add it there, or write \
+                 NAME.NAMESPACE.svc"
             )
         };
         let (name, namespace) = host
@@ -137,7 +147,8 @@ impl<'a> Planner<'a, '_> {
             Known::Present(_) => {}
             Known::Unknown if port != 443 => {
                 let text = format!(
-                    "`auth-url` works only if {host} is a Service or in `ingress.authHosts`; pass the Services to the check"
+                    "`auth-url` works only if {host} is a Service or in `ingress.authHosts`; pass \
+                     the Services to the check"
                 );
                 self.note(ingress, Finding::differs(text));
             }
@@ -165,7 +176,8 @@ impl<'a> Planner<'a, '_> {
             }
             AuthTarget::Host(host, port) if is_listed(host) => {
                 let protocol = if external.is_https { "https" } else { "http1" };
-                let spec = json!({"endpoints": [{"address": format!("{host}:{port}")}], "protocol": protocol, "hostHeader": "Endpoint"});
+                let spec = json!({"endpoints": [{"address": format!("{host}:{port}")}],
+                    "protocol": protocol, "hostHeader": "Endpoint"});
                 let suffix = format!("_auth_{}", digest(&spec.to_string()));
                 self.add(Kind::Service, &ingress.owner, &suffix, spec)?
             }

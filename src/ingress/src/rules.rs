@@ -37,7 +37,8 @@ impl<'a> Planner<'a, '_> {
     fn matching(&self, path: Value, header: Option<&Value>) -> Value {
         // A route's wildcard would cover several labels.
         let one_label = self.host.strip_prefix('*').map(|suffix| {
-            json!({"name": "Host", "type": "RegularExpression", "value": format!(r"(?i)[^.]+{}\.?(?::\d*)?", escape(suffix))})
+            json!({"name": "Host", "type": "RegularExpression",
+                "value": format!(r"(?i)[^.]+{}\.?(?::\d*)?", escape(suffix))})
         });
         let headers: Vec<&Value> = one_label.iter().chain(header).collect();
         if headers.is_empty() {
@@ -216,7 +217,8 @@ impl<'a> Planner<'a, '_> {
             rules.push(variant);
         }
         if canary.weights[1] > 0 && other != main {
-            rule["backendRefs"] = json!([{"name": main, "weight": canary.weights[0]}, {"name": other, "weight": canary.weights[1]}]);
+            rule["backendRefs"] = json!([{"name": main, "weight": canary.weights[0]},
+                {"name": other, "weight": canary.weights[1]}]);
         }
         rules.push(rule);
         Ok(rules)

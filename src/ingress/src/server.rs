@@ -122,10 +122,9 @@ impl<'a> Planner<'a, '_> {
                 .flat_map(|it| &it.options.guards.clients)
                 .any(|it| it != clients)
             {
-                return Err(
-                    "its Ingresses differ in `auth-tls-secret` or `auth-tls-verify-client`"
-                        .to_owned(),
-                );
+                return Err("its Ingresses differ in `auth-tls-secret` or \
+                            `auth-tls-verify-client`"
+                    .to_owned());
             }
             self.verify_clients(ingress, clients, &mut server)
                 .map_err(|it| format!("`auth-tls-secret` {it}"))?;
@@ -218,7 +217,8 @@ impl<'a> Planner<'a, '_> {
             location.path,
             &Map::from_iter([("protocol".to_owned(), json!("tcp"))]),
         )?;
-        let spec = json!({"hostnames": [self.host], "listeners": [listener], "rules": [{"backendRefs": [{"name": service}]}]});
+        let spec = json!({"hostnames": [self.host], "listeners": [listener],
+            "rules": [{"backendRefs": [{"name": service}]}]});
         self.add(Kind::TLS_ROUTE, &ingress.owner, &self.host_suffix(), spec)
             .map(drop)
     }

@@ -13,7 +13,11 @@ use crate::{Finding, Ingress, Known};
 /// Returns the name or number of the Service's port for `wanted`, which may also be a `targetPort`.
 fn port_of(service: &Value, wanted: &str) -> Result<String, String> {
     if service["type"] == "ExternalName" {
-        return Err("the Service has the type ExternalName, which needs the chart's value `policies.enabled` and a grant".to_owned());
+        return Err(
+            "the Service has the type ExternalName, which needs the chart's value \
+             `policies.enabled` and a grant"
+                .to_owned(),
+        );
     }
     let is_wanted =
         |it: &Value| *it == wanted || it.as_u64().is_some_and(|it| wanted.parse() == Ok(it));

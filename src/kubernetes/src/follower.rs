@@ -74,7 +74,8 @@ async fn run(following: Following, spec: KubernetesSpec) {
             }
         };
         tokio::select! {
-            _ = events.recv_many(&mut received, EVENTS_MAX) => received.drain(..).for_each(|it| follower.note_event(it)),
+            _ = events.recv_many(&mut received, EVENTS_MAX) => received.drain(..)
+                .for_each(|it| follower.note_event(it)),
             Ok(()) = states.changed() => {}
             () = progress => {}
             _ = ticks.tick() => follower.report(),
@@ -110,7 +111,8 @@ fn scopes(spec: &KubernetesSpec, translates: bool) -> BTreeSet<Scope> {
         let selector = match kind {
             // Ingresses also use Secrets of the type Opaque, and a selector cannot list alternatives.
             ObjectKind::Secret if spec.ingress.is_some() => {
-                "type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token,type!=kubernetes.io/dockerconfigjson"
+                "type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token,type!\
+                 =kubernetes.io/dockerconfigjson"
             }
             ObjectKind::Secret => "type=kubernetes.io/tls",
             _ => "",
@@ -137,7 +139,8 @@ impl Follower {
         let discovery = &self.following.resource.key.name;
         if let Event::Failed(scope, error) = &event {
             if !self.store.has_errors() {
-                tracing::warn!(%discovery, %scope, error, "cannot read from Kubernetes; the current routes and endpoints stay in use");
+                tracing::warn!(%discovery, %scope, error,
+                    "cannot read from Kubernetes; the current routes and endpoints stay in use");
             }
             self.following
                 .options
@@ -220,7 +223,8 @@ impl Follower {
                 .iter()
                 .flat_map(|it| it.problems(&self.store)),
         );
-        let paused = "it is paused, so changes of routes in Kubernetes are ignored; remove `paused` to resume";
+        let paused = "it is paused, so changes of routes in Kubernetes are ignored; remove \
+                      `paused` to resume";
         status
             .problems
             .extend(self.spec.is_paused.then(|| paused.to_owned()));

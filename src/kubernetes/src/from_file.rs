@@ -30,7 +30,8 @@ pub(crate) async fn apply(leader: Leadership, options: Options) {
                 .as_ref()
                 .filter(|_| problems.get(name) != Some(&problem))
             {
-                tracing::error!(discovery = name, file = %path.display(), problem, "cannot apply the file of a Discovery");
+                tracing::error!(discovery = name, file = %path.display(), problem,
+                    "cannot apply the file of a Discovery");
             }
             problems.insert(name.clone(), problem);
         }

@@ -270,7 +270,9 @@ mod tests {
 
     #[test]
     fn only_trusted_senders_keep_their_forwarding_headers() {
-        let claims = "Forwarded: for=9.9.9.9\nX-Forwarded-For: 8.8.8.8\nX-Forwarded-For: 9.9.9.9\nX-Forwarded-Proto: https\nX-Forwarded-Port: 1\nVia: 1.0 a\nX-Real-IP: 9.9.9.9";
+        let claims = "Forwarded: for=9.9.9.9\nX-Forwarded-For: 8.8.8.8\nX-Forwarded-For: \
+                      9.9.9.9\nX-Forwarded-Proto: https\nX-Forwarded-Port: 1\nVia: 1.0 \
+                      a\nX-Real-IP: 9.9.9.9";
         let authority = HeaderValue::from_static("a.example:81");
         let address = HeaderValue::from_static("192.0.2.1");
         let sender = ClientInfo {
@@ -282,7 +284,8 @@ mod tests {
         };
         let mut headers = map(claims);
         set_forwarded(&mut headers, &authority, false, sender);
-        let expected = "host: a.example:81\nvia: 2 raftgate\nx-forwarded-for: 192.0.2.1\nx-forwarded-host: a.example:81\nx-forwarded-proto: http";
+        let expected = "host: a.example:81\nvia: 2 raftgate\nx-forwarded-for: \
+                        192.0.2.1\nx-forwarded-host: a.example:81\nx-forwarded-proto: http";
         assert_eq!(text(&headers), expected);
 
         let mut headers = map(claims);
@@ -316,7 +319,8 @@ mod tests {
                 "b.example",
             ),
             (
-                "Forwarded: for=\"[2001:db8::1]:4711\";host=\"[::1]:8443\" ; proto=https, for=8.8.8.8;proto=http",
+                "Forwarded: for=\"[2001:db8::1]:4711\";host=\"[::1]:8443\" ; proto=https, \
+                 for=8.8.8.8;proto=http",
                 "https",
                 "[::1]:8443",
             ),

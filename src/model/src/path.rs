@@ -162,13 +162,15 @@ impl SlashRefusal {
     pub fn detail(self) -> &'static str {
         match self {
             SlashRefusal::Listener => {
-                "the path has an escaped slash or a backslash, and the listener has escaped_slashes = refuse"
+                "the path has an escaped slash or a backslash, and the listener has \
+                 escaped_slashes = refuse"
             }
             SlashRefusal::Backslash => {
                 "the path has a backslash, which needs escaped_slashes = keep or literalPath"
             }
             SlashRefusal::DotSegment => {
-                "with %2F decoded, the path has a dot segment, which needs escaped_slashes = keep or literalPath"
+                "with %2F decoded, the path has a dot segment, which needs escaped_slashes = keep \
+                 or literalPath"
             }
             SlashRefusal::Elsewhere => {
                 "with %2F decoded, the path reaches another route, service or guard; \

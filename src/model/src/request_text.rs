@@ -20,8 +20,9 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 const OF_ORIGIN: [&str; 3] = ["{scheme}", "{host}", "{hostname}"];
 
 /// The list of placeholders for messages.
-pub(crate) const PLACEHOLDERS: &str = "{scheme}, {host}, {hostname}, {method}, {uri}, {escapedUri}, \
-    {trimmedUri}, {path}, {query}, {?query}, {&query} and {1} to {9}";
+pub(crate) const PLACEHOLDERS: &str = "{scheme}, {host}, {hostname}, {method}, {uri}, \
+                                       {escapedUri}, {trimmedUri}, {path}, {query}, {?query}, \
+                                       {&query} and {1} to {9}";
 
 /// The values of the placeholders.
 #[derive(Clone, Copy)]
@@ -148,7 +149,11 @@ impl UrlTemplate {
             || origin.ends_with(['.', ':']) && rest.starts_with('{')
             || origin.contains('@')
         {
-            return Err("must be a path, or an HTTP or HTTPS URL whose host has no placeholder other than {host} or {hostname}".to_owned());
+            return Err(
+                "must be a path, or an HTTP or HTTPS URL whose host has no placeholder other than \
+                 {host} or {hostname}"
+                    .to_owned(),
+            );
         }
         Ok(UrlTemplate {
             origin: origin.into(),

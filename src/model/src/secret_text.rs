@@ -6,8 +6,9 @@ use std::sync::LazyLock;
 use regex::{Regex, RegexSet};
 
 /// The error for a secret that is a placeholder.
-pub const PLACEHOLDER_ERROR: &str = "the value is a placeholder, but raftgate does not expand variables or templates: replace \
-     it with the secret, or with {fromEnv: NAME} in a file for `apply`";
+pub const PLACEHOLDER_ERROR: &str = "the value is a placeholder, but raftgate does not expand \
+                                     variables or templates: replace it with the secret, or with \
+                                     {fromEnv: NAME} in a file for `apply`";
 
 /// The replacement for a secret in a message.
 pub const HIDDEN: &str = "[hidden]";
@@ -60,14 +61,17 @@ mod tests {
 
     #[test]
     fn placeholders_are_distinguished_from_secrets() {
-        let placeholders = "${X};${PARTNER_API_KEY_SECRET};${TOKEN:-none};sk-${KEY};$X;$API_KEY;$api_key;$token;$env:KEY;{{ x }};\
-                            {{.Values.key}};${{ secrets.KEY }};%X%;$(X);$(cat key.txt);<your-key>;<API KEY>;<%= key %>;#{key};#{KEY}#;\
-                            __TOKEN__;((key));your-api-key-here;REPLACE_ME; ${X}\n";
+        let placeholders = "${X};${PARTNER_API_KEY_SECRET};${TOKEN:-none};sk-${KEY};$X;$API_KEY;\
+                            $api_key;$token;$env:KEY;{{ x }};{{.Values.key}};${{ secrets.KEY \
+                            }};%X%;$(X);$(cat key.txt);<your-key>;<API KEY>;<%= key \
+                            %>;#{key};#{KEY}#;__TOKEN__;((key));your-api-key-here;REPLACE_ME; \
+                            ${X}\n";
         for text in placeholders.split(';') {
             assert!(is_placeholder(text), "{text}");
         }
-        let secrets = "$2y$10$N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy;$ecret1;pa$$word;100%sure%;a<b>c;$Tr0ub4dor&3;\
-                       <x9Kq2mZ7pL>;k${9;x{{y;rg_Zm9v-_;c2VjcmV0Cg==;correct horse battery staple;{8f3a2c1e-77aa};secret";
+        let secrets = "$2y$10$N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy;$ecret1;\
+                       pa$$word;100%sure%;a<b>c;$Tr0ub4dor&3;<x9Kq2mZ7pL>;k${9;x{{y;rg_Zm9v-_;\
+                       c2VjcmV0Cg==;correct horse battery staple;{8f3a2c1e-77aa};secret";
         for text in secrets.split(';') {
             assert!(!is_placeholder(text), "{text}");
         }

@@ -41,8 +41,7 @@ impl Template {
         let count = rest.split('/').count();
         if count > TEMPLATE_ELEMENTS_MAX {
             return Err(format!(
-                "a path template must have at most {TEMPLATE_ELEMENTS_MAX} elements (got \
-                 {count})"
+                "a path template must have at most {TEMPLATE_ELEMENTS_MAX} elements (got {count})"
             ));
         }
         let mut template = Template {

@@ -195,7 +195,8 @@ mod tests {
     fn modules_are_selected_and_shown_without_their_crates() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let writer = std::sync::Mutex::new(file.reopen().unwrap());
-        let filter = "warn,raftgate::proxy=debug,raftgate::proxy::tls=off,raftgate::raft=info,raftgate::server,raftgate::controller=debug";
+        let filter = "warn,raftgate::proxy=debug,raftgate::proxy::tls=off,raftgate::raft=info,\
+                      raftgate::server,raftgate::controller=debug";
         let log = subscriber(parse(filter).unwrap(), writer, false);
         tracing::subscriber::with_default(log, || {
             tracing::debug!(target: "raftgate_proxy", "shown");

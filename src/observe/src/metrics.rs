@@ -79,7 +79,13 @@ macro_rules! families {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
-                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), kept: Arc::default(), failing_scripts: Arc::default(), failing_logins: Arc::default(), recent_errors: Arc::default(), consumer_uses: Arc::default(), sampling: Arc::default(), $($field),+ }
+                Metrics {
+                    registry, timed_routes, counted_consumers, counted_routes: Default::default(),
+                    named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(),
+                    kept: Arc::default(), failing_scripts: Arc::default(), sampling: Arc::default(),
+                    failing_logins: Arc::default(), recent_errors: Arc::default(),
+                    consumer_uses: Arc::default(), $($field),+
+                }
             }
         }
     };

@@ -18,7 +18,8 @@ use crate::config::Overrides;
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` \
+                  found differences."
 )]
 pub struct Arguments {
     /// The command to run.

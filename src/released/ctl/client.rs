@@ -95,7 +95,8 @@ pub enum ClientCommand {
         #[arg(value_name = "REVISION|FROM..TO", value_parser = revisions)]
         asked: Option<String>,
         /// Maximum number of revisions to show
-        #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser =
+            clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
         /// The filters
         #[command(flatten)]
@@ -365,7 +366,8 @@ impl Connection {
     }
 
     pub(super) fn internal(&self) -> internal::Connection {
-        copy!(self => internal::Connection { server, token, ca, cert, key, timeout, message; verification: Default::default(), node: Default::default(), })
+        copy!(self => internal::Connection { server, token, ca, cert, key, timeout,
+            message; verification: Default::default(), node: Default::default(), })
     }
 }
 

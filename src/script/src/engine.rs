@@ -286,9 +286,12 @@ impl Engine {
         // A response is final, even if the script could not suspend itself and caught that error.
         let step = result.and_then(|()| match (job.pending.take(), running.is_resumable()) {
             (Some(step @ Step::Responds(_)), _) => Ok(step),
-            (None, false) if job.message.has_stated_length && !job.message.has_new_body => Err(Failure::new(
-                "only the gateway can change the header content-length, unless the script calls setBytes",
-            )),
+            (None, false) if job.message.has_stated_length && !job.message.has_new_body => {
+                Err(Failure::new(
+                    "only the gateway can change the header content-length, unless the script \
+                     calls setBytes",
+                ))
+            }
             (None, false) => Ok(Step::Done),
             (Some(step), true) => {
                 *thread = Some(running);

@@ -259,7 +259,11 @@ impl Message {
             (Start::Request(_, old), b":path") => {
                 let new = target(value)?;
                 if facts.is_path_fixed && new.path() != old.path() {
-                    return Err("only the query of :path can change, because the rule rewrites the path or serves files".to_owned());
+                    return Err(
+                        "only the query of :path can change, because the rule rewrites the path \
+                         or serves files"
+                            .to_owned(),
+                    );
                 }
                 *old = new;
             }

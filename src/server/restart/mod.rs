@@ -39,7 +39,8 @@ use self::supervisor::Supervision;
 #[derive(Debug)]
 pub(crate) struct Process {
     file: Option<PathBuf>,
-    /// The content of the file at the start, and at the last reload if there was one. After a failed restart, the node uses these texts again.
+    /// The content of the file at the start, and at the last reload if there was one. After a
+    /// failed restart, the node uses these texts again.
     texts: Vec<String>,
     supervision: Supervision,
     pub(super) socket: Option<Socket>,

@@ -117,13 +117,15 @@ impl Takeover {
 fn objection(offer: &Offer, config: &NodeConfig, keys: &[String]) -> Option<String> {
     if offer.feature_level > FEATURE_LEVEL_MAX {
         return Some(format!(
-            "the data has feature level {}, but this program knows only {FEATURE_LEVEL_MAX}; install a later version",
+            "the data has feature level {}, but this program knows only {FEATURE_LEVEL_MAX}; \
+             install a later version",
             offer.feature_level
         ));
     }
     if let Some(key) = offer.keys.iter().find(|key| !keys.contains(key)) {
         return Some(format!(
-            "secrets still need the encryption key {key}; list its file in `secrets.previous_key_files`"
+            "secrets still need the encryption key {key}; list its file in \
+             `secrets.previous_key_files`"
         ));
     }
     let (key, _) = config

@@ -79,11 +79,16 @@ impl Server {
         } else if request.file.is_some() && request.file != own_file {
             let own = own_file.unwrap_or_else(|| "no file".into());
             Reply::Failed(format!(
-                "nothing has changed: the node was started with {}; stop and start it to use another",
+                "nothing has changed: the node was started with {}; stop and start it to use \
+                 another",
                 own.display()
             ))
         } else if self.node.is_ephemeral() && !self.node.status().quorum {
-            Reply::Failed("nothing has changed: an ephemeral node needs a quorum to start; see `raftgate status`".to_owned())
+            Reply::Failed(
+                "nothing has changed: an ephemeral node needs a quorum to start; see `raftgate \
+                 status`"
+                    .to_owned(),
+            )
         } else {
             match self
                 .start_successor(Program::Installed, request.timeout)
@@ -232,7 +237,8 @@ impl Server {
         }
     }
 
-    /// Waits until the new process serves, or a replacement for it. Returns that process, and the reply for the command.
+    /// Waits until the new process serves, or a replacement for it. Returns that process, and the
+    /// reply for the command.
     async fn replace(&self, successor: Successor, command: &mut Channel) -> (Successor, Reply) {
         let table = || LastTable::of(&self.live.load());
         let start = async |program, limit| {
@@ -266,7 +272,8 @@ impl Server {
                 };
                 error!(%error, "no process can take over, so this one serves its last table and tries again");
                 let reason = format!(
-                    "{failure}\nThe former program fails too ({error}). The node serves its last table, and keeps trying."
+                    "{failure}\nThe former program fails too ({error}). The node serves its last \
+                     table, and keeps trying."
                 );
                 command.send(&Reply::Failed(reason)).await;
                 let next = requested(self.process.as_ref(), &self.alone);

@@ -86,8 +86,9 @@ impl Supervision {
             Supervision::Fatal(reason) => Some(reason),
             Supervision::Unknown if is_unsupervised || is_daemon() => None,
             Supervision::Unknown => Some(
-                "its supervisor, script or container could mistake the old process's exit for the node's end; \
-                 restart it there, or pass --unsupervised if nothing waits for that process",
+                "its supervisor, script or container could mistake the old process's exit for the \
+                 node's end; restart it there, or pass --unsupervised if nothing waits for that \
+                 process",
             ),
         }
     }

@@ -165,7 +165,8 @@ mod tests {
     }
 
     fn route(path: &str) -> Value {
-        json!({"hostnames": ["a.com"], "rules": [{"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "s"}]}]})
+        json!({"hostnames": ["a.com"],
+            "rules": [{"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "s"}]}]})
     }
 
     fn state() -> State {

@@ -138,8 +138,8 @@ fn check_route(template: &RouteTemplate, service: &str, route: &Value) -> Result
     // Members below feature level 14 generate no such route, and all members must agree.
     if service.contains('_') && is_in_host {
         return Err(
-            "the name has a `_`, which a generated host cannot contain; rename the service \
-                    or add it to `exclude`"
+            "the name has a `_`, which a generated host cannot contain; rename the service or add \
+             it to `exclude`"
                 .to_owned(),
         );
     }
@@ -184,7 +184,8 @@ fn route_spec(template: &RouteTemplate, service: &str) -> Value {
         .iter()
         .map(|hostname| hostname.replace("{service}", &lower))
         .collect();
-    let mut rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": path}}], "backendRefs": [{"name": "generated"}]});
+    let mut rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": path}}],
+        "backendRefs": [{"name": "generated"}]});
     if !template.keep_prefix && path != "/" {
         let mut rewrite =
             json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}});
@@ -319,7 +320,8 @@ mod tests {
         assert_eq!((find("/x/other"), find("/x/Orders%20b")), (None, None));
 
         let before = state.clone();
-        let written = json!({"rules": [{"matches": [{"path": {"value": "/x/orders-a"}}], "backendRefs": [{"name": "s"}]}]});
+        let written = json!({"rules": [{"matches": [{"path": {"value": "/x/orders-a"}}],
+            "backendRefs": [{"name": "s"}]}]});
         apply(&mut state, vec![put(Kind::Route, "mine", &written)]);
         assert_eq!(
             follow(&state, &before)("/x/orders-a/1").as_deref(),

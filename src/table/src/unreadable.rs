@@ -22,8 +22,9 @@ use super::compile::{Compilation, Compiled, compile, compiled_rule, reason, scop
 use super::index::rule::{CompiledRoute, CompiledRule, Unusual};
 
 /// The reason why a guarded rule of an inactive route refuses its requests.
-pub(super) const INACTIVE: &str = "the rule has a guard, but its route is inactive because a Route and a GRPCRoute \
-     share a hostname; `raftgate status` names the other route";
+pub(super) const INACTIVE: &str = "the rule has a guard, but its route is inactive because a \
+                                   Route and a GRPCRoute share a hostname; `raftgate status` \
+                                   names the other route";
 
 /// Returns the replacement for a guarded rule whose route has lost a conflict.
 #[cold]

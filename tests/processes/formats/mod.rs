@@ -278,7 +278,14 @@ async fn a_data_directory_of_level_11_opens_with_the_key_of_its_dns_server() {
         expected["state"]
     );
     // A query is signed before the connection is opened.
-    cluster.expect("tried() { raftgate get discovery | grep '127.0.0.1:1: Connection refused'; }; soon tried", 0, &[]).await;
+    cluster
+        .expect(
+            "tried() { raftgate get discovery | grep '127.0.0.1:1: Connection refused'; }; soon \
+             tried",
+            0,
+            &[],
+        )
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -266,5 +266,6 @@ pub(crate) fn large_transaction(routes: usize, variant: usize) -> Value {
 
 /// Returns the spec of a route from the prefix `path` to `service`.
 pub(crate) fn route(path: &str, service: &str) -> Value {
-    json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": path}}], "backendRefs": [{"name": service}]}]})
+    json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": path}}],
+        "backendRefs": [{"name": service}]}]})
 }

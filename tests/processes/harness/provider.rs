@@ -56,7 +56,8 @@ async fn metadata(State(shared): State<Arc<Shared>>) -> Json<Value> {
     let issuer = shared.issuer.get().unwrap();
     let at = |path| format!("{issuer}/{path}");
     Json(
-        json!({"issuer": issuer, "jwks_uri": at("keys"), "authorization_endpoint": at("login"), "token_endpoint": at("token"), "userinfo_endpoint": at("user")}),
+        json!({"issuer": issuer, "jwks_uri": at("keys"), "authorization_endpoint": at("login"),
+            "token_endpoint": at("token"), "userinfo_endpoint": at("user")}),
     )
 }
 
@@ -108,7 +109,8 @@ async fn user(
         .trim_start_matches("Bearer ");
     let email = format!("{user}@example.com");
     Ok(Json(
-        json!({"sub": format!("id-{user}"), "preferred_username": user, "email": email, "email_verified": false, "groups": ["staff"]}),
+        json!({"sub": format!("id-{user}"), "preferred_username": user, "email": email,
+            "email_verified": false, "groups": ["staff"]}),
     ))
 }
 

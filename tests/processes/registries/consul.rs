@@ -227,7 +227,8 @@ async fn changes_of_other_services_cause_at_most_one_query_per_second() {
             .count() as u64
     });
     eprintln!(
-        "600 changes in {:.0?}: {empty} queries for a service without instances, {filled} for one with",
+        "600 changes in {:.0?}: {empty} queries for a service without instances, {filled} for one \
+         with",
         start.elapsed()
     );
     assert!((1..=start.elapsed().as_secs() + 7).contains(&empty) && (1..=3).contains(&filled));
@@ -249,7 +250,8 @@ async fn tokens_and_tls() {
     registry.token = Some("root");
     registry.start().await;
     registry.add(&first).await;
-    let policy = json!({"Name": "read", "Rules": r#"service_prefix "" {policy = "read"} node_prefix "" {policy = "read"}"#});
+    let policy = json!({"Name": "read",
+        "Rules": r#"service_prefix "" {policy = "read"} node_prefix "" {policy = "read"}"#});
     eventually("a policy", || {
         registry.call(Method::PUT, "/v1/acl/policy", &policy)
     })

@@ -39,7 +39,10 @@ async fn records_are_followed(program: &'static str, failing: &str) {
         1,
     );
     server.start();
-    scenario.follow(json!({"servers": [scenario.cluster.nodes[0].host], "guard": {"maxDropPercent": 100, "hold": "20s"}})).await;
+    scenario
+        .follow(json!({"servers": [scenario.cluster.nodes[0].host],
+        "guard": {"maxDropPercent": 100, "hold": "20s"}}))
+        .await;
     // The target with the lower priority is listed as a backup.
     scenario.wait_for(&backends[..2]).await;
     server.set(&hosts, 2);
@@ -93,14 +96,18 @@ async fn srv_records_are_followed_past_a_target_that_fails() {
     let host = &cluster.nodes[1].host;
     let (_, port) = backend.address.rsplit_once(':').unwrap();
     let script = format!(
-        "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces --listen-address={host} --port=5353 \
-             --local=/good.test/ --host-record=a.good.test,127.0.0.1 --srv-host=_s._tcp.good.test,{{a.good.test,refused.test}},{port} \
+        "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces \
+         --listen-address={host} --port=5353 \
+             --local=/good.test/ --host-record=a.good.test,127.0.0.1 \
+             --srv-host=_s._tcp.good.test,{{a.good.test,refused.test}},{port} \
              --srv-host=_t._tcp.good.test,none.good.test,1 &
          echo '[{{kind: Discovery, name: dns, spec: {{type: DNS, servers: [\"{host}:5353\"]}}}},
-                {{kind: Service, name: s, spec: {{discovery: {{source: dns, service: _s._tcp.good.test}}}}}}]' | raftgate apply -f -
+                {{kind: Service, name: s, spec: {{discovery: {{source: dns, service: \
+                    _s._tcp.good.test}}}}}}]' | raftgate apply -f -
          raftgate route set r --to s; soon curl -f $PROXY; curl -s $PROXY
          reported() {{ raftgate get discovery | grep 'target refused.test'; }}; soon reported
-         echo '{{kind: Service, name: t, spec: {{discovery: {{source: dns, service: _t._tcp.good.test}}}}}}' | raftgate apply -f -
+         echo '{{kind: Service, name: t, spec: {{discovery: {{source: dns, service: \
+             _t._tcp.good.test}}}}}}' | raftgate apply -f -
          reported() {{ raftgate get service t | grep 'target none.good.test. has no address'; }}; soon reported"
     );
     cluster.expect(&script, 0, &["\nfound\n"]).await;

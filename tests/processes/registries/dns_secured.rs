@@ -115,7 +115,8 @@ async fn bind_is_queried_with_a_key_and_a_client_certificate() {
     serve(&mut bind, 2);
     wait_for(&cluster, "/v1/services/s/endpoints", "127.0.0.1:2").await;
     let script = format!(
-        "raftgate get discovery dns -o yaml | tee shown; raftgate apply -f shown && ! grep -r {SECRET} shown node1"
+        "raftgate get discovery dns -o yaml | tee shown; raftgate apply -f shown && ! grep -r \
+         {SECRET} shown node1"
     );
     cluster
         .expect(&script, 0, &["secretDigest", "!sealed"])
@@ -130,7 +131,8 @@ async fn unbound_is_queried_over_tls_while_the_first_server_is_down() {
     let host = &cluster.nodes[0].host;
     let dir = cluster.path().display();
     unbound.statements = format!(
-        "interface: {host}@853 tls-service-pem: {dir}/node.pem tls-service-key: {dir}/node-key.pem\n"
+        "interface: {host}@853 tls-service-pem: {dir}/node.pem tls-service-key: \
+         {dir}/node-key.pem\n"
     );
     serve(&mut unbound, 1);
     follow(

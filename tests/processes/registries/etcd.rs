@@ -33,7 +33,8 @@ async fn run(scenario: &Scenario, script: &str) {
 /// Registers the instances in `numbers` with `port`, in one transaction.
 async fn put_many(scenario: &Scenario, numbers: Range<usize>, port: u16, lease: u64) {
     let put = |number: usize| {
-        let value = json!({"address": format!("127.1.{}.{}:{port}", number / 250, number % 250), "unused": "x".repeat(1000)});
+        let value = json!({"address": format!("127.1.{}.{}:{port}", number / 250, number % 250),
+            "unused": "x".repeat(1000)});
         let key = STANDARD.encode(format!("services/orders/{number}"));
         let value = STANDARD.encode(value.to_string());
         json!({"request_put": {"key": key, "value": value, "lease": lease}})
@@ -199,7 +200,8 @@ async fn compaction_and_a_restored_backup_are_followed() {
     run(
         &scenario,
         // Debian's etcdctl can restore only its own version.
-        "if etcd --version | grep -qF ': 3.4.'; then etcdctl snapshot restore saved --data-dir registry/0/data; else mkdir -p registry/0 && mv -T copy registry/0/data; fi",
+        "if etcd --version | grep -qF ': 3.4.'; then etcdctl snapshot restore saved --data-dir \
+         registry/0/data; else mkdir -p registry/0 && mv -T copy registry/0/data; fi",
     )
     .await;
     scenario.registry.start().await;
@@ -217,7 +219,8 @@ async fn logins_that_expire_and_tls() {
     let tls = scenario.certify();
     let secure = format!("https://{}:2381", scenario.registry.hosts[0]);
     let arguments = format!(
-        "--listen-client-urls {},{secure} --cert-file ../../tls/node.pem --key-file ../../tls/node-key.pem --auth-token-ttl 2",
+        "--listen-client-urls {},{secure} --cert-file ../../tls/node.pem --key-file \
+         ../../tls/node-key.pem --auth-token-ttl 2",
         scenario.registry.url(0)
     );
     scenario.registry.arguments = arguments.split(' ').map(str::to_owned).collect();

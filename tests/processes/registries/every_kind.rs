@@ -172,8 +172,8 @@ impl Partition {
         let group = Partition::FIRST_GROUP + node;
         let table = format!("table ip raftgate-{host}");
         let rules = format!(
-            "{table} {{ chain out {{ type filter hook output priority 0; ip daddr {host} tcp dport 7081 drop; \
-             ip daddr {subnet}/24 tcp dport 7081 meta skgid {group} drop; }}; }}"
+            "{table} {{ chain out {{ type filter hook output priority 0; ip daddr {host} tcp \
+             dport 7081 drop; ip daddr {subnet}/24 tcp dport 7081 meta skgid {group} drop; }}; }}"
         );
         assert!(Command::new("nft").arg(rules).status().unwrap().success());
         Partition(table)
@@ -264,7 +264,8 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
         // A registry may briefly return an empty list after it restarts.
         let (time, held) = scenario.wait_for_all_but_held(&new).await;
         eprintln!(
-            "{kind:?}, leader {fault:?}: the others have the registry's set after {time:.1?}, and {held} held endpoints"
+            "{kind:?}, leader {fault:?}: the others have the registry's set after {time:.1?}, and \
+             {held} held endpoints"
         );
         assert_ne!(
             scenario.cluster.leader(scenario.nodes[0]).await,

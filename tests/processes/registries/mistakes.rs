@@ -27,7 +27,8 @@ async fn expect_cause(
         .await;
     cluster.put(0, "/v1/discoveries/r", &spec).await;
     let script = format!(
-        "named() {{ raftgate {command} | tee last | grep -F -e \"$1\"; }}; (soon named '{expected}') || cat last"
+        "named() {{ raftgate {command} | tee last | grep -F -e \"$1\"; }}; (soon named \
+         '{expected}') || cat last"
     );
     cluster.expect(&script, 0, &["!never:"]).await;
 }

@@ -74,14 +74,16 @@ fn start_tls_proxy(scenario: &Scenario) -> Process {
     let host = &scenario.registry.hosts[0];
     let listen = |port, alpn| {
         format!(
-            "listen p{port}\nbind {host}:1{port} ssl crt tls/both.pem alpn {alpn}\nserver s {host}:{port}\n"
+            "listen p{port}\nbind {host}:1{port} ssl crt tls/both.pem alpn {alpn}\nserver s \
+             {host}:{port}\n"
         )
     };
     scenario.cluster.write(
         "haproxy.cfg",
         &(listen(8848, "http/1.1") + &listen(9848, "h2")),
     );
-    let script = "cat tls/node.pem tls/node-key.pem > tls/both.pem; exec haproxy -q -db -n 100 -f haproxy.cfg";
+    let script = "cat tls/node.pem tls/node-key.pem > tls/both.pem; exec haproxy -q -db -n 100 -f \
+                  haproxy.cfg";
     Process(
         Command::new("sh")
             .args(["-c", script])
@@ -124,7 +126,10 @@ async fn services_that_register_through_the_sdk_are_followed() {
     scenario
         .wait_for_report("check `username` and `password`")
         .await;
-    let login = |password| json!({"addresses": [address], "tls": tls, "username": "admin", "password": password, "guard": {"hold": "0s"}});
+    let login = |password| {
+        json!({"addresses": [address], "tls": tls, "username": "admin",
+        "password": password, "guard": {"hold": "0s"}})
+    };
     scenario.follow(login("wrong")).await;
     scenario.wait_for_report("403").await;
     scenario.follow(login("admin")).await;

@@ -129,14 +129,16 @@ impl Registry {
         let mut command = Command::new(self.kind.facts().1);
         let arguments = match self.kind {
             Kind::Consul => format!(
-                "agent -server -node m{member} -data-dir data -bind {host} -client {host} -bootstrap-expect {} {} -retry-interval 1s \
-                 -hcl performance{{raft_multiplier=1}} -hcl disable_update_check=true",
+                "agent -server -node m{member} -data-dir data -bind {host} -client {host} \
+                 -bootstrap-expect {} {} -retry-interval 1s -hcl performance{{raft_multiplier=1}} \
+                 -hcl disable_update_check=true",
                 self.hosts.len(),
                 for_hosts(|host| format!("-retry-join {host}"), " "),
             ),
             Kind::Etcd => format!(
-                "--name {host} --data-dir data --listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls \
-                 http://{host}:2380 --initial-advertise-peer-urls http://{host}:2380 --initial-cluster {} --max-txn-ops 1000",
+                "--name {host} --data-dir data --listen-client-urls {url} --advertise-client-urls \
+                 {url} --listen-peer-urls http://{host}:2380 --initial-advertise-peer-urls \
+                 http://{host}:2380 --initial-cluster {} --max-txn-ops 1000",
                 for_hosts(|host| format!("{host}=http://{host}:2380"), ","),
             ),
             Kind::Nacos => {
@@ -158,8 +160,8 @@ impl Registry {
                     ));
                 }
                 format!(
-                    "--no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces --listen-address={host} --port=5353 \
-                     --local=/test/ --local-ttl=1"
+                    "--no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces \
+                     --listen-address={host} --port=5353 --local=/test/ --local-ttl=1"
                 )
             }
         };
@@ -245,8 +247,10 @@ impl Registry {
                 let port = port.parse::<u16>().unwrap();
                 let weights = json!({"Passing": weight.max(1), "Warning": 1});
                 let body = json!({
-                    "Node": ip, "Address": ip, "Service": {"Service": service, "ID": address, "Port": port, "Weights": weights},
-                    "Check": {"Name": address, "ServiceID": address, "Status": if weight == 0 { "critical" } else { "passing" }},
+                    "Node": ip, "Address": ip,
+                        "Service": {"Service": service, "ID": address, "Port": port, "Weights": weights},
+                    "Check": {"Name": address, "ServiceID": address, "Status": if weight ==
+                        0 { "critical" } else { "passing" }},
                 });
                 (Method::PUT, "/v1/catalog/register".into(), body)
             }

@@ -43,10 +43,12 @@ impl Stream {
 
     async fn chat(site: &Site, backend: &TcpListener, credential: &str) -> Stream {
         let request = format!(
-            "/chat HTTP/1.1\r\n{UPGRADE}{credential}\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
+            "/chat HTTP/1.1\r\n{UPGRADE}{credential}\r\nSec-WebSocket-Version: \
+             13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
         );
         let response = format!(
-            "101 Switching Protocols\r\n{UPGRADE}Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"
+            "101 Switching Protocols\r\n{UPGRADE}Sec-WebSocket-Accept: \
+             s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"
         );
         Stream::open(site, backend, &request, &response).await
     }

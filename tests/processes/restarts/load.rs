@@ -8,8 +8,12 @@ use super::*;
 use crate::quotas::{KEY, set_limit, set_up, wait_for_total};
 
 async fn restart_under_load(rounds: usize) {
-    let site = Site::single("[[listener]]\nname = 'tls'\naddress = 'HOST:8443'\ntls = true\n\
-         [listener_resources]\naddress = 'HOST'\nallowed_ports = [5000]\n[access_log]\npath = 'DIR/access.log'\n").await;
+    let site = Site::single(
+        "[[listener]]\nname = 'tls'\naddress = 'HOST:8443'\ntls = \
+         true\n[listener_resources]\naddress = 'HOST'\nallowed_ports = [5000]\n[access_log]\npath \
+         = 'DIR/access.log'\n",
+    )
+    .await;
     let cluster = &site.0;
     let host = &site.node().host;
     let backend = Backend::serve(
@@ -90,7 +94,8 @@ async fn restart_under_load(rounds: usize) {
                     assert_eq!(response.collect().await.unwrap().to_bytes(), "in");
                     count += 1;
                 }
-                // hyper does not repeat a request that it has not sent because of GOAWAY. The totals show that none was served.
+                // hyper does not repeat a request that it has not sent because of GOAWAY. The
+                // totals show that none was served.
                 Err(error) => assert!(
                     ["GoAway(b\"\", NO_ERROR, Remote)", "Canceled"]
                         .iter()

@@ -115,7 +115,15 @@ async fn a_finished_rotation_locks_a_removed_node_out() {
     let provider = crate::harness::Provider::start().await;
     let backend = Backend::start("in").await;
     machines.add_route(0, &backend).await;
-    machines.apply(0, "Policy", "staff", serde_json::json!({"listeners": ["*"], "authentication": {"oidc": {"issuer": provider.issuer(), "clientId": "wiki"}}})).await;
+    machines
+        .apply(
+            0,
+            "Policy",
+            "staff",
+            serde_json::json!({"listeners": ["*"],
+        "authentication": {"oidc": {"issuer": provider.issuer(), "clientId": "wiki"}}}),
+        )
+        .await;
     let session = machines.log_in().await;
 
     machines.on(0, "cluster rotate --yes").await.unwrap();
@@ -363,9 +371,10 @@ async fn an_ephemeral_node_follows_a_rotation_and_a_backup_has_its_result() {
     raftgate(&issue).await.unwrap();
     let (voter, node) = (machines.0.host(1), &machines.0.nodes[1]);
     let text = format!(
-        "data_dir = {:?}\n[cluster]\nephemeral = true\njoin = '{voter}:7081'\npeer_address = 'HOST:7081'\n\
-         tls = {{ ca = '{tls}ca.pem', cert = '{tls}proxy.pem', key = '{tls}proxy-key.pem' }}\n\
-         [admin]\naddress = 'HOST:9081'\n[[listener]]\naddress = 'HOST:8081'",
+        "data_dir = {:?}\n[cluster]\nephemeral = true\njoin = '{voter}:7081'\npeer_address = \
+         'HOST:7081'\ntls = {{ ca = '{tls}ca.pem', cert = '{tls}proxy.pem', key = \
+         '{tls}proxy-key.pem' }}\n[admin]\naddress = 'HOST:9081'\n[[listener]]\naddress = \
+         'HOST:8081'",
         node.data_dir()
     );
     fs::write(node.config_file(), text.replace("HOST", &node.host)).unwrap();

@@ -45,7 +45,8 @@ proptest! {
     fn correct_executions_pass(tape in proptest::collection::vec(any::<u32>(), 0..1_500)) {
         let results = judge(&test(), &history(&tape));
         // A short tape may have too few operations. No other failure is acceptable.
-        let wrong = results.verdicts.iter().filter(|verdict| matches!(verdict.outcome, Outcome::Fail | Outcome::Unknown));
+        let wrong = results.verdicts.iter().filter(|verdict| matches!(verdict.outcome,
+            Outcome::Fail | Outcome::Unknown));
         for verdict in wrong {
             let too_few = verdict.outcome == Outcome::Unknown && verdict.detail.ends_with(UNJUDGED);
             let few = too_few || matches!(verdict.name.as_str(), "coverage" | "operations");

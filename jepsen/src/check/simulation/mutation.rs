@@ -266,7 +266,8 @@ fn wrong_revision(events: &mut [Event], choice: usize) -> bool {
 
 fn overlooked(events: &mut [Event], choice: usize) -> bool {
     let at = (0..events.len()).map(|at| (choice + at) % events.len().max(1)).find(|at| {
-        matches!(&events[*at].op, Op::Write { preconditions, made: Some(_), .. } if preconditions.iter().any(|(_, expected)| *expected > 0))
+        matches!(&events[*at].op, Op::Write { preconditions, made: Some(_), .. } if preconditions.iter()
+            .any(|(_, expected)| *expected > 0))
     });
     let Some(at) = at else { return false };
     let Op::Write { writes, .. } = events[at].op.clone() else {
@@ -321,7 +322,13 @@ fn missing(events: &mut [Event], choice: usize) -> bool {
 
 fn other_digest(events: &mut [Event], choice: usize) -> bool {
     let polls = |events: &[Event], revision: u64| {
-        events.iter().filter(|event| matches!(&event.op, Op::Poll { seen: Some(seen) } if seen.revision == revision)).count()
+        events
+            .iter()
+            .filter(|event| {
+                matches!(&event.op,
+            Op::Poll { seen: Some(seen) } if seen.revision == revision)
+            })
+            .count()
     };
     let all = events.to_vec();
     mutate_one(events, choice, |event| match &mut event.op {

@@ -190,7 +190,8 @@ mod tests {
 
     prop_compose! {
         fn any_event()(
-            index in any::<u64>(), time in any::<u64>(), client in any::<Option<u32>>(), kind in 0..4usize, node in any::<Option<u32>>(),
+            index in any::<u64>(), time in any::<u64>(), client in any::<Option<u32>>(),
+                kind in 0..4usize, node in any::<Option<u32>>(),
             op in op(), error in proptest::option::of(".*"),
         ) -> Event {
             let process = client.map_or(Process::Nemesis, Process::Client);
@@ -227,7 +228,8 @@ mod tests {
         };
         assert_eq!(
             of_event(&line).to_string(),
-            "{:index 3, :time 70, :process 4, :type :ok, :f :read, :value [1 12], :node 2, :revision 9, :revisions [7]}"
+            "{:index 3, :time 70, :process 4, :type :ok, :f :read, :value [1 12], :node 2, \
+             :revision 9, :revisions [7]}"
         );
         line.op = Op::Write {
             writes: vec![(1, 5), (2, 6)],
@@ -238,7 +240,8 @@ mod tests {
         line.kind = Kind::Invoke;
         assert_eq!(
             of_event(&line).to_string(),
-            "{:index 3, :time 70, :process 4, :type :invoke, :f :txn, :value [[:w 1 5] [:w 2 6]], :node 2, :preconditions [[1 7]]}"
+            "{:index 3, :time 70, :process 4, :type :invoke, :f :txn, :value [[:w 1 5] [:w 2 6]], \
+             :node 2, :preconditions [[1 7]]}"
         );
         line.process = Process::Nemesis;
         line.node = None;
@@ -251,7 +254,8 @@ mod tests {
         };
         assert_eq!(
             of_event(&line).to_string(),
-            "{:index 3, :time 70, :process :nemesis, :type :info, :phase :ok, :f :fault, :value {:name \"kill-leader\", :nodes [3], :detail \"\"}}"
+            "{:index 3, :time 70, :process :nemesis, :type :info, :phase :ok, :f :fault, :value \
+             {:name \"kill-leader\", :nodes [3], :detail \"\"}}"
         );
     }
 
@@ -281,7 +285,8 @@ mod tests {
                 ":value: not a vector",
             ),
             (
-                "{:index 1, :time 0, :process :nemesis, :phase :ok, :f :end, :value {:verdicts {}, :stalls [], :events 1}}",
+                "{:index 1, :time 0, :process :nemesis, :phase :ok, :f :end, :value {:verdicts \
+                 {}, :stalls [], :events 1}}",
                 ":crc32c is missing",
             ),
             (

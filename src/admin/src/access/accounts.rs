@@ -146,8 +146,8 @@ pub(crate) async fn confirm(
             let state = shared.admin.cluster.read(deadline).await;
             Some(state.map_err(|error| {
                 Problem::unavailable(format!(
-                    "cannot check that the token or certificate is still valid: {error}; without a \
-                     quorum, use a token from `admin.tokens`"
+                    "cannot check that the token or certificate is still valid: {error}; without \
+                     a quorum, use a token from `admin.tokens`"
                 ))
             })?)
         }
@@ -208,7 +208,8 @@ impl Verified<'_> {
                     identities::accounts_of(access, lists, |it| it.options.matches(subject));
                 if accounts.is_empty() {
                     let detail = format!(
-                        "no account has {subject:?} in `subjects` or `subjectPatterns`, or one of its groups in `groups`"
+                        "no account has {subject:?} in `subjects` or `subjectPatterns`, or one of \
+                         its groups in `groups`"
                     );
                     return Err(Problem::unauthorized(detail).about(proof.name("")));
                 }

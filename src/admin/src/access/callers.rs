@@ -5,9 +5,9 @@
 //! the client clearly intends to act as the token's owner.
 //!
 //! If the node has no tokens, does not request certificates, and the cluster has no accounts, the
-//! API is open and every client is `anonymous`. The configuration allows this only on a loopback address or with `insecure = true`.
-//! To prevent DNS rebinding, an open API on loopback rejects browser requests whose host is neither
-//! `localhost` nor an IP address.
+//! API is open and every client is `anonymous`. The configuration allows this only on a loopback
+//! address or with `insecure = true`. To prevent DNS rebinding, an open API on loopback rejects
+//! browser requests whose host is neither `localhost` nor an IP address.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -226,7 +226,8 @@ impl Callers {
                 Err(Problem::unauthorized("header authorization is missing"))
             }
             None if has_tokens || has_accounts => Err(Problem::unauthorized(
-                "the request has neither an Authorization header nor a client certificate with a name",
+                "the request has neither an Authorization header nor a client certificate with a \
+                 name",
             )),
             None => Err(Problem::unauthorized(
                 "the request has no client certificate with a name",

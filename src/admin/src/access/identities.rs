@@ -51,14 +51,16 @@ pub(super) fn choose(accounts: &[&Account], choice: Option<&str>) -> Result<usiz
     {
         true => Ok(index),
         false => Err(Problem::forbidden(format!(
-            "the account {name:?} cannot be chosen; an admin can allow it with `raftgate account set {name} --selectable true`"
+            "the account {name:?} cannot be chosen; an admin can allow it with `raftgate account \
+             set {name} --selectable true`"
         ))),
     }
 }
 
 pub(super) fn not_own(name: &str) -> Problem {
     Problem::forbidden(format!(
-        "header raftgate-account is {name:?}, but the credential does not belong to that account; unset RAFTGATE_ACCOUNT"
+        "header raftgate-account is {name:?}, but the credential does not belong to that account; \
+         unset RAFTGATE_ACCOUNT"
     ))
 }
 

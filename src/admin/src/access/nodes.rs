@@ -79,7 +79,8 @@ pub(crate) fn check_authority(
         && key.zip(certificate).is_some_and(is_retired)
     {
         return Err(Problem::forbidden(
-            "the certificate's CA is being replaced, so it cannot change members, accounts or invitations; use a token, or run the command on a node",
+            "the certificate's CA is being replaced, so it cannot change members, accounts or \
+             invitations; use a token, or run the command on a node",
         ));
     }
     Ok(())

@@ -182,12 +182,14 @@ pub(super) const CALL_OPTIONS: [Parameter; 5] = [
     header(
         "Raftgate-Timeout",
         Values::Text,
-        "The time limit for the call, from `1ms` to `30s`. The default is `5s`, or up to `100s` on slow links.",
+        "The time limit for the call, from `1ms` to `30s`. The default is `5s`, or up to `100s` \
+         on slow links.",
     ),
     header(
         "Raftgate-Can-Wait",
         Values::Text,
-        "With any value, requests a 503 before the call begins if slow links need more than `Raftgate-Timeout`.",
+        "With any value, requests a 503 before the call begins if slow links need more than \
+         `Raftgate-Timeout`.",
     ),
     header(
         "Raftgate-Min-Revision",

@@ -243,8 +243,8 @@ fn history() -> Vec<Entry> {
             .accepts(&[SEEN_REVISION, KIND, LAST_EVENT_ID])
             .status(
                 200,
-                "An endless stream. Each non-empty JSON line, and the `data` of each \
-                 server-sent event, is a `WatchEvent`.",
+                "An endless stream. Each non-empty JSON line, and the `data` of each server-sent \
+                 event, is a `WatchEvent`.",
             )
             .content("text/event-stream", Body::Text)
             .content("application/x-ndjson", Body::of::<api::WatchEvent>())

@@ -21,8 +21,9 @@ use super::protocol::problem::Problem;
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console_files.rs"));
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
-    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
-    frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+                                       img-src 'self'; connect-src 'self'; base-uri 'none'; \
+                                       form-action 'none'; frame-ancestors 'none'; \
+                                       require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// Builds the routes for `/` and `/console/*`.
 pub(super) fn routes(is_enabled: bool) -> Router<Arc<Shared>> {

@@ -255,8 +255,9 @@ impl<'a> Write<'a> {
         while !self.shared.admin.cluster.is_clock_confirmed() {
             if Instant::now() >= self.call.deadline {
                 return Err(Problem::unavailable(
-                    "cannot compute the token's expiry, because no majority of the voters confirms \
-                     this node's clock; synchronise the clocks, or start the missing voters",
+                    "cannot compute the token's expiry, because no majority of the voters \
+                     confirms this node's clock; synchronise the clocks, or start the missing \
+                     voters",
                 ));
             }
             sleep(POLL_INTERVAL).await;

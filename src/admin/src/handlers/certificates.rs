@@ -58,8 +58,8 @@ pub(crate) async fn renew(Admitted(shared, call): Admitted, request: Request) ->
         |it: &&Wanted| it.name.as_str() == name || it.name.as_str().ends_with(&format!(":{name}"));
     let wanted = all.iter().find(is_named).ok_or_else(|| {
         Problem::not_found(format!(
-            "{name:?} is neither a Certificate with `acme` nor a host that an ACMEIssuer's `routes` \
-             selects; see `raftgate get certificates`"
+            "{name:?} is neither a Certificate with `acme` nor a host that an ACMEIssuer's \
+             `routes` selects; see `raftgate get certificates`"
         ))
     })?;
     let (issuer, id) = wanted.source.clone().map_err(Problem::conflict)?;

@@ -431,8 +431,7 @@ impl Reader {
             // A truncated upload must not be mistaken for a request to delete everything.
             self.draft.errors([at(
                 "",
-                "the body contains no document; to specify an empty configuration, use items: \
-                 []",
+                "the body contains no document; to specify an empty configuration, use items: []",
             )]);
         }
         if self.draft.error_count() > 0 {

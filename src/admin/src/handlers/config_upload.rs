@@ -487,8 +487,7 @@ impl Drop for Upload {
                     .is_err()
                 {
                     tracing::warn!(
-                        "a cancelled upload could not be discarded; it will expire \
-                         automatically"
+                        "a cancelled upload could not be discarded; it will expire automatically"
                     );
                 }
             });

@@ -40,7 +40,8 @@ const EXCLUDED_MAX: usize = 20;
 
 /// The effect of a panic of the publisher, and its remedy.
 pub(crate) const AFTER_PANIC: &str = "the node serves no further change; see its log, undo the \
-    change that caused this, and restart the node, if necessary with --hold-revision";
+                                      change that caused this, and restart the node, if necessary \
+                                      with --hold-revision";
 
 /// The longest time for which `/readyz/voter` waits, because a voter may also serve clients.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(60);

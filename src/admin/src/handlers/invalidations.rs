@@ -64,7 +64,10 @@ pub(crate) async fn log_out(Admitted(shared, call): Admitted, request: Request) 
         })?;
     call.trail.resource(Kind::Policy, policy.as_str());
     let older_nodes = (subject.is_some() && state.feature_level() < SUBJECTS_LEVEL).then(|| {
-        format!("nodes of version 0.3.0 compare the subject only with `sub` and a verified `email`; upgrade all nodes, and raise the feature level to {SUBJECTS_LEVEL}")
+        format!(
+            "nodes of version 0.3.0 compare the subject only with `sub` and a verified `email`; \
+             upgrade all nodes, and raise the feature level to {SUBJECTS_LEVEL}"
+        )
     });
     commit(
         &shared,
@@ -83,7 +86,8 @@ pub(crate) async fn purge(Admitted(shared, call): Admitted, request: Request) ->
     let state = current_state(&shared, &call).await?;
     if state.feature_level() < CACHE_LEVEL {
         return Err(Problem::conflict(format!(
-            "the cache needs feature level {CACHE_LEVEL}; see `raftgate cluster raise-feature-level`"
+            "the cache needs feature level {CACHE_LEVEL}; see `raftgate cluster \
+             raise-feature-level`"
         )));
     }
     let table = table_of(&shared, &call, &state).await?;
@@ -109,7 +113,10 @@ pub(crate) async fn purge(Admitted(shared, call): Admitted, request: Request) ->
     let mut warnings =
         Vec::from_iter(warning.filter(|_| table.trial_tables().iter().all(has_no_effect)));
     if matches!(first, Selector::Tag(_)) && state.feature_level() < SITES_LEVEL {
-        warnings.push(format!("nodes of version 0.3.0 find tags only in Cache-Tag, not in Surrogate-Key; upgrade all nodes, and raise the feature level to {SITES_LEVEL}"));
+        warnings.push(format!(
+            "nodes of version 0.3.0 find tags only in Cache-Tag, not in Surrogate-Key; upgrade \
+             all nodes, and raise the feature level to {SITES_LEVEL}"
+        ));
     }
     let changes = Purge::changes(state.status(), &body.route, selectors, exists);
     commit(&shared, &call, changes, warnings).await

@@ -101,10 +101,12 @@ impl ListQuery {
         let name = token
             .rsplit_once('~')
             .and_then(|(name, _)| Name::new(name).ok());
-        name.filter(|name| self.token(name) == token).ok_or_else(|| {
-            let detail = "is not a value that an earlier page returned for the same kind, prefix and hostname";
-            Problem::malformed(format!("query parameter \"continue\" {detail}"))
-        })
+        name.filter(|name| self.token(name) == token)
+            .ok_or_else(|| {
+                let detail = "is not a value that an earlier page returned for the same kind, \
+                              prefix and hostname";
+                Problem::malformed(format!("query parameter \"continue\" {detail}"))
+            })
     }
 
     fn page(&self, state: &State) -> String {

@@ -75,7 +75,8 @@ pub(crate) async fn put(
             .is_some_and(|options| options.refuses_registrations())
     }) {
         return Err(Problem::conflict(format!(
-            "the endpoint would get the credentials of service {service}; set `credentials.allowRegistrations` to allow that"
+            "the endpoint would get the credentials of service {service}; set \
+             `credentials.allowRegistrations` to allow that"
         )));
     }
     let key = (source.clone(), id.clone());
@@ -100,8 +101,8 @@ pub(crate) async fn put(
                 || state.endpoints().count() >= ENDPOINTS_MAX);
         if is_full {
             let detail = format!(
-                "a service can have at most {ENDPOINTS_PER_SOURCE_MAX} registered endpoints, \
-                 and the cluster at most {ENDPOINTS_MAX}"
+                "a service can have at most {ENDPOINTS_PER_SOURCE_MAX} registered endpoints, and \
+                 the cluster at most {ENDPOINTS_MAX}"
             );
             return Err(Problem::conflict(detail));
         }

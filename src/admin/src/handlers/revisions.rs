@@ -85,8 +85,7 @@ pub(crate) async fn get(
     };
     let wrong = || {
         Problem::malformed(
-            "expected /v1/revisions/N, or /v1/revisions/A..B for the differences between A and \
-             B",
+            "expected /v1/revisions/N, or /v1/revisions/A..B for the differences between A and B",
         )
     };
     let (first, second) = range.ok_or_else(wrong)?;
@@ -188,8 +187,9 @@ pub(crate) fn no_longer_kept(state: &State) -> Problem {
         && (state.history().count() as u64) <= state.revision().0 - oldest.0
     {
         return Problem::gone(
-            "the history no longer has some of these revisions, because the account that uses most \
-             of it loses its oldest ones; `raftgate status` shows how far back it reaches for you",
+            "the history no longer has some of these revisions, because the account that uses \
+             most of it loses its oldest ones; `raftgate status` shows how far back it reaches \
+             for you",
         );
     }
     Problem::gone(format!(

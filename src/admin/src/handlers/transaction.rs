@@ -103,8 +103,7 @@ fn read(body: &Value, mut draft: Draft) -> Result<(Vec<Precondition>, Content), 
     ] {
         if count > TRANSACTION_OPERATIONS_MAX {
             let detail = format!(
-                "the transaction has {count} {what}, but the limit is \
-                 {TRANSACTION_OPERATIONS_MAX}"
+                "the transaction has {count} {what}, but the limit is {TRANSACTION_OPERATIONS_MAX}"
             );
             return Err(Problem::too_large(detail));
         }
@@ -227,7 +226,8 @@ mod tests {
     fn a_valid_transaction_keeps_its_order() {
         let body = json!({
             "preconditions": [{"kind": "Route", "name": "a", "revision": 0}],
-            "operations": [{"op": "delete", "kind": "Route", "name": "b"}, {"op": "delete", "kind": "Route", "name": "a"}],
+            "operations": [{"op": "delete", "kind": "Route", "name": "b"},
+                {"op": "delete", "kind": "Route", "name": "a"}],
         });
         let (preconditions, content) = read(&body, Draft::default()).expect("a transaction");
         assert!(matches!(

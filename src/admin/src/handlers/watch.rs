@@ -134,8 +134,8 @@ async fn latest_before(shared: &Shared, seen: Revision) -> Option<Revision> {
 
 fn from_the_future(seen: Revision, latest: Revision) -> String {
     format!(
-        "revision {seen} is in the future, because the latest is {latest}; if the cluster was restored \
-         or recovered, {START_AGAIN}"
+        "revision {seen} is in the future, because the latest is {latest}; if the cluster was \
+         restored or recovered, {START_AGAIN}"
     )
 }
 

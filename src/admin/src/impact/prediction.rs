@@ -177,7 +177,9 @@ fn gaps(reports: &Reports<Samples>, period: Period, changed: &[ResourceKey]) -> 
     });
     let has_consumers = changed.iter().any(|key| key.kind == Kind::Consumer);
     let consumers = has_consumers.then(|| {
-        "changes of consumers are not predicted unless none can pass, because credentials are not kept".to_owned()
+        "changes of consumers are not predicted unless none can pass, because credentials are not \
+         kept"
+            .to_owned()
     });
     let has_services = changed.iter().any(|key| key.kind == Kind::Service);
     let services = has_services

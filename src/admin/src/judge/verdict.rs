@@ -45,7 +45,8 @@ fn is_own(counts: &Counts, client: &Principal) -> bool {
     sees(&counts.former_way, client) || counts.ways.values().any(|way| sees(way, client))
 }
 
-/// Returns true if a harm began with an earlier step of the same change: a revision of the same resource at about the same time.
+/// Returns true if a harm began with an earlier step of the same change: a revision of the same
+/// resource at about the same time.
 fn is_of_earlier_step(harm: &Harm, revision: Revision, state: &State) -> bool {
     let both = state
         .history_at(revision)
@@ -131,17 +132,59 @@ pub(crate) async fn get(
     });
     let (result, summary) = match (harmful.clone().next(), evidence.coverage) {
         _ if !current.is_empty() => ("harm", "it harms its requests".to_owned()),
-        (Some(harm), _) if harm.is_dismissed => ("accepted", format!("its effect was accepted: {}", summary(harm, client))),
-        (Some(harm), _) => ("ended", format!("its harm has ended; it made {} {}", harm.cohort.0.audience(), harm.symptom.describe(&harm.example))),
-        _ if is_foreign && requests == 0.0 => ("unjudged", "its resources and requests are outside your scope".to_owned()),
-        (_, Coverage::Unknown) => ("unjudged", "it was not judged, or no longer is: a node follows its recent revisions for an hour, and until it restarts".to_owned()),
-        (_, Coverage::Partial) => ("unjudged", "it was not judged in full, because there were too many other changes or paths".to_owned()),
-        _ if let Some(undo) = undone_by(&state, revision) => ("undone", format!("it was undone by revision {undo}")),
+        (Some(harm), _) if harm.is_dismissed => (
+            "accepted",
+            format!("its effect was accepted: {}", summary(harm, client)),
+        ),
+        (Some(harm), _) => (
+            "ended",
+            format!(
+                "its harm has ended; it made {} {}",
+                harm.cohort.0.audience(),
+                harm.symptom.describe(&harm.example)
+            ),
+        ),
+        _ if is_foreign && requests == 0.0 => (
+            "unjudged",
+            "its resources and requests are outside your scope".to_owned(),
+        ),
+        (_, Coverage::Unknown) => (
+            "unjudged",
+            "it was not judged, or no longer is: a node follows its recent revisions for an hour, \
+             and until it restarts"
+                .to_owned(),
+        ),
+        (_, Coverage::Partial) => (
+            "unjudged",
+            "it was not judged in full, because there were too many other changes or paths"
+                .to_owned(),
+        ),
+        _ if let Some(undo) = undone_by(&state, revision) => {
+            ("undone", format!("it was undone by revision {undo}"))
+        }
         // Clients that wait send no further requests, which could show that the harm lasts.
-        _ if waiting >= SAMPLES_MIN.max(requests) => ("unjudged", format!("{waiting} of {total} sampled requests have no response yet; check the backends, or watch for longer")),
-        _ if failures > 0 => ("unclear", format!("{failures} of {total} sampled requests have new failures, which may have another cause; see `raftgate requests`")),
-        _ if requests < SAMPLES_MIN => ("quiet", format!("too few affected requests to tell ({total} sampled)")),
-        _ => ("harmless", format!("no harm in {total} sampled requests that it affects{together}")),
+        _ if waiting >= SAMPLES_MIN.max(requests) => (
+            "unjudged",
+            format!(
+                "{waiting} of {total} sampled requests have no response yet; check the backends, \
+                 or watch for longer"
+            ),
+        ),
+        _ if failures > 0 => (
+            "unclear",
+            format!(
+                "{failures} of {total} sampled requests have new failures, which may have another \
+                 cause; see `raftgate requests`"
+            ),
+        ),
+        _ if requests < SAMPLES_MIN => (
+            "quiet",
+            format!("too few affected requests to tell ({total} sampled)"),
+        ),
+        _ => (
+            "harmless",
+            format!("no harm in {total} sampled requests that it affects{together}"),
+        ),
     };
     let notes = own.filter(|harm| {
         !harm.is_over && !harm.is_dismissed && (!harm.is_blamed || !harm.symptom.is_harm())
@@ -159,7 +202,8 @@ pub(crate) async fn get(
             return advice(harm, &state, client);
         }
         let text = format!(
-            "The harm began with revision {first}, an earlier step; see `raftgate history {first}`."
+            "The harm began with revision {first}, an earlier step; see `raftgate history \
+             {first}`."
         );
         (None, text)
     });

@@ -125,8 +125,8 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Probl
     let chars = key.chars().count();
     if !(1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&chars) {
         let detail = format!(
-            "header {IDEMPOTENCY_KEY} must have 1 to {IDEMPOTENCY_KEY_CHARS_MAX} characters, \
-             but has {chars}"
+            "header {IDEMPOTENCY_KEY} must have 1 to {IDEMPOTENCY_KEY_CHARS_MAX} characters, but \
+             has {chars}"
         );
         return Err(Problem::malformed(detail));
     }

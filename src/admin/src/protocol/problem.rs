@@ -201,8 +201,8 @@ impl Problem {
 
     /// 422: the idempotency key was already used for a different request.
     pub(crate) fn idempotency_key_reused() -> Problem {
-        let detail = "this Idempotency-Key was already used for a different request; use a new key for \
-             each new request";
+        let detail = "this Idempotency-Key was already used for a different request; use a new \
+                      key for each new request";
         Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "idempotency-key-reused",
@@ -227,7 +227,8 @@ impl Problem {
             StatusCode::SERVICE_UNAVAILABLE,
             "slow-links",
             "Not available now",
-            "the links between the members are slow; repeat the call without Raftgate-Timeout and Raftgate-Can-Wait",
+            "the links between the members are slow; repeat the call without Raftgate-Timeout and \
+             Raftgate-Can-Wait",
         )
     }
 
@@ -409,8 +410,8 @@ pub(crate) fn unreadable(error: &ReadError) -> Problem {
         ));
     }
     Problem::unavailable(format!(
-        "cannot perform a linearizable read: {error}; add ?consistency=local to read this \
-         node's own data"
+        "cannot perform a linearizable read: {error}; add ?consistency=local to read this node's \
+         own data"
     ))
 }
 

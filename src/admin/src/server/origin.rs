@@ -22,8 +22,9 @@ pub(crate) fn check(request: &mut Request) -> Result<(), Problem> {
     if !matches!(*request.method(), Method::GET | Method::HEAD)
         && is_cross_origin(request.headers())
     {
-        let detail = "the request comes from a cross-origin web page, which may only use GET and HEAD; \
-             use the command line, or a client that sends neither Origin nor Sec-Fetch-Site";
+        let detail = "the request comes from a cross-origin web page, which may only use GET and \
+                      HEAD; use the command line, or a client that sends neither Origin nor \
+                      Sec-Fetch-Site";
         return Err(Problem::forbidden(detail));
     }
     Ok(())

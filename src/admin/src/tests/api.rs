@@ -475,7 +475,8 @@ fn listener(name: &str, port: u16, hostname: Option<&str>) -> Listener {
 }
 
 pub(super) fn route(path: &str, service: &str) -> Value {
-    json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": path}}], "backendRefs": [{"name": service}]}]})
+    json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": path}}],
+        "backendRefs": [{"name": service}]}]})
 }
 
 pub(super) fn service(port: u16) -> Value {

@@ -20,7 +20,8 @@ async fn likely_mistakes_produce_warnings() {
     assert_eq!(
         reported,
         [json!(
-            "Certificate \"old\": /certificate: expired at 2001-02-03T00:00:00.000Z, so clients will reject it"
+            "Certificate \"old\": /certificate: expired at 2001-02-03T00:00:00.000Z, so clients \
+             will reject it"
         )]
     );
     let early = TestCertificate::with(&["e.com"], |parameters| {
@@ -36,7 +37,8 @@ async fn likely_mistakes_produce_warnings() {
     );
     let twin = TestCertificate::new(&["b.com", "*.a.com"]);
     let reported = warnings(&api.put("/v1/certificates/twin", &twin.spec()).await);
-    let shared = "Certificate \"twin\": host \"*.a.com\" is also covered by certificate \"old\"; the oldest certificate is used";
+    let shared = "Certificate \"twin\": host \"*.a.com\" is also covered by certificate \"old\"; \
+                  the oldest certificate is used";
     assert_eq!(reported, [json!(shared)]);
     // A certificate does not conflict with one that the same write replaces or deletes.
     let reported = warnings(
@@ -70,7 +72,8 @@ async fn likely_mistakes_produce_warnings() {
         warnings(&api.put("/v1/certificates/nameless", &nameless.spec()).await),
         [] as [Value; 0]
     );
-    let operations = json!([put_operation("Certificate", "heir", &twin.spec()), {"op": "delete", "kind": "Certificate", "name": "twin"}]);
+    let operations = json!([put_operation("Certificate", "heir", &twin.spec()),
+        {"op": "delete", "kind": "Certificate", "name": "twin"}]);
     let heir = api
         .send(
             "POST /v1/transactions",

@@ -139,7 +139,8 @@ async fn a_private_key_is_read_back_as_a_digest() {
         (&table.body["certificates"], &table.body["notCompiled"]),
         (&json!(1), &json!([]))
     );
-    let both = json!({"certificate": format!("{}{}", certificate.chain, certificate.key), "privateKey": certificate.key});
+    let both = json!({"certificate": format!("{}{}", certificate.chain, certificate.key),
+        "privateKey": certificate.key});
     let both = api.put("/v1/certificates/both", &both).await;
     let errors = both.body["errors"].to_string();
     assert!(
@@ -167,7 +168,8 @@ async fn an_unchanged_certificate_creates_no_revision() {
         201
     );
     let shown = api.get("/v1/certificates/a").await.body["spec"].clone();
-    let windows = json!({"certificate": certificate.chain, "privateKey": format!("\r\n{}\n", certificate.key.replace('\n', "\r\n"))});
+    let windows = json!({"certificate": certificate.chain,
+        "privateKey": format!("\r\n{}\n", certificate.key.replace('\n', "\r\n"))});
     for spec in [certificate.spec(), windows, shown.clone()] {
         let single = api.put("/v1/certificates/a", &spec).await;
         let several = transact(&api, "", "a", &spec).await;
@@ -278,7 +280,8 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
         (
             "c",
             of(&a.key, json!(a.key)),
-            "/certificate: it contains a `PRIVATE KEY` section, but only certificates are allowed here",
+            "/certificate: it contains a `PRIVATE KEY` section, but only certificates are allowed \
+             here",
         ),
         (
             "c",
@@ -288,7 +291,8 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
         (
             "c",
             of(&both, json!(a.key)),
-            "/certificate: the key belongs to certificate 2 in the chain, but the leaf must come first",
+            "/certificate: the key belongs to certificate 2 in the chain, but the leaf must come \
+             first",
         ),
         (
             "c",

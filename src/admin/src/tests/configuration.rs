@@ -176,7 +176,10 @@ async fn a_large_upload_can_be_a_yaml_stream() {
 async fn a_yaml_export_of_any_size_can_be_uploaded() {
     let api = Api::open();
     let item = |route: usize| {
-        let path = |index: usize| json!({"path": {"type": "Exact", "value": format!("/{route}/{index}/{}", "x".repeat(1000))}});
+        let path = |index: usize| {
+            json!({"path": {"type": "Exact",
+            "value": format!("/{route}/{index}/{}", "x".repeat(1000))}})
+        };
         let rule = json!({"matches": (0..60).map(path).collect::<Vec<_>>(), "backendRefs": [{"name": "s"}]});
         json!({"kind": "Route", "name": format!("r{route}"), "spec": {"rules": [rule]}})
     };

@@ -37,7 +37,8 @@ async fn deleting_a_referenced_service_warns() {
     mirroring["rules"][0]["filters"] =
         json!([{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "a"}}}]);
     api.put("/v1/routes/mirroring", &mirroring).await;
-    let end = "of requests gets a 500 response, or UNAVAILABLE over gRPC, and nothing is mirrored to it, until it exists again";
+    let end = "of requests gets a 500 response, or UNAVAILABLE over gRPC, and nothing is mirrored \
+               to it, until it exists again";
     let one = format!("Service \"a\": Route \"mirroring\" refers to it; their share {end}");
     assert_eq!(
         warnings_of(&api, "DELETE /v1/services/a?dryRun=true", "").await,
@@ -54,7 +55,8 @@ async fn deleting_a_referenced_service_warns() {
         .await;
     }
     let many = format!(
-        "Service \"a\": Route \"mirroring\", Route \"x\", Route \"y\" and 2 more refer to it; their share {end}"
+        "Service \"a\": Route \"mirroring\", Route \"x\", Route \"y\" and 2 more refer to it; \
+         their share {end}"
     );
     assert_eq!(
         warnings_of(&api, "DELETE /v1/services/a?dryRun=true", "").await,
@@ -101,7 +103,8 @@ async fn deleting_a_referenced_client_certificate_warns() {
     .await;
     let spec = json!({"endpoints": [], "protocol": "https", "tls": {"clientCertificate": "c"}});
     api.put("/v1/services/s", &spec).await;
-    let expected = "Certificate \"c\": Service \"s\" refers to it; their requests or handshakes fail until it exists again";
+    let expected = "Certificate \"c\": Service \"s\" refers to it; their requests or handshakes \
+                    fail until it exists again";
     assert_eq!(
         warnings_of(&api, "DELETE /v1/certificates/c?dryRun=true", "").await,
         [expected]

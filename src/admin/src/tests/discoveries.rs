@@ -48,8 +48,9 @@ async fn a_service_that_follows_dns_addresses_without_a_port_gets_a_warning() {
                 json!({"operations": operations}).to_string(),
             )
             .await;
-        let warning = "Service \"orders\": /operations/0/spec/discovery/port: the DNS addresses of \"orders\" have no port, so they receive no \
-                       requests; set `port`, or set `service` to an SRV name such as \"_http._tcp.orders\"";
+        let warning = "Service \"orders\": /operations/0/spec/discovery/port: the DNS addresses \
+                       of \"orders\" have no port, so they receive no requests; set `port`, or \
+                       set `service` to an SRV name such as \"_http._tcp.orders\"";
         let expected = json!(has_warning.then_some(warning).as_slice());
         assert_eq!(
             response.body["warnings"], expected,

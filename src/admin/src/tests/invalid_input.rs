@@ -24,7 +24,8 @@ async fn invalid_writes_are_explained_and_change_nothing() {
         .collect();
     let bulky = json!({"operations": bulky}).to_string();
     let huge = "x".repeat(BODY_BYTES_MAX + 1);
-    let duplicate = json!({"operations": [put_operation("Service", "b", &service(1)), put_operation("Service", "b", &service(2))]});
+    let duplicate = json!({"operations": [put_operation("Service", "b", &service(1)),
+        put_operation("Service", "b", &service(2))]});
     let unknown = json!({"operations": [
         put_operation("Service", "b", &service(1)),
         put_operation("Route", "c", &json!({"rules": [{"matchs": []}]})),
@@ -33,7 +34,8 @@ async fn invalid_writes_are_explained_and_change_nothing() {
     let stale = json!({"preconditions": [{"kind": "Service", "name": "a", "revision": 9}],
         "operations": [put_operation("Service", "a", &service(3))]});
     let not_served = json!({"operations": [put_operation("Pod", "p", &json!({}))]});
-    let twice = json!({"items": [{"kind": "Service", "name": "s", "spec": service(1)}, {"kind": "Service", "name": "s", "spec": service(1)}]});
+    let twice = json!({"items": [{"kind": "Service", "name": "s", "spec": service(1)},
+        {"kind": "Service", "name": "s", "spec": service(1)}]});
     let bad_item = json!({"items": [{"kind": "Service", "name": "s", "spec": {"endpoint": []}}]});
     let double_match =
         json!({"rules": [{"matches": [{"method": "GET", "method2": 1}]}]}).to_string();
@@ -481,7 +483,10 @@ fn bulky_route() -> Value {
         .map(|n| json!({"name": format!("x-{n}"), "value": value}))
         .collect();
     let filters = json!([{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": set}}]);
-    let rule = |n: usize| json!({"matches": [{"path": {"type": "Exact", "value": format!("/{n}")}}], "filters": filters});
+    let rule = |n: usize| {
+        json!({"matches": [{"path": {"type": "Exact", "value": format!("/{n}")}}],
+        "filters": filters})
+    };
     json!({"hostnames": hostnames, "rules": [rule(0), rule(1), rule(2)]})
 }
 
@@ -519,7 +524,8 @@ async fn invalid_reads_are_explained() {
         (
             "GET /v1/watch?kind=Pod",
             400,
-            "must be one of Route, Service, GRPCRoute, Certificate, Discovery, Policy, Consumer, ACMEIssuer, Listener, TCPRoute, TLSRoute, not",
+            "must be one of Route, Service, GRPCRoute, Certificate, Discovery, Policy, Consumer, \
+             ACMEIssuer, Listener, TCPRoute, TLSRoute, not",
         ),
         ("GET /v1/traffic?range=2h", 400, "5m, 1h or 24h"),
         ("GET /v1/traffic?node=9", 404, "node 9 is not a member"),

@@ -229,7 +229,8 @@ async fn a_dry_run_reports_changes_without_applying_them() {
         ),
         (200, Some(1), &json!(true))
     );
-    let change = json!({"kind": "Service", "name": "a", "change": "updated", "before": service(1), "after": service(2)});
+    let change = json!({"kind": "Service", "name": "a", "change": "updated", "before": service(1),
+        "after": service(2)});
     assert_eq!(
         (&tried.body["changes"], &tried.body["dryRun"]),
         (&json!([change]), &json!(true))

@@ -70,7 +70,8 @@ async fn every_described_response_of_every_call_occurs() {
         ),
         (
             "PUT /v1/policies/b",
-            json!({"listeners": ["x"], "authentication": {"oidc": {"issuer": "https://accounts.google.com", "clientId": "a"}}}),
+            json!({"listeners": ["x"],
+                "authentication": {"oidc": {"issuer": "https://accounts.google.com", "clientId": "a"}}}),
         ),
         (
             "POST /v1/logouts?wait=live",

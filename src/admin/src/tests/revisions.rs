@@ -24,7 +24,8 @@ async fn history_records_the_author_and_changes() {
     let ci = [("authorization", "Bearer one")];
     let ops = [("authorization", "Bearer two")];
     let get = async |path: &str| api.send(&format!("GET {path}"), &ops, "").await;
-    let both = json!({"operations": [put_operation("Service", "a", &service(2)), put_operation("Route", "r", &route("/", "a"))]});
+    let both = json!({"operations": [put_operation("Service", "a", &service(2)),
+        put_operation("Route", "r", &route("/", "a"))]});
     for (call, caller, body, status) in [
         ("PUT /v1/services/a", &ops, service(1).to_string(), 201),
         ("POST /v1/transactions", &ci, both.to_string(), 200),
@@ -74,7 +75,10 @@ async fn history_records_the_author_and_changes() {
         assert_eq!(found, (Some(count), next), "{query}: {page:?}");
     }
 
-    let change = |kind, name, change, before, after| json!({"kind": kind, "name": name, "change": change, "before": before, "after": after});
+    let change = |kind, name, change, before, after| {
+        json!({"kind": kind, "name": name,
+        "change": change, "before": before, "after": after})
+    };
     let made = change("Route", "r", "created", Value::Null, route("/", "a"));
     let updated =
         |before, after| change("Service", "a", "updated", service(before), service(after));

@@ -19,7 +19,8 @@ async fn a_dangling_reference_is_a_warning() {
     mirrored["rules"][0]["filters"] =
         json!([{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "shadow"}}}]);
     let created = api.put("/v1/routes/mirrored", &mirrored).await;
-    let place = "/rules/0/filters/0/requestMirror/backendRef: service \"shadow\" does not exist; nothing is mirrored";
+    let place = "/rules/0/filters/0/requestMirror/backendRef: service \"shadow\" does not exist; \
+                 nothing is mirrored";
     assert!(
         created.body["warnings"][1]
             .as_str()
@@ -95,7 +96,8 @@ async fn a_grpc_route_is_a_resource_like_any_other() {
     let api = Api::open();
     let spec = json!({"hostnames": ["a.com"], "rules": [{
         "matches": [{"method": {"service": "shop.Orders", "method": "Get"}}], "backendRefs": [{"name": "orders"}]}]});
-    let put = json!({"operations": [put_operation("GRPCRoute", "calls", &spec), put_operation("Service", "orders", &service(1))]});
+    let put = json!({"operations": [put_operation("GRPCRoute", "calls", &spec),
+        put_operation("Service", "orders", &service(1))]});
     let transaction = ("POST /v1/transactions?dryRun=true", put.to_string());
     let dry = api.send(transaction.0, &[], transaction.1.clone()).await;
     assert_eq!(dry.status, 409, "{dry:?}");
@@ -115,8 +117,9 @@ async fn a_grpc_route_is_a_resource_like_any_other() {
     let changed = api
         .send("POST /v1/transactions", &[], put.to_string())
         .await;
-    let warning = "GRPCRoute \"calls\": /operations/0/spec/rules/0/backendRefs/0: service \"orders\" uses HTTP/1.1, which does not support \
-                   gRPC: its share of requests gets UNAVAILABLE";
+    let warning = "GRPCRoute \"calls\": /operations/0/spec/rules/0/backendRefs/0: service \
+                   \"orders\" uses HTTP/1.1, which does not support gRPC: its share of requests \
+                   gets UNAVAILABLE";
     assert_eq!(
         (changed.status, &changed.body["warnings"]),
         (200, &json!([warning])),

@@ -246,7 +246,8 @@ async fn a_promotion_repeats_the_checks_of_its_author() {
     refuses(trial, "another write has changed Route \"shop-a\"").await;
 
     let trial = start(&teams, &shop, "shop-a", &spec).await;
-    let narrower = json!({"role": "editor", "scope": {"prefixes": ["shop-"], "hostnames": ["shop.test"], "limits": {"resources": 2}}});
+    let narrower = json!({"role": "editor",
+        "scope": {"prefixes": ["shop-"], "hostnames": ["shop.test"], "limits": {"resources": 2}}});
     teams
         .ok(&teams.admin, "PUT /v1/accounts/shop", &narrower)
         .await;

@@ -26,8 +26,10 @@ fn conflicts(body: &Value) -> Vec<&str> {
         .collect()
 }
 
-const GRPC_WAITS: &str = "GRPCRoute \"calls\": is stored but does not serve requests: Route \"web\" is older, or first by name, and has hostname \
-                          \"x.a.com\" on a listener that both share: a Route and a GRPCRoute cannot share a hostname on one listener";
+const GRPC_WAITS: &str = "GRPCRoute \"calls\": is stored but does not serve requests: Route \
+                          \"web\" is older, or first by name, and has hostname \"x.a.com\" on a \
+                          listener that both share: a Route and a GRPCRoute cannot share a \
+                          hostname on one listener";
 
 #[tokio::test]
 async fn a_route_that_loses_a_conflict_gets_a_warning() {
@@ -89,7 +91,8 @@ async fn a_route_that_waits_on_one_listener_serves_on_the_others() {
     let mut second = calls("a.com");
     second["listeners"] = json!(["default", "internal"]);
     let written = api.put("/v1/grpcroutes/calls", &second).await;
-    let end = "has hostname \"a.com\" on listener \"default\": a Route and a GRPCRoute cannot share a hostname on one listener; the route remains active on its other listeners";
+    let end = "has hostname \"a.com\" on listener \"default\": a Route and a GRPCRoute cannot \
+               share a hostname on one listener; the route remains active on its other listeners";
     assert!(
         matches!(conflicts(&written.body)[..], [conflicts] if conflicts.ends_with(end)),
         "{written:?}"
@@ -121,7 +124,8 @@ async fn a_route_that_is_displaced_is_a_warning() {
 #[tokio::test]
 async fn a_route_that_no_listener_reaches_is_a_warning() {
     let api = Api::open();
-    let warning = "Route \"web\": gets no request on this node: none of its hostnames intersects with the hostname of a listener that it is bound to";
+    let warning = "Route \"web\": gets no request on this node: none of its hostnames intersects \
+                   with the hostname of a listener that it is bound to";
     for (listeners, hostname, is_unreached) in [
         (json!(["inner"]), "a.example", true),
         (json!(["inner"]), "inner.example", true),
@@ -165,7 +169,8 @@ async fn a_large_configuration_gets_the_same_warnings() {
         spec["listeners"] = listeners;
         let item =
             |index: usize| json!({"kind": "Route", "name": format!("r{index:05}"), "spec": spec});
-        json!({"items": (0..MANY).map(item).chain([json!({"kind": "Service", "name": "s", "spec": {}})]).collect::<Vec<_>>()})
+        json!({"items": (0..MANY).map(item).chain([json!({"kind": "Service", "name": "s", "spec": {}})])
+            .collect::<Vec<_>>()})
             .to_string()
     };
     let lines = |body: &Value| {
@@ -185,7 +190,8 @@ async fn a_large_configuration_gets_the_same_warnings() {
     assert_eq!(
         lines(&dry.body),
         [
-            "this write has too many routes to check in advance, so conflicts are reported only when the change is live"
+            "this write has too many routes to check in advance, so conflicts are reported only \
+             when the change is live"
         ]
     );
     // The second write changes nothing, but the warnings are repeated while the conflict exists.
@@ -193,7 +199,8 @@ async fn a_large_configuration_gets_the_same_warnings() {
         let written = api.send("PUT /v1/config", &[], waiting.clone()).await;
         assert_eq!(written.status, 200, "{written:?}");
         let lines = lines(&written.body);
-        let first = "Route \"r00000\": is stored but does not serve requests: GRPCRoute \"calls\" is older, or first by name, and has hostname";
+        let first = "Route \"r00000\": is stored but does not serve requests: GRPCRoute \"calls\" \
+                     is older, or first by name, and has hostname";
         assert!(
             lines.len() == 101 && lines[0].starts_with(first),
             "{lines:?}"

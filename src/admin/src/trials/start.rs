@@ -101,7 +101,8 @@ pub(crate) fn check(before: &State, after: &State) -> Result<(), Problem> {
         Some(at(
             "",
             format!(
-                "{key} cannot be tried, because {reason}; apply it without a trial, after a dry run"
+                "{key} cannot be tried, because {reason}; apply it without a trial, after a dry \
+                 run"
             ),
         ))
     });
@@ -244,7 +245,8 @@ fn check_overlap(state: &State, keys: &BTreeSet<&ResourceKey>, call: &Call) -> R
         let shared = shared.take(3).join(", ");
         if !shared.is_empty() {
             return Err(Problem::conflict(format!(
-                "trial {id} already changes {shared}; wait for it, or run `raftgate trial abort {id}`"
+                "trial {id} already changes {shared}; wait for it, or run `raftgate trial abort \
+                 {id}`"
             )));
         }
     }

@@ -89,7 +89,8 @@ async fn checked_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
     let state = current_state(shared, call).await?;
     if state.feature_level() < UPKEEP_LEVEL {
         return Err(Problem::conflict(format!(
-            "this needs feature level {UPKEEP_LEVEL}: upgrade all members, and run `raftgate cluster raise-feature-level {UPKEEP_LEVEL}`"
+            "this needs feature level {UPKEEP_LEVEL}: upgrade all members, and run `raftgate \
+             cluster raise-feature-level {UPKEEP_LEVEL}`"
         )));
     }
     Ok(state)

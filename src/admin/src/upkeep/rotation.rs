@@ -102,13 +102,14 @@ fn check_can_finish(node: &Node) -> Result<(), Problem> {
         return Ok(());
     } else if let unable @ [_, ..] = &node.members_keeping_key()[..] {
         format!(
-            "the rotation could not replace the private key of {}; upgrade raftgate there, or fix the \
-             renewal that `raftgate status` reports",
+            "the rotation could not replace the private key of {}; upgrade raftgate there, or fix \
+             the renewal that `raftgate status` reports",
             node_list(unable)
         )
     } else if !node.has_room_for_keys() {
-        "the nodes have no room for another encryption key; take a backup, export the keys, and restore \
-         them with `raftgate cluster create --from`, which replaces the CA too and skips the oldest keys"
+        "the nodes have no room for another encryption key; take a backup, export the keys, and \
+         restore them with `raftgate cluster create --from`, which replaces the CA too and skips \
+         the oldest keys"
             .to_owned()
     } else {
         return Ok(());
@@ -127,7 +128,8 @@ pub(crate) async fn finish(Admitted(shared, call): Admitted) -> Reply {
     match progress.step {
         RotationStep::Spreading => {
             return Err(Problem::conflict(format!(
-                "the new CA is missing on {}; start or remove those members, and run `raftgate cluster rotate` again",
+                "the new CA is missing on {}; start or remove those members, and run `raftgate \
+                 cluster rotate` again",
                 node_list(&progress.waiting)
             )));
         }

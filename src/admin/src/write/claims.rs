@@ -52,7 +52,8 @@ impl Claims<'_> {
         };
         claims.iter().find(is_taken).map_or(Ok(()), |claim| {
             Err(Problem::forbidden(format!(
-                "{key}: a route outside `scope.prefixes` has {claim:?}, and this route would take all of its connections"
+                "{key}: a route outside `scope.prefixes` has {claim:?}, and this route would take \
+                 all of its connections"
             )))
         })
     }

@@ -103,8 +103,7 @@ impl Draft {
                 if document.bytes.len() > DOCUMENT_BYTES_MAX {
                     let bytes = document.bytes.len();
                     self.too_large.get_or_insert(format!(
-                        "the spec of {key} is {bytes} bytes, but the limit is \
-                         {DOCUMENT_BYTES_MAX}"
+                        "the spec of {key} is {bytes} bytes, but the limit is {DOCUMENT_BYTES_MAX}"
                     ));
                 }
                 let spec = self.content.written.add(&key, document, pointer);
@@ -173,8 +172,8 @@ pub(crate) fn check_patterns(
         return Ok(());
     }
     Err(Problem::too_large(format!(
-        "the table would contain {count} regular expressions, but the limit is \
-         {PATTERNS_MAX}; PathPrefix and PathTemplate matches do not count toward the limit"
+        "the table would contain {count} regular expressions, but the limit is {PATTERNS_MAX}; \
+         PathPrefix and PathTemplate matches do not count toward the limit"
     )))
 }
 
@@ -204,8 +203,8 @@ pub(crate) fn check_limits(operations: &[Operation]) -> Result<(), Problem> {
     let bytes: usize = operations.iter().map(Operation::byte_count).sum();
     if bytes > TRANSACTION_BYTES_MAX {
         return Err(Problem::too_large(format!(
-            "the transaction is {bytes} bytes, but the limit is {TRANSACTION_BYTES_MAX}; use \
-             PUT /v1/config for a larger configuration"
+            "the transaction is {bytes} bytes, but the limit is {TRANSACTION_BYTES_MAX}; use PUT \
+             /v1/config for a larger configuration"
         )));
     }
     Ok(())

@@ -64,7 +64,8 @@ pub(super) fn check(state: &State, body: &CommandBody) -> Result<(), Problem> {
             )
         } else if !has_files && other["protocol"] == "tcp" {
             format!(
-                "service {second} has `protocol` tcp, so it cannot get the requests of {first}; name another one"
+                "service {second} has `protocol` tcp, so it cannot get the requests of {first}; \
+                 name another one"
             )
         } else if own["grpcWeb"] == true && other.is_object() && other["grpcWeb"] != true {
             format!("service {second} needs `grpcWeb` too, because it gets the calls of {first}")

@@ -152,7 +152,8 @@ fn check_limit(name: &str, usage: usize, limit: u32) -> Result<(), Problem> {
     match usage <= limit as usize {
         true => Ok(()),
         false => Err(Problem::forbidden(format!(
-            "`scope.limits.{name}` is {limit}, but the write would need {usage}; remove something, or ask an admin for a higher limit"
+            "`scope.limits.{name}` is {limit}, but the write would need {usage}; remove \
+             something, or ask an admin for a higher limit"
         ))),
     }
 }

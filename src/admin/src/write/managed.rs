@@ -29,7 +29,13 @@ fn refusal(state: &State, operation: &Operation) -> Option<String> {
     let discovery = &owner.discovery;
     if owner.is_file() {
         let changes_settings = without_pause(stored?) != without_pause(written?);
-        return changes_settings.then(|| format!("{key} is applied from the file {} of the leader; change that file, or only `paused`", owner.name));
+        return changes_settings.then(|| {
+            format!(
+                "{key} is applied from the file {} of the leader; change that file, or only \
+                 `paused`",
+                owner.name
+            )
+        });
     }
     if owner.is_of_docker() {
         // A deletion releases the claim of a stopped service. A running one would only lose requests.
@@ -46,7 +52,8 @@ fn refusal(state: &State, operation: &Operation) -> Option<String> {
         // This is the explicit release of such a guard.
         Control::Active if written.is_none() && is_unread(stored?) => None,
         Control::Active => Some(format!(
-            "{key} is derived from {owner}; change that object in Kubernetes, or set `paused: true` in Discovery \"{discovery}\""
+            "{key} is derived from {owner}; change that object in Kubernetes, or set `paused: \
+             true` in Discovery \"{discovery}\""
         )),
         Control::Paused => ManagedBy::of(written?).is_none().then(|| {
             format!("{key} must keep `managedBy`, so that Discovery \"{discovery}\" can restore it")

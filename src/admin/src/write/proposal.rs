@@ -51,9 +51,12 @@ pub(crate) async fn propose(
     let is_late = call.deadline <= tokio::time::Instant::now();
     let outcome = cluster.propose(command, call.deadline).await;
     let outcome = outcome.map_err(|error| match error {
-ProposeError::NotApplied { .. } if is_late => Problem::unavailable("nothing was applied: receiving and checking the change used up its time; raise the timeout"),
-error => not_proposed(&error),
-})?;
+        ProposeError::NotApplied { .. } if is_late => Problem::unavailable(
+            "nothing was applied: receiving and checking the change used up its time; raise the \
+             timeout",
+        ),
+        error => not_proposed(&error),
+    })?;
     call.trail.outcome(&outcome);
     match outcome {
         Outcome::Refused {

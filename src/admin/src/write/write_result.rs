@@ -148,7 +148,13 @@ impl WriteResult {
     pub(crate) fn with_omitted(mut self, omitted: usize) -> WriteResult {
         if let Some(impact) = self.impact.as_mut().filter(|_| omitted > 0) {
             impact.available = false;
-            impact.gaps.insert(0, format!("the write is larger than one transaction, so {omitted} changes are not considered"));
+            impact.gaps.insert(
+                0,
+                format!(
+                    "the write is larger than one transaction, so {omitted} changes are not \
+                     considered"
+                ),
+            );
         }
         WriteResult { omitted, ..self }
     }

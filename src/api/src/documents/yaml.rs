@@ -149,8 +149,8 @@ impl<R: Read> Splitter<R> {
             let start = self.text.len();
             if start > self.bytes_max {
                 return Err(SplitError::TooLarge(format!(
-                    "the YAML document is over the limit of {} bytes; separate the resources \
-                     with --- lines, or send JSON, whose items are read one at a time",
+                    "the YAML document is over the limit of {} bytes; separate the resources with \
+                     --- lines, or send JSON, whose items are read one at a time",
                     self.bytes_max
                 )));
             }

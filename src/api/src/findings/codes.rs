@@ -14,7 +14,8 @@ use super::Class::*;
 use super::{Code, Fact, Finding};
 
 macro_rules! codes {
-    ($($name:ident($($fact:ident),*): $class:expr, $text:literal $(detail $detail:literal)? $(fix $fix:literal)?;)*) => {
+    ($($name:ident($($fact:ident),*): $class:expr,
+        $text:literal $(detail $detail:literal)? $(fix $fix:literal)?;)*) => {
         #[expect(non_camel_case_types, reason = "the variants have the names of the functions")]
         enum Row { $($name),* }
 
@@ -38,140 +39,186 @@ macro_rules! codes {
 codes! {
     // One resource.
     field_warning(resource, message): Warning, "{resource}: {message}";
-    missing_reference(resource, pointer, target, effect): Warning, "{resource}: {pointer}: {target:lower} does not exist; {effect}";
+    missing_reference(resource, pointer, target, effect): Warning,
+        "{resource}: {pointer}: {target:lower} does not exist; {effect}";
     service_without_grpc(route, pointer, service, effect): Warning,
         "{route}: {pointer}: {service:lower} uses HTTP/1.1, which does not support gRPC: {effect}";
     missing_port(service, pointer, host): Warning,
         "{service}: {pointer}/discovery/port: the DNS addresses of \"{host}\" have no port, so they receive no requests"
         fix "set `port`, or set `service` to an SRV name such as \"_http._tcp.{host}\"";
     missing_root(service, nodes, root): Warning, "{service}: {nodes} has `files.roots.{root}`, so its requests get 503";
-    shared_credential(consumer, other, credential): Warning, "{consumer}: {other:lower} has the same {credential}; the older consumer is used";
-    usage_left(resource, policy): Remark, "{resource}: the usage of this period stays with the old name, so a new name starts at zero"
+    shared_credential(consumer, other, credential): Warning,
+        "{consumer}: {other:lower} has the same {credential}; the older consumer is used";
+    usage_left(resource, policy): Remark,
+        "{resource}: the usage of this period stays with the old name, so a new name starts at zero"
         fix "keep the name, or see `raftgate usage --policy {policy:name}`";
     awaits_registry(service, registry): Remark,
-        "Service/{service:name} has no endpoints yet, because its registry has not responded: see `raftgate get discovery {registry:name}`";
+        "Service/{service:name} has no endpoints yet, because its registry has not responded: see \
+         `raftgate get discovery {registry:name}`";
 
     // Routes.
     route_inactive(route, reason): Warning, "{route}: is stored but does not serve requests: {reason}";
     grpc_behind_catch_all(route, reason): Warning, "{route}: is stored but does not serve requests: {reason}"
-        fix "give the two routes different `hostnames` or `listeners`, or write this route as a Route with the path prefix /PACKAGE.SERVICE";
-    route_shadowed(route, winners): Warning, "{route}: gets no request: {winners} has the same match and is older or sorts first by name";
-    host_of_containers(route, host, derived): Warning, "{route}: takes {host} from containers, so all paths and policies of {derived} will be removed"
+        fix "give the two routes different `hostnames` or `listeners`, or write this route as a \
+            Route with the path prefix /PACKAGE.SERVICE";
+    route_shadowed(route, winners): Warning,
+        "{route}: gets no request: {winners} has the same match and is older or sorts first by name";
+    host_of_containers(route, host, derived): Warning,
+        "{route}: takes {host} from containers, so all paths and policies of {derived} will be removed"
         fix "give it rules for those paths";
     route_covered(route, winners): Warning,
-        "{route}: gets no request: {winners} matches all its paths with a regular expression or a template, which precedes every prefix";
+        "{route}: gets no request: {winners} matches all its paths with a regular expression or a \
+         template, which precedes every prefix";
     host_not_accepted(route): Warning,
-        "{route}: gets no request on this node: none of its hostnames intersects with the hostname of a listener that it is bound to";
+        "{route}: gets no request on this node: none of its hostnames intersects with the \
+         hostname of a listener that it is bound to";
     missing_listener(resource, pointer, listener): Warning,
-        "{resource}: {pointer}/listeners: listener \"{listener}\" does not exist on this node; the route is served on that listener only by nodes that \
-        have it";
+        "{resource}: {pointer}/listeners: listener \"{listener}\" does not exist on this node; \
+         the route is served on that listener only by nodes that have it";
     missing_backend(route, rule): Warning,
-        "{route}: /rules/{rule}: the rule has no backendRefs, and none of its policies has `respond`, so its requests fail";
+        "{route}: /rules/{rule}: the rule has no backendRefs, and none of its policies has \
+         `respond`, so its requests fail";
     missing_capture(route, policy, capture, path, parameter): Warning,
-        "{route}: {policy:lower} counts by capture:{capture}, but the path {path} is not a PathTemplate with {parameter}, so requests for that path \
-        are counted by address";
+        "{route}: {policy:lower} counts by capture:{capture}, but the path {path} is not a \
+         PathTemplate with {parameter}, so requests for that path are counted by address";
     requests_to_tcp(route, service): Warning, "{route}: its requests get 500, because {service} has `protocol: tcp`";
     redirect_bypassed(route, listener, redirect): Warning,
-        "{route}: serves plain HTTP at listener {listener}, because a route with `hostnames` wins over the redirect in {redirect}"
+        "{route}: serves plain HTTP at listener {listener}, because a route with `hostnames` wins \
+         over the redirect in {redirect}"
         fix "set the listener's `redirect_to_https` instead";
     conflicts_unchecked(): Warning,
-        "conflicts between Routes and GRPCRoutes cannot be checked before a write of more than 10,000 routes: write fewer at a time, or without \
-        strict";
-    conflicts_pending(): Warning, "this write has too many routes to check in advance, so conflicts are reported only when the change is live";
-    conflicts_unknown(): Remark, "this node does not serve the new revision yet; /v1/table will list routes that are inactive because of a conflict";
+        "conflicts between Routes and GRPCRoutes cannot be checked before a write of more than \
+         10,000 routes: write fewer at a time, or without strict";
+    conflicts_pending(): Warning,
+        "this write has too many routes to check in advance, so conflicts are reported only when the change is live";
+    conflicts_unknown(): Remark,
+        "this node does not serve the new revision yet; /v1/table will list routes that are \
+         inactive because of a conflict";
 
     // Listeners, and TCP and TLS routes.
-    port_taken(listener, port, older): Warning, "{listener}: is not served, because it cannot share port {port} with the older {older:lower}";
-    listener_lost(listener, route, traffic): Warning, "{listener}: {route} names it, and gets no {traffic} from it any more";
+    port_taken(listener, port, older): Warning,
+        "{listener}: is not served, because it cannot share port {port} with the older {older:lower}";
+    listener_lost(listener, route, traffic): Warning,
+        "{listener}: {route} names it, and gets no {traffic} from it any more";
     listener_not_granted(listener, route, account): Warning,
         "{listener}: serves {route}, although account {account} lacks \"Listener/{listener:name}\" in `scope.use`"
         fix "add that entry, or change the route";
     listener_not_open(listener, state, node, reason): Remark, "{listener}: {state} on node {node}: {reason}";
-    wrong_protocol(route, listener, protocol): Warning, "{route}: gets no connection from listener \"{listener}\", which lacks `protocol: {protocol}`";
-    no_tls_listener(route): Warning, "{route}: gets no connection on this node, because no listener has `protocol: TLS` and `routes: All`";
-    stream_shadowed(route, claim, winner): Warning, "{route}: gets no connection for \"{claim}\", because {winner} is older";
+    wrong_protocol(route, listener, protocol): Warning,
+        "{route}: gets no connection from listener \"{listener}\", which lacks `protocol: {protocol}`";
+    no_tls_listener(route): Warning,
+        "{route}: gets no connection on this node, because no listener has `protocol: TLS` and `routes: All`";
+    stream_shadowed(route, claim, winner): Warning,
+        "{route}: gets no connection for \"{claim}\", because {winner} is older";
     stream_without_hosts(route, listener): Warning,
         "{route}: gets no connection on the port of the HTTPS {listener:lower}, because it has no `hostnames`";
-    stream_takes_host(route, host, listener): Warning, "{route}: takes the connections for \"{host}\" from the HTTP routes of {listener:lower}";
+    stream_takes_host(route, host, listener): Warning,
+        "{route}: takes the connections for \"{host}\" from the HTTP routes of {listener:lower}";
     connections_closed(route, section, policy): Warning,
-        "{route}: its connections are closed, because `{section}` of {policy} needs an HTTP request; only `addresses`, `respond` and a `rateLimit` by \
-        address apply to connections";
+        "{route}: its connections are closed, because `{section}` of {policy} needs an HTTP \
+         request; only `addresses`, `respond` and a `rateLimit` by address apply to connections";
 
     // Certificates.
     missing_certificate(route, host, listener, remedy): Warning,
-        "{route}: no certificate covers \"{host}\", so handshakes at listener {listener} fail" fix "{remedy}, or limit the route's `listeners`";
+        "{route}: no certificate covers \"{host}\", so handshakes at listener {listener} fail"
+        fix "{remedy}, or limit the route's `listeners`";
     no_https_listener(issuer): Warning, "{issuer}: this node has no HTTPS listener to serve its certificates"
         fix "add a [[listener]] with `tls = true`";
     wildcard_without_dns(certificate, issuer): Warning, "{certificate}: a wildcard needs `dns` in {issuer}";
     host_dropped(certificate, host): Warning, "{certificate}: no longer covers the host \"{host}\"";
     host_covered_twice(certificate, host, other): Warning,
         "{certificate}: host \"{host}\" is also covered by {other:lower}; the oldest certificate is used";
-    second_default(certificate, other): Warning, "{certificate}: {other:lower} is also marked as default; the oldest certificate is used";
-    written_expired(certificate, time): Warning, "{certificate}: /certificate: expired at {time}, so clients will reject it";
-    chain_expired(certificate, time): Warning, "{certificate}: /certificate: an issuer in the chain expired at {time}, so clients may reject it";
-    not_yet_valid(certificate, time): Warning, "{certificate}: /certificate: is not valid before {time}, so clients will reject it until then";
+    second_default(certificate, other): Warning,
+        "{certificate}: {other:lower} is also marked as default; the oldest certificate is used";
+    written_expired(certificate, time): Warning,
+        "{certificate}: /certificate: expired at {time}, so clients will reject it";
+    chain_expired(certificate, time): Warning,
+        "{certificate}: /certificate: an issuer in the chain expired at {time}, so clients may reject it";
+    not_yet_valid(certificate, time): Warning,
+        "{certificate}: /certificate: is not valid before {time}, so clients will reject it until then";
     never_presented(certificate): Warning,
-        "{certificate}: /certificate: no listener will present this certificate, because it is not the default and its subjectAltName has no exact or \
-        wildcard (`*.`) host";
+        "{certificate}: /certificate: no listener will present this certificate, because it is \
+         not the default and its subjectAltName has no exact or wildcard (`*.`) host";
     key_resealed(certificate, key): Warning,
-        "{certificate}: /privateKey: was sealed with key {key}, which this node does not have, and is now sealed with this node's key, so nodes \
-        without this node's key will stop serving the certificate";
+        "{certificate}: /privateKey: was sealed with key {key}, which this node does not have, \
+         and is now sealed with this node's key, so nodes without this node's key will stop \
+         serving the certificate";
     key_differs(certificate, key): Warning,
-        "{certificate}: /privateKey: is sealed with this node's key, but other certificates use key {key}, which this node does not have; nodes that \
-        have only that key cannot serve this certificate";
+        "{certificate}: /privateKey: is sealed with this node's key, but other certificates use \
+         key {key}, which this node does not have; nodes that have only that key cannot serve \
+         this certificate";
 
     // Deletes, prunes and rollbacks.
     still_used(resource, users, effect): Warning, "{resource}: {users} to it; {effect} until it exists again";
     still_served(certificate, usage): Warning, "{certificate}: {usage}";
-    certificate_still_used(certificate, users, effect): Risk, "{certificate}: {users} to it; {effect} until it exists again";
+    certificate_still_used(certificate, users, effect): Risk,
+        "{certificate}: {users} to it; {effect} until it exists again";
     certificate_deleted(certificate, usage): Risk, "{certificate}: this deletes it, although {usage}";
     older_certificate(certificate, end, present): Risk,
         "{certificate}: this brings back an older certificate, which expires at {end} instead of {present}";
     consumer_deleted(consumer): Risk, "{consumer}: this deletes it, so its credentials stop working";
-    credentials_revived(consumer, credentials): Risk, "{consumer}: this brings back credentials that were revoked since: {credentials}"
+    credentials_revived(consumer, credentials): Risk,
+        "{consumer}: this brings back credentials that were revoked since: {credentials}"
         fix "remove them to keep them revoked";
-    large_prune(deleted, total): Risk, "the prune deletes {deleted} of {total} resources" fix "check that the files are complete";
+    large_prune(deleted, total): Risk,
+        "the prune deletes {deleted} of {total} resources" fix "check that the files are complete";
     age_not_restored(level, resources, needed): Warning,
-        "createdRevision is not restored, because the cluster is at feature level {level}: {resources}; if several routes match a request equally, the \
-        oldest one wins, which may not be the same route as before. Raise the level (raftgate cluster raise-feature-level {needed}) and roll back \
-        again";
+        "createdRevision is not restored, because the cluster is at feature level {level}: \
+         {resources}; if several routes match a request equally, the oldest one wins, which may \
+         not be the same route as before. Raise the level (raftgate cluster raise-feature-level \
+         {needed}) and roll back again";
     managed_skipped(resources): Warning, "resources from Kubernetes or Docker were skipped: {resources}"
         fix "change their objects or labels, or set `paused: true` in a Discovery of Kubernetes";
     trial_exists(trial): Remark, "trial {trial} already tries this change, so no other was started";
-    trial_aborted(resource, trial, tense): Note, "trial {trial} {tense} aborted, because this write keeps {resource} as it is";
+    trial_aborted(resource, trial, tense): Note,
+        "trial {trial} {tense} aborted, because this write keeps {resource} as it is";
 
     // Guards. Older command lines look for the words "not checked".
     guard_hole(policy, request, service, rule, guarded): Warning,
-        "{request|a request} reaches {service|a service} without {policy|a policy}, because {rule|another team's route} precedes the guarded rule of \
-        {guarded|another team's route}" fix "attach the policy to the service or the listener with `appliesTo`, or to that rule too";
+        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
+         {rule|another team's route} precedes the guarded rule of {guarded|another team's route}"
+        fix "attach the policy to the service or the listener with `appliesTo`, or to that rule too";
     guard_other_host(policy, request, service, rule): Warning,
-        "{request|a request} reaches {service|a service} without {policy|a policy}, because {rule|another team's route} takes another host to a \
-        covered path" fix "limit that route's hosts, add them to `appliesTo`, or attach the policy to the service without `hostnames`";
+        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
+         {rule|another team's route} takes another host to a covered path"
+        fix "limit that route's hosts, add them to `appliesTo`, or attach the policy to the \
+            service without `hostnames`";
     guard_near_miss(policy, request, service, guarded): Note,
-        "{request|a request} reaches {service|a service} without {policy|a policy}, because it just misses the guarded rule of {guarded|another team's \
-        route}" fix "to guard the whole path, attach the policy to the service or the listener with `appliesTo`";
+        "{request|a request} reaches {service|a service} without {policy|a policy}, because it \
+         just misses the guarded rule of {guarded|another team's route}"
+        fix "to guard the whole path, attach the policy to the service or the listener with `appliesTo`";
     guard_shadowed(policy, request, service, rule, guarded): Note,
-        "{request|a request} reaches {service|a service} without {policy|a policy}, because {rule|another team's route} takes all requests from the \
-        guarded rule of {guarded|another team's route}";
+        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
+         {rule|another team's route} takes all requests from the guarded rule of {guarded|another \
+         team's route}";
     guard_lost(policy, request, service, rule): Loss,
-        "{request|a request} loses a guard of {policy|a policy}: {rule|another team's route} takes it to {service|a service} without that guard";
+        "{request|a request} loses a guard of {policy|a policy}: {rule|another team's route} \
+         takes it to {service|a service} without that guard";
     guard_detached(policy, request, guarded): Loss,
-        "{request|a request} loses a guard of {policy|a policy}, and gets 500, because {guarded|another team's route} has lost its listener";
-    guards_unchecked(reason): Unchecked, "guards were not checked for all requests, because {reason}" fix "see `raftgate status` afterwards";
-    place_unserved(policy, entry): Warning, "{policy}: no rule serves {entry} from `appliesTo`" fix "check its spelling";
+        "{request|a request} loses a guard of {policy|a policy}, and gets 500, because \
+         {guarded|another team's route} has lost its listener";
+    guards_unchecked(reason): Unchecked,
+        "guards were not checked for all requests, because {reason}" fix "see `raftgate status` afterwards";
+    place_unserved(policy, entry): Warning,
+        "{policy}: no rule serves {entry} from `appliesTo`" fix "check its spelling";
     place_unattached(policy): Note, "{policy} applies to nothing yet, because `appliesTo` only narrows it"
         fix "set `listeners`, or name it in a service or route";
 
     // Accounts.
     accounts_overlap(entry, accounts, effect): Warning, "the {entry} overlaps with {accounts}, {effect}";
-    scope_shrinks(resources): Warning, "the new scope does not cover {resources}, which the account can then neither change nor delete";
+    scope_shrinks(resources): Warning,
+        "the new scope does not cover {resources}, which the account can then neither change nor delete";
     routes_left(routes): Remark,
-        "the account leaves {routes}; unless another account has its prefix, shared services now treat it like an admin's route";
+        "the account leaves {routes}; unless another account has its prefix, shared services now \
+         treat it like an admin's route";
     account_needs_oidc(): Warning, "`subjects` and `groups` need `admin.oidc`, which this node lacks";
     account_needs_certificates(): Warning,
-        "`certificates` needs `admin.tls.clients = \"accounts\"`, which this node lacks; without it, every client certificate has the role admin";
-    literal_star(subject): Warning, "the `*` in the subject {subject} is literal" fix "use `subjectPatterns` (--subject-pattern)";
-    open_prefix(prefix): Warning, "the prefix \"{prefix}\" also covers names such as \"{prefix}2\"" fix "consider \"{prefix}-\"";
+        "`certificates` needs `admin.tls.clients = \"accounts\"`, which this node lacks; without \
+         it, every client certificate has the role admin";
+    literal_star(subject): Warning,
+        "the `*` in the subject {subject} is literal" fix "use `subjectPatterns` (--subject-pattern)";
+    open_prefix(prefix): Warning,
+        "the prefix \"{prefix}\" also covers names such as \"{prefix}2\"" fix "consider \"{prefix}-\"";
 
     // The limits of a response.
     more_risks(count): Risk, "and {count} more certificates or consumers";
@@ -179,35 +226,48 @@ codes! {
     more_losses(count): Loss, "and {count} more such requests";
     more_notes(count): Note, "and {count} more notes";
     more_advice(): Note, "there is more advice" fix "see `raftgate lint`";
-    advice_outdated(revision): Note, "this node serves revision {revision}, so the advice ignores later changes" fix "ask another node";
+    advice_outdated(revision): Note,
+        "this node serves revision {revision}, so the advice ignores later changes" fix "ask another node";
     check_failed(): Warning, "the checks of this write have failed" fix "see the node's log";
-    checks_skipped(): Note, "some checks were skipped, because this node cannot preview the write" fix "see `raftgate status` afterwards";
+    checks_skipped(): Note,
+        "some checks were skipped, because this node cannot preview the write"
+        fix "see `raftgate status` afterwards";
 
     // Advice. A dismissal is stored under the code's name.
     open_login(policy, issuer): Advice, "every account of {issuer} can log in" fix "add `emailDomains` or `access`";
-    any_consumer(policy, other): Advice, "the consumers that are meant for {other} pass here too" fix "name the allowed ones in `access`";
+    any_consumer(policy, other): Advice,
+        "the consumers that are meant for {other} pass here too" fix "name the allowed ones in `access`";
     still_accepted(consumer, policy): Advice, "{policy} still accepts the removed certificate or subject"
         fix "keep the consumer with `enabled: false`, or add `access`";
-    shared_endpoint(policy, service): Advice, "clients can forge its identity headers through {service}, which has the same endpoint"
+    shared_endpoint(policy, service): Advice,
+        "clients can forge its identity headers through {service}, which has the same endpoint"
         fix "use one service, and attach the policy to it";
     shared_access_token(policy, field): Advice, "every backend behind its `{field}` gets the users' access tokens"
         fix "set `forwardAccessToken` only in a policy for your own routes";
-    auth_without_path(policy, service): Advice, "{service} gets the client's path, so a page such as its /ping admits anybody"
+    auth_without_path(policy, service): Advice,
+        "{service} gets the client's path, so a page such as its /ping admits anybody"
         fix "set `http.pathOverride`";
     no_method(policy): Advice, "`authentication.jwt` is empty, so every request is refused" fix "add an issuer";
     unknown_method(resource, method): Advice, "{method} is not a registered method" fix "check its spelling";
     every_service(discovery, registry): Advice, "every service in {registry}, including databases, gets a route"
         fix "set `routes.tags` or `routes.include`, which may be `[\"*\"]`";
-    sticky_drain(service, route): Advice, "the sessions of {route} stay on the endpoints with weight 0" fix "remove those endpoints to move them";
+    sticky_drain(service, route): Advice,
+        "the sessions of {route} stay on the endpoints with weight 0"
+        fix "remove those endpoints to move them";
     nginx_host(route): Advice, "the hostname `_` matches only itself" fix "for all hosts, omit `hostnames`";
-    nginx_variable(resource, variable, replacement): Advice, "a `value` is sent literally" fix "replace ${variable} with {replacement}";
-    unserved_hosts(policy, hosts): Hint, "{policy} guards nothing, because no route serves {hosts}" fix "correct `appliesTo.hostnames`";
-    place_closes_stream(policy, route): Hint, "{policy} applies to every connection of {route}, because a connection has no path"
+    nginx_variable(resource, variable, replacement): Advice,
+        "a `value` is sent literally" fix "replace ${variable} with {replacement}";
+    unserved_hosts(policy, hosts): Hint,
+        "{policy} guards nothing, because no route serves {hosts}" fix "correct `appliesTo.hostnames`";
+    place_closes_stream(policy, route): Hint,
+        "{policy} applies to every connection of {route}, because a connection has no path"
         fix "if it is meant for HTTP, attach it only to HTTP listeners, routes or services";
-    fallback_lacks_identity(service, fallback, policy, header): Hint, "{service}: its fallback {fallback} does not get the header {header} from {policy}"
+    fallback_lacks_identity(service, fallback, policy, header): Hint,
+        "{service}: its fallback {fallback} does not get the header {header} from {policy}"
         fix "if it needs that identity, add the policy to the fallback too";
     exception_admits_nothing(policy, exception, route, path): Remark,
-        "{policy}: the exception {exception} admits nothing, because {route} rewrites it to {path}, which is covered" fix "add {path} to `exceptPaths`";
+        "{policy}: the exception {exception} admits nothing, because {route} rewrites it to {path}, which is covered"
+        fix "add {path} to `exceptPaths`";
     unused_guard(policy): Hint, "{policy} guards nothing" fix "set `listeners`, or name it in a service or route";
 
     // The status of members.
@@ -216,89 +276,122 @@ codes! {
     member_unreachable(node, observer, address, effect): Problem("MemberUnreachable"), "Node {node} is unreachable"
         detail "Node {observer} gets no response from {address}.{effect}";
     diverged(node, difference): Critical("Diverged"), "Node {node} has different data" detail "{difference}";
-    table_rebuilt(node, difference): Critical("Diverged"), "Node {node} had to rebuild its routing table" detail "{difference}";
+    table_rebuilt(node, difference): Critical("Diverged"),
+        "Node {node} had to rebuild its routing table" detail "{difference}";
     revision_outdated(node, served, latest): Problem("RevisionOutdated"), "Node {node} still serves revision {served}"
         detail "The latest revision is {latest}.";
     storage_failed(node, reason): Critical("StorageFailed"), "The storage of node {node} has failed" detail "{reason}."
         fix "Free space on the disk or repair it, and restart the node.";
-    publisher_panicked(node, effect): Critical("TableFrozen"), "The publisher of node {node} has panicked" detail "{effect}";
+    publisher_panicked(node, effect): Critical("TableFrozen"),
+        "The publisher of node {node} has panicked" detail "{effect}";
     revision_held(node, revision): Critical("TableFrozen"), "Node {node} holds revision {revision}"
         detail "It serves no later change, including revoked keys."
         fix "Undo the change that made this necessary, and restart the node without --hold-revision.";
-    further_writes(node, cause): Critical("FurtherWrites"), "Node {node} has further writes, which the cluster has lost" detail "{cause}";
-    old_disk(node, cause): Problem("OldDisk"), "Node {node} has started from an older copy of its disk" detail "{cause}";
-    other_cluster(node, cause): Critical("OtherCluster"), "Node {node} belongs to another cluster than its settings name" detail "{cause}";
+    further_writes(node, cause): Critical("FurtherWrites"),
+        "Node {node} has further writes, which the cluster has lost" detail "{cause}";
+    old_disk(node, cause): Problem("OldDisk"),
+        "Node {node} has started from an older copy of its disk" detail "{cause}";
+    other_cluster(node, cause): Critical("OtherCluster"),
+        "Node {node} belongs to another cluster than its settings name" detail "{cause}";
     not_receiving(node, cause): Critical("NotReceiving"), "Node {node} receives no changes" detail "{cause}";
     second_address(node, cause): Problem("SecondAddress"), "Node {node} runs at another address" detail "{cause}";
     clock_skew(node, cause): Problem("ClockSkew"), "The clock of node {node} is wrong" detail "{cause}";
     disk_hung(node, cause): Critical("DiskHung"), "The disk of node {node} hangs" detail "{cause}";
-    peer_port_unreachable(node, cause): Critical("PeerPortUnreachable"), "The peer port of node {node} is unreachable" detail "{cause}";
+    peer_port_unreachable(node, cause): Critical("PeerPortUnreachable"),
+        "The peer port of node {node} is unreachable" detail "{cause}";
     writes_failing(node, cause): Critical("WritesFailing"), "Writes at node {node} fail" detail "{cause}";
-    large_packets_lost(node, cause): Critical("LargePacketsLost"), "Large packets from node {node} are lost" detail "{cause}";
+    large_packets_lost(node, cause): Critical("LargePacketsLost"),
+        "Large packets from node {node} are lost" detail "{cause}";
     backup_failing(node, cause): Problem("BackupFailing"), "The backups of node {node} fail" detail "{cause}";
-    renewal_failing(node, cause): Problem("RenewalFailing"), "Node {node} cannot renew its certificate" detail "{cause}";
+    renewal_failing(node, cause): Problem("RenewalFailing"),
+        "Node {node} cannot renew its certificate" detail "{cause}";
     promotion_failing(cause): Problem("PromotionFailing"), "The leader cannot promote a spare" detail "{cause}";
-    rotation_unfinished(cause): Problem("RotationUnfinished"), "The rotation of the CA is not finished" detail "{cause}";
-    too_few_voters(nodes, commands): Notice("TooFewVoters"), "Promoting {nodes} would let the cluster survive one more failure"
+    rotation_unfinished(cause): Problem("RotationUnfinished"),
+        "The rotation of the CA is not finished" detail "{cause}";
+    too_few_voters(nodes, commands): Notice("TooFewVoters"),
+        "Promoting {nodes} would let the cluster survive one more failure"
         detail "A learner does not vote." fix "Run {commands}.";
-    connections_refused(node, cause, frequency, remedy): Problem("ConnectionsRefused"), "Node {node} has refused {cause}" detail "{frequency}"
+    connections_refused(node, cause, frequency, remedy): Problem("ConnectionsRefused"),
+        "Node {node} has refused {cause}" detail "{frequency}"
         fix "{remedy}";
-    connections_were_refused(node, cause, frequency, remedy): Notice("ConnectionsRefused"), "Node {node} has refused {cause}" detail "{frequency}"
+    connections_were_refused(node, cause, frequency, remedy): Notice("ConnectionsRefused"),
+        "Node {node} has refused {cause}" detail "{frequency}"
         fix "{remedy}";
-    log_lines_lost(node, log, frequency, remedy): Problem("LogLinesLost"), "Node {node} has lost lines of its {log} log" detail "{frequency}"
+    log_lines_lost(node, log, frequency, remedy): Problem("LogLinesLost"),
+        "Node {node} has lost lines of its {log} log" detail "{frequency}"
         fix "{remedy}";
-    log_lines_were_lost(node, log, frequency, remedy): Notice("LogLinesLost"), "Node {node} has lost lines of its {log} log" detail "{frequency}"
+    log_lines_were_lost(node, log, frequency, remedy): Notice("LogLinesLost"),
+        "Node {node} has lost lines of its {log} log" detail "{frequency}"
         fix "{remedy}";
     task_panicked(task): Critical("TaskPanicked"), "The background task {task} has panicked"
         fix "Restart the node, and report the panic in its log.";
-    reload_incomplete(cause): Problem("ReloadIncomplete"), "The configuration file is not fully applied" detail "{cause}";
+    reload_incomplete(cause): Problem("ReloadIncomplete"),
+        "The configuration file is not fully applied" detail "{cause}";
     node_setting(nodes, message): Remark, "{nodes}: {message}";
     low_feature_level(message): Remark, "{message}";
-    zone_has_majority(zone, count, total): Remark, "zone {zone} has {count} of {total} voters, so changes stop if it fails"
+    zone_has_majority(zone, count, total): Remark,
+        "zone {zone} has {count} of {total} voters, so changes stop if it fails"
         fix "spread the voters over three zones";
 
     // The status of keys and certificates.
     key_missing(node, keys, secrets): Critical("EncryptionKeysDiffer"), "Node {node} lacks the encryption key {keys}"
         detail "It cannot decrypt {secrets}."
-        fix "Give it the others' `secrets.key_file`, add an older key to `secrets.previous_key_files`, or upload those secrets again.";
+        fix "Give it the others' `secrets.key_file`, add an older key to \
+            `secrets.previous_key_files`, or upload those secrets again.";
     key_not_shared(key, nodes): Problem("EncryptionKeysDiffer"), "The encryption key {key} is missing on {nodes}"
         fix "Give all nodes the same `secrets.key_file`.";
     key_in_rotation(keys, secrets): Problem("EncryptionKeysDiffer"), "Secrets still need the old encryption key {keys}"
         detail "They are in {secrets}. The leader is encrypting them again.";
-    key_rotation_waits(keys, secrets, key, nodes): Problem("EncryptionKeysDiffer"), "Secrets still need the old encryption key {keys}"
-        detail "They are in {secrets}. The leader encrypts them again once the key {key} is also `secrets.key_file` on {nodes}.";
+    key_rotation_waits(keys, secrets, key, nodes): Problem("EncryptionKeysDiffer"),
+        "Secrets still need the old encryption key {keys}"
+        detail "They are in {secrets}. The leader encrypts them again once the key {key} is also \
+            `secrets.key_file` on {nodes}.";
     key_not_exported(cause): Notice("KeyNotExported"), "The encryption key has not been exported" detail "{cause}";
     token_expiring(account, expiry, token): Problem("TokenExpiring"), "A token of account {account} {expiry}"
         fix "Create a new one, and revoke {token}.";
-    credential_expiring(consumer, credential, expiry): Problem("CredentialExpiring"), "The {credential} of consumer {consumer:name} {expiry}"
+    credential_expiring(consumer, credential, expiry): Problem("CredentialExpiring"),
+        "The {credential} of consumer {consumer:name} {expiry}"
         detail "It was used in the last week." fix "Give the client a new credential, and then remove this one.";
-    node_certificate_expiring(node, purpose, expiry): Problem("NodeCertificateExpiring"), "The {purpose} certificate of node {node} {expiry}"
-        detail "This is the earliest expiry in its chain, including the CA." fix "Replace its files; the node reloads them.";
-    certificate_expiring(certificate, part, expiry, hosts): Problem("CertificateExpiring"), "{part} {certificate:name} {expiry}"
+    node_certificate_expiring(node, purpose, expiry): Problem("NodeCertificateExpiring"),
+        "The {purpose} certificate of node {node} {expiry}"
+        detail "This is the earliest expiry in its chain, including the CA."
+        fix "Replace its files; the node reloads them.";
+    certificate_expiring(certificate, part, expiry, hosts): Problem("CertificateExpiring"),
+        "{part} {certificate:name} {expiry}"
         detail "It covers {hosts}.";
-    certificate_expired(certificate, part, hosts): Critical("CertificateExpiring"), "{part} {certificate:name} has expired"
+    certificate_expired(certificate, part, hosts): Critical("CertificateExpiring"),
+        "{part} {certificate:name} has expired"
         detail "It covers {hosts}.";
-    renewal_overdue(certificate, part, expiry, hosts): Problem("CertificateNotRenewed"), "{part} {certificate:name} {expiry}"
+    renewal_overdue(certificate, part, expiry, hosts): Problem("CertificateNotRenewed"),
+        "{part} {certificate:name} {expiry}"
         detail "It covers {hosts}.";
-    renewal_missed(certificate, part, hosts): Critical("CertificateNotRenewed"), "{part} {certificate:name} has expired" detail "It covers {hosts}.";
-    not_issued(certificate, hosts): Problem("CertificateNotRenewed"), "{certificate:plain} has not been issued" detail "It is needed for {hosts}.";
+    renewal_missed(certificate, part, hosts): Critical("CertificateNotRenewed"),
+        "{part} {certificate:name} has expired" detail "It covers {hosts}.";
+    not_issued(certificate, hosts): Problem("CertificateNotRenewed"),
+        "{certificate:plain} has not been issued" detail "It is needed for {hosts}.";
     former_ca(certificate, server, issuer): Problem("CertificateNotRenewed"), "{certificate:plain} is from a former CA"
         detail "Clients may not trust {server}, and {issuer:plain} has not replaced it.";
-    no_second_ca(issuer, certificate, reason): Problem("CertificateNotRenewed"), "{issuer:plain} lacks a working second CA"
+    no_second_ca(issuer, certificate, reason): Problem("CertificateNotRenewed"),
+        "{issuer:plain} lacks a working second CA"
         detail "For certificate {certificate:name}, {reason}.";
     handshakes_fail(listener, remedy): Problem("HandshakesFailing"), "Every handshake at listener {listener:name} fails"
         detail "It has routes, but no certificate." fix "{remedy}.";
-    handshakes_would_fail(listener, remedy): Notice("HandshakesFailing"), "Every handshake at listener {listener:name} would fail"
+    handshakes_would_fail(listener, remedy): Notice("HandshakesFailing"),
+        "Every handshake at listener {listener:name} would fail"
         detail "It has routes, but no certificate." fix "{remedy}.";
 
     // The status of resources.
-    route_failing(route, percent, cause): Critical("RouteFailing"), "Route {route:name} fails {percent}% of requests" detail "{cause}";
+    route_failing(route, percent, cause): Critical("RouteFailing"),
+        "Route {route:name} fails {percent}% of requests" detail "{cause}";
     route_recovering(route, reason): Recovery("RouteFailing"), "Route {route:name} is recovering"
         detail "{reason} The figures need 40 seconds to follow.";
-    harm_unexplained(harm): Notice("RouteFailing"), "{harm}" detail "They used to succeed, and no revision explains it.";
+    harm_unexplained(harm): Notice("RouteFailing"),
+        "{harm}" detail "They used to succeed, and no revision explains it.";
     harm_of_endpoints(harm, change): Notice("RouteFailing"), "{harm}" detail "This began after {change}.";
-    change_harmful(revision, harm, advice): Effect("ChangeHarmful"), "Since revision {revision}, {harm}" detail "{advice}";
-    guard_skipped(revision, policy, example): Effect("GuardSkipped"), "Requests can get around {policy:plain|a policy}" detail "{example}."
+    change_harmful(revision, harm, advice): Effect("ChangeHarmful"),
+        "Since revision {revision}, {harm}" detail "{advice}";
+    guard_skipped(revision, policy, example): Effect("GuardSkipped"),
+        "Requests can get around {policy:plain|a policy}" detail "{example}."
         fix "If this is intended, run `raftgate dismiss {revision}`.";
     guard_was_lost(revision, policy, example): Effect("GuardSkipped"),
         "Since revision {revision}, requests have lost a guard of {policy:plain|a policy}" detail "{example}."
@@ -310,37 +403,55 @@ codes! {
     too_many_overlaps(): Notice("GuardSkipped"), "Some guards were not checked"
         detail "Too many rules overlap. A policy with `appliesTo` guards its paths whichever rule wins.";
     container_exposed(policy, containers): Notice("GuardSkipped"), "Clients may bypass {policy:plain}"
-        detail "Docker publishes the port of {containers} on all addresses." fix "Publish it only on the nodes' private network, as in 10.0.0.1::80.";
+        detail "Docker publishes the port of {containers} on all addresses."
+        fix "Publish it only on the nodes' private network, as in 10.0.0.1::80.";
     untrusted_balancer(policy, address): Notice("GuardSkipped"), "{policy:plain} may admit every client"
         detail "{address} is in its list, and forwards clients that are not."
         fix "If it is a load balancer, add it to the listener's `trusted_proxies`.";
-    service_down(service, total, cause): Critical("EndpointExcluded"), "{service:plain} has 0 of {total} endpoints" detail "{cause}";
-    service_down_on_nodes(service, nodes, cause): Critical("EndpointExcluded"), "{service:plain} has no endpoints on {nodes}" detail "{cause}";
-    endpoints_down(service, count, total, cause): Problem("EndpointExcluded"), "{service:plain} has {count} of {total} endpoints" detail "{cause}";
-    endpoint_down_on_nodes(service, nodes, cause): Problem("EndpointExcluded"), "An endpoint of {service:name} is down on {nodes}" detail "{cause}";
-    breaker_open(service): Critical("BreakerOpen"), "The breaker of service {service:name} is open" detail "Too many requests failed.";
+    service_down(service, total, cause): Critical("EndpointExcluded"),
+        "{service:plain} has 0 of {total} endpoints" detail "{cause}";
+    service_down_on_nodes(service, nodes, cause): Critical("EndpointExcluded"),
+        "{service:plain} has no endpoints on {nodes}" detail "{cause}";
+    endpoints_down(service, count, total, cause): Problem("EndpointExcluded"),
+        "{service:plain} has {count} of {total} endpoints" detail "{cause}";
+    endpoint_down_on_nodes(service, nodes, cause): Problem("EndpointExcluded"),
+        "An endpoint of {service:name} is down on {nodes}" detail "{cause}";
+    breaker_open(service): Critical("BreakerOpen"),
+        "The breaker of service {service:name} is open" detail "Too many requests failed.";
     fallback_in_use(service, cause): Problem("FallbackInUse"), "{service:plain} uses its fallback"
         detail "Its own endpoints have failed in the last minute: {cause}.";
     not_served(resource, reason): Problem("ResourceNotServed"), "{resource:plain} is not served" detail "{reason}";
     login_without_keys(policy): Problem("ResourceNotServed"), "{policy:plain} is not served"
         detail "its provider's keys have not been received; check `issuer`, and see the node's log";
-    path_unavailable(service, problem): Problem("ResourceNotServed"), "{service:plain} {problem}" detail "Its requests get 503.";
-    missing_fallback_file(service, path): Problem("ResourceNotServed"), "{service:plain} lacks its fallback file /{path}"
+    path_unavailable(service, problem): Problem("ResourceNotServed"),
+        "{service:plain} {problem}" detail "Its requests get 503.";
+    missing_fallback_file(service, path): Problem("ResourceNotServed"),
+        "{service:plain} lacks its fallback file /{path}"
         detail "Requests for missing files get the gateway's own 404.";
     files_unsupported(cause): Problem("ResourceNotServed"), "Files cannot be served" detail "{cause}";
-    script_failing(policy, cause): Problem("ScriptFailing"), "The script of policy {policy:name} has failed in the last minute" detail "{cause}";
-    login_failing(policy, cause): Problem("LoginFailing"), "The login of policy {policy:name} has failed in the last minute" detail "{cause}";
+    script_failing(policy, cause): Problem("ScriptFailing"),
+        "The script of policy {policy:name} has failed in the last minute" detail "{cause}";
+    login_failing(policy, cause): Problem("LoginFailing"),
+        "The login of policy {policy:name} has failed in the last minute" detail "{cause}";
     issuer_failing(cause): Problem("IssuerFailing"), "An issuer's keys cannot be fetched"
         detail "Its tokens get 503 once the stored keys are 24 hours old: {cause}";
     quota_full(policy): Problem("QuotaFull"), "The quota of policy {policy:name} has no room for further callers"
-        detail "New callers are not counted, and get 503 if it has a limit." fix "Remove old ones with `raftgate usage reset --history`.";
-    quota_estimated(policy, percent): Notice("QuotaFull"), "{percent}% of the usage of policy {policy:name} is estimated"
-        detail "Those responses were cancelled, or stated no cost." fix "For OpenAI's streams, set `cost.tokens.includeUsage`.";
-    registry_failing(registry, problems): Problem("RegistryFailing"), "Registry {registry:name} has a problem" detail "{problems}";
-    listener_failed(listener, state, reason): Problem("ListenerFailed"), "{listener:plain} is {state}" detail "{reason}";
+        detail "New callers are not counted, and get 503 if it has a limit."
+        fix "Remove old ones with `raftgate usage reset --history`.";
+    quota_estimated(policy, percent): Notice("QuotaFull"),
+        "{percent}% of the usage of policy {policy:name} is estimated"
+        detail "Those responses were cancelled, or stated no cost."
+        fix "For OpenAI's streams, set `cost.tokens.includeUsage`.";
+    registry_failing(registry, problems): Problem("RegistryFailing"),
+        "Registry {registry:name} has a problem" detail "{problems}";
+    listener_failed(listener, state, reason): Problem("ListenerFailed"),
+        "{listener:plain} is {state}" detail "{reason}";
     listener_not_allowed(listener): Problem("ListenerFailed"), "{listener:plain} is NotAllowed on all nodes"
         detail "No node's file has `[listener_resources]`, so its port is not open.";
-    http3_unavailable(listener, reason): Problem("ListenerFailed"), "Listener {listener:name} does not serve HTTP/3" detail "{reason}";
-    http3_blocked(listener, reason): Problem("ListenerFailed"), "Listener {listener:name} seems unreachable over HTTP/3" detail "{reason}";
-    http3_small_buffers(listener, reason): Notice("ListenerFailed"), "Listener {listener:name} has small buffers for HTTP/3" detail "{reason}";
+    http3_unavailable(listener, reason): Problem("ListenerFailed"),
+        "Listener {listener:name} does not serve HTTP/3" detail "{reason}";
+    http3_blocked(listener, reason): Problem("ListenerFailed"),
+        "Listener {listener:name} seems unreachable over HTTP/3" detail "{reason}";
+    http3_small_buffers(listener, reason): Notice("ListenerFailed"),
+        "Listener {listener:name} has small buffers for HTTP/3" detail "{reason}";
 }

@@ -19,9 +19,10 @@ pub use self::schemas::for_each_schema;
 use super::{Problem, kind_schema};
 
 const OVERVIEW: &str = "Any node accepts any call, and forwards writes to the leader. Unknown \
-    query parameters and unknown fields in requests are rejected. Later versions may add fields to \
-    responses, and values to their strings. A node without tokens and client certificates requires \
-    no authentication until the cluster has accounts.";
+                        query parameters and unknown fields in requests are rejected. Later \
+                        versions may add fields to responses, and values to their strings. A node \
+                        without tokens and client certificates requires no authentication until \
+                        the cluster has accounts.";
 
 /// The status, component name and description of each problem response.
 const PROBLEMS: [(u16, &str, &str); 14] = [
@@ -123,7 +124,8 @@ pub fn document(calls: &[Description]) -> Value {
                 },
                 "clientCertificate": {
                     "type": "mutualTLS",
-                    "description": "A client certificate, which has the role `admin` unless `admin.tls.clients` is `accounts`.",
+                    "description": "A client certificate, which has the role `admin` unless \
+                        `admin.tls.clients` is `accounts`.",
                 },
             },
         },

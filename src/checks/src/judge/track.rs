@@ -433,7 +433,8 @@ impl Track {
         }
     }
 
-    /// Gives a step the control group of the previous one if that is better, so that growing failures never become usual.
+    /// Gives a step the control group of the previous one if that is better, so that growing
+    /// failures never become usual.
     fn join_steps(&self, case: &mut Case) {
         let failures = |case: &Case| {
             case.counts

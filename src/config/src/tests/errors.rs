@@ -188,17 +188,22 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\nname = \"a\"\naddress = \"127.0.0.1:8081\"\n[[listener]]",
-            "`listener[1].address`: 127.0.0.1:8081 is already used by `listener[0].address` with the same `hostname`",
+            "`listener[1].address`: 127.0.0.1:8081 is already used by `listener[0].address` with \
+             the same `hostname`",
         ),
         (
             "[[listener]]",
-            "[[listener]]\nname = \"a\"\naddress = \"127.0.0.1:8081\"\nhostname = \"*.a.com\"\nidle_timeout = \"5s\"\n[[listener]]",
-            "`listener[1].idle_timeout`: must be the same as in listener[0], because both use the same address",
+            "[[listener]]\nname = \"a\"\naddress = \"127.0.0.1:8081\"\nhostname = \
+             \"*.a.com\"\nidle_timeout = \"5s\"\n[[listener]]",
+            "`listener[1].idle_timeout`: must be the same as in listener[0], because both use the \
+             same address",
         ),
         (
             "[[listener]]",
-            "[[listener]]\nname = \"a\"\naddress = \"127.0.0.1:8081\"\nhostname = \"*.a.com\"\ntls = true\n[[listener]]",
-            "`listener[1].tls`: must be the same as in listener[0], because both use the same address",
+            "[[listener]]\nname = \"a\"\naddress = \"127.0.0.1:8081\"\nhostname = \
+             \"*.a.com\"\ntls = true\n[[listener]]",
+            "`listener[1].tls`: must be the same as in listener[0], because both use the same \
+             address",
         ),
         (
             "127.0.0.1:8081",
@@ -253,7 +258,8 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[admin]",
             "[tracing]\notlp_endpoint = \"http://h:4317/v1/traces\"\n[admin]",
-            "`tracing.otlp_endpoint`: `http://h:4317/v1/traces` must be the address of an OTLP/gRPC collector",
+            "`tracing.otlp_endpoint`: `http://h:4317/v1/traces` must be the address of an \
+             OTLP/gRPC collector",
         ),
         (
             "[admin]",

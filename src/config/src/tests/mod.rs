@@ -225,7 +225,8 @@ fn tracing_samples_every_request_by_default() {
         tracing("", &[endpoint]),
         config("http://127.0.0.1:4317", 1_000_000, "raftgate")
     );
-    let section = "[tracing]\notlp_endpoint = \"http://otel.example:4317/\"\nsample_ratio = 0.001\nservice_name = \"edge\"";
+    let section = "[tracing]\notlp_endpoint = \"http://otel.example:4317/\"\nsample_ratio = \
+                   0.001\nservice_name = \"edge\"";
     assert_eq!(
         tracing(section, &[]),
         config("http://otel.example:4317/", 1_000, "edge")

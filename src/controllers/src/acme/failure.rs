@@ -114,7 +114,8 @@ impl From<Error> for Failure {
         match error {
             Error::Api(problem) => Failure::from(&problem),
             Error::Json(error) => Failure::interrupted(format!(
-                "the response is not ACME ({error}); `server` must be the URL of the CA's directory"
+                "the response is not ACME ({error}); `server` must be the URL of the CA's \
+                 directory"
             )),
             Error::Other(error) if error.is::<NoResponse>() => Failure::interrupted(error),
             error => Failure::refused(error),

@@ -350,8 +350,8 @@ impl Instances {
             .collect();
         (!flapping.is_empty()).then(|| {
             format!(
-                "endpoints that change more than {CHANGES_MAX} times a minute are only used \
-                 as a last resort: {}",
+                "endpoints that change more than {CHANGES_MAX} times a minute are only used as a \
+                 last resort: {}",
                 named(&flapping)
             )
         })

@@ -111,7 +111,8 @@ impl FollowedRegistry {
                 Ok(()) = self.services.changed() => self.follow_services(),
                 () = tokio::time::sleep_until(wake.unwrap_or(now + Duration::from_secs(30))) => {
                     let now = Instant::now();
-                    for known in self.known.values_mut().filter(|known| known.instances.next_change().is_some_and(|at| at <= now)) {
+                    for known in self.known.values_mut()
+                        .filter(|known| known.instances.next_change().is_some_and(|at| at <= now)) {
                         known.is_changed = true;
                     }
                 }
@@ -211,7 +212,8 @@ impl FollowedRegistry {
                     .with_label_values(&[self.name.as_str()])
                     .inc();
                 if known.error.as_ref() != Some(&error) {
-                    tracing::warn!(discovery = %self.name, service = report.service, error, "cannot query a service registry; the current endpoints stay in use");
+                    tracing::warn!(discovery = %self.name, service = report.service, error,
+                        "cannot query a service registry; the current endpoints stay in use");
                 }
                 known.error = Some(error);
             }

@@ -116,7 +116,8 @@ pub(crate) async fn whoami(client: &Client, output: Output) -> anyhow::Result<()
     ));
     if !identity.other_accounts.is_empty() {
         warning(&format!(
-            "the credential also matches {}; RAFTGATE_ACCOUNT chooses an account that is `selectable`",
+            "the credential also matches {}; RAFTGATE_ACCOUNT chooses an account that is \
+             `selectable`",
             identity.other_accounts.join(", ")
         ));
     }

@@ -31,8 +31,8 @@ pub(crate) async fn run(
             let hash = sha256(&token.text).to_string();
             add(client, account, &token.id, hash, settings).await?;
             note(format!(
-                "token {} of the account {account}, which {}; it is shown only once, \
-                 because the cluster stores only its hash:",
+                "token {} of the account {account}, which {}; it is shown only once, because the \
+                 cluster stores only its hash:",
                 token.id,
                 expiry_of(&settings.expiry.expires)
             ));

@@ -55,7 +55,8 @@ const SCOPE_FLAGS: [&str; 5] = ["prefixes", "hostnames", "networks", "uses", "li
 
 /// Arguments of `account set`. Each list that is given replaces the stored one.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("parts").args(SCOPE_FLAGS).args(["role", "unscoped", "subjects", "subject_patterns", "groups", "certificates", "selectable"]).multiple(true))]
+#[command(group = ArgGroup::new("parts").args(SCOPE_FLAGS).args(["role", "unscoped", "subjects",
+    "subject_patterns", "groups", "certificates", "selectable"]).multiple(true))]
 pub struct AccountArguments {
     /// Account name
     pub name: String,

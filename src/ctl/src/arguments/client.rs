@@ -109,7 +109,8 @@ pub enum ClientCommand {
         #[arg(value_name = "REVISION|FROM..TO", value_parser = revisions)]
         asked: Option<String>,
         /// Maximum number of revisions to show
-        #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser =
+            clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
         /// The filters
         #[command(flatten)]
@@ -455,7 +456,8 @@ pub struct DeleteArguments {
     #[arg(long = "file", short, value_name = "FILE", conflicts_with = "kind")]
     pub files: Vec<PathBuf>,
     /// Kubernetes Gateway whose routes are deleted, as for `apply`
-    #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway, conflicts_with = "kind")]
+    #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway,
+        conflicts_with = "kind")]
     pub gateways: Vec<GatewayArgument>,
     /// Dry run: show the changes and warnings
     #[arg(long)]
@@ -473,7 +475,8 @@ pub struct DeleteArguments {
 
 /// Arguments of `route set`.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("parts").args(["hosts", "any_host", "path", "strip_prefix", "to"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("parts").args(["hosts", "any_host", "path", "strip_prefix", "to"])
+    .required(true).multiple(true))]
 pub struct RouteArguments {
     /// The route's name
     pub name: String,
@@ -489,9 +492,9 @@ pub struct RouteArguments {
     /// Remove the path prefix from the requests that the service gets; `=false` keeps it again
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub strip_prefix: Option<bool>,
-    /// Service name, or a backend address (HOST:PORT, unix:/PATH). An address becomes the only endpoint of a service named
-    /// after the route. Required for a new route. Repeat it with weights to split the requests:
-    /// `--to v1=90 --to v2=10`
+    /// Service name, or a backend address (HOST:PORT, unix:/PATH). An address becomes the only
+    /// endpoint of a service named after the route. Required for a new route. Repeat it with
+    /// weights to split the requests: `--to v1=90 --to v2=10`
     #[arg(long, value_name = "SERVICE[=WEIGHT]|HOST:PORT", value_delimiter = ',')]
     pub to: Vec<String>,
     /// Dry run: validate and show the changes

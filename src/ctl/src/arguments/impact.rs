@@ -8,7 +8,8 @@ use clap::Args;
 #[derive(Debug, Clone, Default, Args)]
 pub struct ImpactArguments {
     /// Show what the change would have done to the requests of this recent period [default: 1h]
-    #[arg(long, value_name = "PERIOD", num_args = 0..=1, require_equals = true, default_missing_value = "1h", value_parser = ["5m", "1h", "24h"])]
+    #[arg(long, value_name = "PERIOD", num_args = 0..=1, require_equals = true, default_missing_value =
+        "1h", value_parser = ["5m", "1h", "24h"])]
     pub impact: Option<String>,
     /// Exit with status 4 if a larger share would be harmed, or any request would lose a guard;
     /// implies --impact
@@ -22,7 +23,8 @@ pub struct ImpactArguments {
 pub struct Verification {
     /// Watch the revision's requests for this long, up to 5m, and exit with status 4 as soon as they are
     /// harmed [default: 10s]
-    #[arg(long, global = true, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "10s", value_parser = watching_time)]
+    #[arg(long, global = true, value_name = "DURATION", num_args = 0..=1, require_equals = true,
+        default_missing_value = "10s", value_parser = watching_time)]
     pub verify: Option<Duration>,
     /// Undo a harmful revision, unless that would weaken a guard or restore a credential; implies --verify
     #[arg(long, global = true)]

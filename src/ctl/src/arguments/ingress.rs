@@ -16,7 +16,8 @@ pub enum IngressCommand {
 /// Flags of `ingress check`.
 #[derive(Debug, Args)]
 pub struct IngressArguments {
-    /// Output of `kubectl get ingress,ingressclass,service -A -o yaml`, other objects, a directory, or - for stdin; may be repeated
+    /// Output of `kubectl get ingress,ingressclass,service -A -o yaml`, other objects, a directory,
+    /// or - for stdin; may be repeated
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
     /// Check only the Ingresses of this class, and those without one

@@ -77,6 +77,7 @@ fn floating_address(text: &str) -> Result<IpNet, &'static str> {
             || ![net.network(), net.broadcast()].contains(&net.addr())
     };
     text.trim().parse().ok().filter(is_host).ok_or(
-        "expected a host's address and the length of its network's prefix, such as 10.0.0.100/24; a network's first and last addresses are reserved",
+        "expected a host's address and the length of its network's prefix, such as 10.0.0.100/24; \
+         a network's first and last addresses are reserved",
     )
 }

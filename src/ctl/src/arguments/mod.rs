@@ -65,7 +65,10 @@ const VERIFIED: [&str; 9] = [
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff`, `compare` or `ingress check` found differences or `lint` has advice, 4 --max-harm is exceeded, a trial is aborted or --verify or `compare` finds harm, 5 the node cannot restart in place."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff`, `compare` or \
+                  `ingress check` found differences or `lint` has advice, 4 --max-harm is \
+                  exceeded, a trial is aborted or --verify or `compare` finds harm, 5 the node \
+                  cannot restart in place."
 )]
 pub struct Arguments {
     /// The command to run.
@@ -163,7 +166,8 @@ impl Arguments {
             arguments.connection.verification.is_wanted() && !VERIFIED.contains(name)
         }) {
             let message = format!(
-                "--verify and --undo-on-harm cannot be used with `{name}`, which creates no revision"
+                "--verify and --undo-on-harm cannot be used with `{name}`, which creates no \
+                 revision"
             );
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }

@@ -28,7 +28,8 @@ pub struct TopArguments {
     #[arg(long)]
     pub errors: bool,
     /// Maximum number of routes to show
-    #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser =
+        clap::value_parser!(u16).range(1..=1000))]
     pub limit: u16,
     /// Print once instead of refreshing; implied if the output is not a terminal
     #[arg(long)]

@@ -13,7 +13,8 @@ use super::Output;
 pub struct TrialArguments {
     /// Serve the change to a share of the requests for this long, from 10s to 1h, and apply it only
     /// if they are not clearly worse than the others; exit with status 4 if it is not applied [default: 5m]
-    #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "5m", value_parser = Settings::parse_duration)]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true,
+        default_missing_value = "5m", value_parser = Settings::parse_duration)]
     pub trial: Option<Duration>,
     /// A status that the change is meant to cause, such as 404, 5xx or 401:20%; may be repeated
     #[arg(

@@ -128,13 +128,17 @@ mod tests {
         let before = json!({"endpoints": [{"address": "h:1"}], "protocol": "h2c"});
         let after =
             json!({"endpoints": [{"address": "h:2"}, {"address": "h:3"}], "connectTimeout": "1s"});
-        let revision = json!({"revision": 7, "at": "t", "actor": "ci", "counts": {"created": 1, "updated": 1, "deleted": 0}, "changes": [
+        let revision = json!({"revision": 7, "at": "t", "actor": "ci",
+            "counts": {"created": 1, "updated": 1, "deleted": 0}, "changes": [
             {"kind": "Service", "name": "s", "change": "updated", "before": before, "after": after},
             {"kind": "Route", "name": "r", "change": "created", "before": null, "after": {"rules": []}},
-            {"kind": "Route", "name": "old", "change": "updated", "createdRevision": {"before": 5, "after": 1}, "before": {}, "after": {}}]});
+            {"kind": "Route", "name": "old", "change": "updated",
+                "createdRevision": {"before": 5, "after": 1}, "before": {}, "after": {}}]});
         let text = anstream::adapter::strip_str(&lines(&revision).join("\n")).to_string();
-        let expected = "revision 7, t, by ci\nService s updated\n  /endpoints/0/address: \"h:1\" -> \"h:2\"\n  /endpoints/1: nothing -> \
-                        {\"address\":\"h:3\"}\n  /protocol: \"h2c\" -> nothing\n  /connectTimeout: nothing -> \"1s\"\nRoute r created\nRoute old updated\n  /createdRevision: 5 -> 1";
+        let expected = "revision 7, t, by ci\nService s updated\n  /endpoints/0/address: \"h:1\" \
+                        -> \"h:2\"\n  /endpoints/1: nothing -> {\"address\":\"h:3\"}\n  \
+                        /protocol: \"h2c\" -> nothing\n  /connectTimeout: nothing -> \
+                        \"1s\"\nRoute r created\nRoute old updated\n  /createdRevision: 5 -> 1";
         assert_eq!(text, expected);
         assert_eq!(
             row(&revision),
@@ -145,11 +149,13 @@ mod tests {
                 "Service s updated, Route r created, Route old updated"
             ]
         );
-        let large = json!({"revision": 8, "at": "t", "actor": "ci", "counts": {"created": 12000, "updated": 0, "deleted": 3}, "changes": null});
+        let large = json!({"revision": 8, "at": "t", "actor": "ci",
+            "counts": {"created": 12000, "updated": 0, "deleted": 3}, "changes": null});
         assert_eq!(row(&large)[3], "12000 created, 3 deleted");
         assert_eq!(
             lines(&large)[1],
-            "12000 created, 3 deleted; the details were not retained because there were too many changes"
+            "12000 created, 3 deleted; the details were not retained because there were too many \
+             changes"
         );
     }
 }

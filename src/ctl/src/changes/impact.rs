@@ -120,7 +120,8 @@ fn lines(impact: &Impact) -> Vec<String> {
             "impact on the last {period} ({requests} requests to the affected hosts, {nodes}):"
         ),
         (true, true) => format!(
-            "impact on the last {period} ({nodes}): no recorded request would be handled differently"
+            "impact on the last {period} ({nodes}): no recorded request would be handled \
+             differently"
         ),
         (true, false) => format!("the impact on the last {period} is not known ({nodes})"),
     }];

@@ -29,7 +29,8 @@ pub(crate) async fn run(client: &Client, output: Output) -> anyhow::Result<ExitC
     }) = all.items.first()
     {
         note(format!(
-            "If a setting is intended, dismiss its advice, as in `raftgate dismiss {rule} {}/{name}`.",
+            "If a setting is intended, dismiss its advice, as in `raftgate dismiss {rule} \
+             {}/{name}`.",
             kind.to_lowercase()
         ));
     }
@@ -113,7 +114,10 @@ pub(crate) async fn dismiss(
     rule: String,
     resource: Option<ResourceKey>,
 ) -> anyhow::Result<()> {
-    let key = resource.context("name a revision, or a rule and a resource, as in `raftgate dismiss open-login policy/login`")?;
+    let key = resource.context(
+        "name a revision, or a rule and a resource, as in `raftgate dismiss open-login \
+         policy/login`",
+    )?;
     let body = AdviceDismissal {
         rule,
         kind: key.kind.to_string(),

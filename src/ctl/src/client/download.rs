@@ -15,8 +15,8 @@ const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 /// The failure of a download because the server belongs to another cluster than an earlier one.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{server} now belongs to another cluster, as after `restore` or `recover`, whose revisions do not \
-     continue the earlier ones: run the command again"
+    "{server} now belongs to another cluster, as after `restore` or `recover`, whose revisions do \
+     not continue the earlier ones: run the command again"
 )]
 pub(crate) struct OtherCluster {
     server: String,

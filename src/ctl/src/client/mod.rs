@@ -157,7 +157,8 @@ impl<'a> Call<'a> {
 
 /// Returns true if a call failed because the node is too old to have it.
 pub(crate) fn is_unknown_call(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(CallError::Refused(problem)) if crate::client::older_nodes::is_unknown_call(problem))
+    matches!(error.downcast_ref(),
+        Some(CallError::Refused(problem)) if crate::client::older_nodes::is_unknown_call(problem))
 }
 
 /// The result of sending a call to one server.
@@ -372,7 +373,8 @@ impl Client {
         let start = tokio::time::Instant::now();
         loop {
             let attempt = self.attempt(server, call).await?;
-            let is_restarting = matches!(&attempt, Attempt::Refused(problem) if problem.r#type == "urn:raftgate:problem:restarting");
+            let is_restarting = matches!(&attempt, Attempt::Refused(problem) if problem.r#type ==
+                "urn:raftgate:problem:restarting");
             if !is_restarting || self.servers.len() > 1 || start.elapsed() > self.timeout {
                 return Ok(attempt);
             }

@@ -26,7 +26,13 @@ impl Connection {
                 .tls
                 .clone()
                 .filter(|_| config.shares_cluster_ca());
-            let own = own.with_context(|| format!("{}: the node's certificate is no credential, because `admin.tls.client_ca` is not `cluster.tls.ca`; use --server and a token", path.display()))?;
+            let own = own.with_context(|| {
+                format!(
+                    "{}: the node's certificate is no credential, because `admin.tls.client_ca` \
+                     is not `cluster.tls.ca`; use --server and a token",
+                    path.display()
+                )
+            })?;
             if admin.cert == own.cert {
                 connection.ca.get_or_insert(own.ca);
             } else {

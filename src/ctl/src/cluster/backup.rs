@@ -35,8 +35,8 @@ pub(crate) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
     let kinds = kinds_with_encrypted_secrets(client).await;
     if !kinds.is_empty() {
         note(format!(
-            "the backup contains the encrypted secrets of {} but not the key to decrypt them; back \
-             up that key as well (secrets.key_file, or raftgate secrets export)",
+            "the backup contains the encrypted secrets of {} but not the key to decrypt them; \
+             back up that key as well (secrets.key_file, or raftgate secrets export)",
             kinds.join(" and ")
         ));
     }

@@ -117,7 +117,8 @@ pub fn run(command: &CertsCommand) -> anyhow::Result<()> {
             )?;
             out(for_caller(&common.dir, &pair));
             crate::print_advice(
-                "this certificate is a full admin, and only a new CA revokes it; to limit it, set `admin.tls.clients = \"accounts\"` on the nodes",
+                "this certificate is a full admin, and only a new CA revokes it; to limit it, set \
+                 `admin.tls.clients = \"accounts\"` on the nodes",
             );
             Ok(())
         }
@@ -205,7 +206,8 @@ fn renew(RenewArguments { dir, days }: &RenewArguments) -> anyhow::Result<()> {
         match issued.with_context(|| format!("file {path}"))? {
             Some(issued) => renewed.push((pair, issued)),
             None => warning(&format!(
-                "{path} is skipped, because it is not a node, proxy or client certificate of this CA"
+                "{path} is skipped, because it is not a node, proxy or client certificate of this \
+                 CA"
             )),
         }
     }
@@ -264,8 +266,8 @@ fn for_node(id: u64, cluster: &str, dir: &Path, pair: &Pair) -> String {
         "Copy the certificate, the key and {} to the node, and configure it:\n\nnode_id = \
          {id}\n[cluster]\nname = {cluster:?}\ntls = {{ ca = {ca:?}, cert = {cert:?}, key = \
          {key:?} }}\n[admin]\ntls = {{ cert = {cert:?}, key = {key:?}, client_ca = {ca:?} \
-         }}\n\nTo renew all certificates, run `raftgate certs renew`; a running node \
-         reloads the files automatically.",
+         }}\n\nTo renew all certificates, run `raftgate certs renew`; a running node reloads the \
+         files automatically.",
         ca.display()
     )
 }

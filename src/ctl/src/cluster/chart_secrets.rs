@@ -55,7 +55,8 @@ pub(crate) async fn keep(arguments: &SecretsArguments) -> anyhow::Result<()> {
         Some(files) => files,
         None if secrets.read(&of_voters).await?.is_some() => {
             warning(&format!(
-                "Secret {of_voters} is left as it is, because there is no Secret {of_ca} with its CA"
+                "Secret {of_voters} is left as it is, because there is no Secret {of_ca} with its \
+                 CA"
             ));
             return Ok(());
         }

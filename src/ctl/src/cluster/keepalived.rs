@@ -42,7 +42,13 @@ pub fn print_keepalived(arguments: &KeepalivedArguments) -> anyhow::Result<()> {
         .interface
         .as_deref()
         .or_else(|| interface_of(arguments.address, &routes));
-    let interface = interface.with_context(|| format!("{} is in no network of this machine; check the address and its prefix, or pass --interface", arguments.address))?;
+    let interface = interface.with_context(|| {
+        format!(
+            "{} is in no network of this machine; check the address and its prefix, or pass \
+             --interface",
+            arguments.address
+        )
+    })?;
     let devices = fs::read_to_string("/proc/net/dev")?;
     ensure!(
         devices
@@ -59,7 +65,8 @@ pub fn print_keepalived(arguments: &KeepalivedArguments) -> anyhow::Result<()> {
     };
     ensure!(
         !is_needed,
-        "this machine already has {address}, and keepalived would take it away; choose an unused address"
+        "this machine already has {address}, and keepalived would take it away; choose an unused \
+         address"
     );
     let text = render(&config, arguments.address, interface, arguments.router_id)?;
     // keepalived would ignore a check whose program is missing.
@@ -81,7 +88,8 @@ pub fn print_keepalived(arguments: &KeepalivedArguments) -> anyhow::Result<()> {
         < REACTION_TIME
     {
         warning(
-            "a stopping node would close its ports before the address has moved; set `shutdown_delay` to 5s, and no `drain_timeout` below that",
+            "a stopping node would close its ports before the address has moved; set \
+             `shutdown_delay` to 5s, and no `drain_timeout` below that",
         );
     }
     out(text);
@@ -182,7 +190,8 @@ fn render(
         bound
             .any(|own| own == address
                 || own.is_unspecified() && (own.is_ipv6() || address.is_ipv4())),
-        "no listener would accept connections to {address}; give one the address 0.0.0.0:PORT, or [::]:PORT for IPv6"
+        "no listener would accept connections to {address}; give one the address 0.0.0.0:PORT, or \
+         [::]:PORT for IPv6"
     );
     let advertised = config
         .cluster
@@ -317,8 +326,9 @@ mod tests {
             ("0.0.0.0", "10.0.0.1/24", "belongs to a node"),
         ] {
             let file = format!(
-                "insecure = true\ndata_dir = 'd'\ncluster.peer_address = '10.0.0.1:7081'\n\
-                 admin.address = '0.0.0.0:9081'\n[[listener]]\naddress = '{listener}:80'"
+                "insecure = true\ndata_dir = 'd'\ncluster.peer_address = \
+                 '10.0.0.1:7081'\nadmin.address = '0.0.0.0:9081'\n[[listener]]\naddress = \
+                 '{listener}:80'"
             );
             let config = NodeConfig::parse(&file, Path::new("node.toml")).unwrap();
             let text = render(&config, address.parse().unwrap(), "eth0", None)

@@ -23,10 +23,13 @@ const UNFIT_ALERTS: [&str; 4] = [
     "RaftgateFurtherWrites",
     "RaftgateOldDisk",
 ];
-const AUTHORITY_NOTE: &str = "if it came from `cluster create` or `join`, or has `cluster.tls.ca_key`, its disk can also issue any \
-     identity, including an admin's. `raftgate cluster rotate` ends that, and replaces the key";
-const REMOVAL_NOTE: &str = "that machine still has the configuration, the encryption key, all secrets and any \
-     tokens in its node's file. Erase its disk, or replace the key, the secrets and those tokens";
+const AUTHORITY_NOTE: &str = "if it came from `cluster create` or `join`, or has \
+                              `cluster.tls.ca_key`, its disk can also issue any identity, \
+                              including an admin's. `raftgate cluster rotate` ends that, and \
+                              replaces the key";
+const REMOVAL_NOTE: &str = "that machine still has the configuration, the encryption key, all \
+                            secrets and any tokens in its node's file. Erase its disk, or replace \
+                            the key, the secrets and those tokens";
 
 /// Runs a `cluster` subcommand.
 pub(crate) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Result<()> {
@@ -275,7 +278,8 @@ mod tests {
 
     #[test]
     fn unknown_member_values_are_shown_as_dashes() {
-        let reachable = json!({"id": 1, "role": "voter", "peerAddress": "h:1", "adminAddress": "h:2", "version": "0.1.0", "revision": 7,
+        let reachable = json!({"id": 1, "role": "voter", "peerAddress": "h:1", "adminAddress": "h:2",
+            "version": "0.1.0", "revision": 7,
             "digest": "0123456789abcdef", "lagEntries": 0, "reachable": true});
         assert_eq!(
             member_row(&from_value(reachable).unwrap(), Some(1)),
@@ -291,7 +295,8 @@ mod tests {
                 "0.1.0"
             ]
         );
-        let unreachable = json!({"id": 2, "role": "voter", "peerAddress": "h:3", "adminAddress": "", "version": "", "revision": null,
+        let unreachable = json!({"id": 2, "role": "voter", "peerAddress": "h:3", "adminAddress": "",
+            "version": "", "revision": null,
             "digest": null, "lagEntries": 9, "reachable": false});
         // There is no leader either.
         assert_eq!(

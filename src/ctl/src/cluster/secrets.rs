@@ -72,8 +72,8 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
         ));
     }
     out(format!(
-        "{}: exported {exported}; store the file separately from backups, and pass it to `raftgate \
-         restore --key-file`",
+        "{}: exported {exported}; store the file separately from backups, and pass it to \
+         `raftgate restore --key-file`",
         file.display()
     ));
     Ok(())

@@ -31,7 +31,8 @@ pub(crate) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
                 next_attempt_at,
             } = result;
             out(format!(
-                "certificate {name} is due at {next_attempt_at}; see `raftgate get certificate {name}`"
+                "certificate {name} is due at {next_attempt_at}; see `raftgate get certificate \
+                 {name}`"
             ));
             Ok(())
         }
@@ -41,8 +42,8 @@ pub(crate) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             };
             let result: AccountReplacementResult = client.ask("/v1/acme-accounts", &body).await?;
             out(format!(
-                "the next order creates a new account for {} (orders requested: {}); `raftgate get \
-                 certificates` shows its URL for CAA records",
+                "the next order creates a new account for {} (orders requested: {}); `raftgate \
+                 get certificates` shows its URL for CAA records",
                 result.issuers.join(", "),
                 result.orders
             ));
@@ -138,8 +139,8 @@ async fn set(
     let outcome = client.write(Method::POST, path, &body).await;
     if outcome.is_ok() && stored.get("acme").is_some() {
         warning(&format!(
-            "Certificate {name} no longer has `acme`, so it is not renewed; to serve the upload only \
-             until the CA has issued, add `acme` again with `raftgate apply`"
+            "Certificate {name} no longer has `acme`, so it is not renewed; to serve the upload \
+             only until the CA has issued, add `acme` again with `raftgate apply`"
         ));
     }
     print_written(

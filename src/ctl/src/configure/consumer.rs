@@ -69,8 +69,8 @@ pub(crate) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
                 .unwrap_or_default();
             let label = if is_new { "new consumer" } else { "consumer" };
             note(format!(
-                "key {key_name} of {label} {consumer}{until}; it is shown only once, because the cluster \
-                 stores only its hash:"
+                "key {key_name} of {label} {consumer}{until}; it is shown only once, because the \
+                 cluster stores only its hash:"
             ));
             out(key);
         }
@@ -81,8 +81,8 @@ pub(crate) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
                 // The message echoes neither argument, because either one could be the key itself.
                 ensure!(
                     keys.len() < before,
-                    "the consumer has no key of that name; it has {}. Specify the key's name, \
-                     not the key itself",
+                    "the consumer has no key of that name; it has {}. Specify the key's name, not \
+                     the key itself",
                     names(keys)
                 );
                 Ok(())

@@ -131,8 +131,7 @@ pub(crate) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Resu
     if service.panic {
         out(styled(
             WARN,
-            "Too few endpoints are healthy (panicPercent), so unhealthy ones also receive \
-             requests",
+            "Too few endpoints are healthy (panicPercent), so unhealthy ones also receive requests",
         ));
     }
     if let Some(until) = &service.breaker_open_until {

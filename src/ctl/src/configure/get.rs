@@ -202,7 +202,8 @@ mod tests {
     fn rows_summarise_each_kind() {
         let row =
             |kind, resource: &Value| row(kind, &serde_json::from_value(resource.clone()).unwrap());
-        let route = json!({"name": "a", "revision": 3, "updatedAt": "t", "spec": {"hostnames": ["x", "y"], "rules": [{}, {}]}});
+        let route = json!({"name": "a", "revision": 3, "updatedAt": "t",
+            "spec": {"hostnames": ["x", "y"], "rules": [{}, {}]}});
         assert_eq!(
             row(Kind::Route, &route),
             ["a", "3", "t", "x,y", "2", "/", "-"]
@@ -210,7 +211,8 @@ mod tests {
         assert_eq!(row(Kind::GrpcRoute, &route), row(Kind::Route, &route));
         let wide = json!({"name": "a", "spec": {"hostnames": ["a", "b", "c", "d", "e", "f", "g"]}});
         assert_eq!(row(Kind::Route, &wide)[3], "a,b,c,d,e,+2");
-        let service = json!({"name": "s", "revision": 4, "updatedAt": "t", "spec": {"endpoints": [{"address": "h:1"}]}});
+        let service = json!({"name": "s", "revision": 4, "updatedAt": "t",
+            "spec": {"endpoints": [{"address": "h:1"}]}});
         assert_eq!(
             row(Kind::Service, &service),
             ["s", "4", "t", "http1", "h:1"]
@@ -224,7 +226,8 @@ mod tests {
             rcgen::CertificateParams::new(vec!["a.com".to_owned(), "*.a.com".to_owned()]).unwrap();
         parameters.not_after = rcgen::date_time_ymd(2031, 5, 6);
         let chain = parameters.self_signed(&key).unwrap().pem();
-        let mut certificate = json!({"name": "c", "revision": 5, "updatedAt": "t", "spec": {"certificate": chain, "default": true}});
+        let mut certificate = json!({"name": "c", "revision": 5, "updatedAt": "t",
+            "spec": {"certificate": chain, "default": true}});
         let shown = row(Kind::Certificate, &certificate);
         assert_eq!(
             shown,

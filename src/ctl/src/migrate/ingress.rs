@@ -121,7 +121,8 @@ fn print(report: &Report) {
     );
     if !report.moves.is_empty() {
         out(
-            "\nIf raftgate 0.3.0 serves these Ingresses today, an upgrade moves some of their requests:",
+            "\nIf raftgate 0.3.0 serves these Ingresses today, an upgrade moves some of their \
+             requests:",
         );
     }
     for (rule, ingresses) in &report.moves {
@@ -185,7 +186,8 @@ pub fn run(IngressCommand::Check(arguments): &IngressCommand) -> anyhow::Result<
         "skipped": skipped.collect::<Value>(),
         "notChecked": report.missing,
         "counts": {"unchanged": unchanged, "differs": differs, "refused": refused},
-        "defaults": DIFFERENCES.map(|[subject, nginx, raftgate]| json!({"subject": subject, "ingressNginx": nginx, "raftgate": raftgate})),
+        "defaults": DIFFERENCES.map(|[subject, nginx, raftgate]| json!({"subject": subject,
+            "ingressNginx": nginx, "raftgate": raftgate})),
         "upgrade": moves.collect::<Value>(),
     });
     if print_or_parse::<Value>(document, arguments.output)?.is_some() {

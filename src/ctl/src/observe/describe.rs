@@ -45,7 +45,8 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
         }
         // The name is not repeated, because it could be a key.
         _ => bail!(
-            "only routes and services have a state to describe; run `raftgate get {typed} NAME -o yaml`"
+            "only routes and services have a state to describe; run `raftgate get {typed} NAME -o \
+             yaml`"
         ),
     };
     let mut endpoints = Vec::new();

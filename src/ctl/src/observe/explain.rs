@@ -350,7 +350,8 @@ mod tests {
     fn an_explanation_shows_the_proxys_response() {
         let verdict = |response: &Value| verdict(&from_value(response.clone()).unwrap());
         let plain = |response: &Value| anstream::adapter::strip_str(&verdict(response)).to_string();
-        let outcome = json!({"route": "a", "rule": 0, "matchIndex": 0, "host": "*", "path": "PathPrefix /", "unservable": "x"});
+        let outcome = json!({"route": "a", "rule": 0, "matchIndex": 0, "host": "*", "path":
+            "PathPrefix /", "unservable": "x"});
         assert_eq!(
             plain(&json!({"outcome": null, "refused": null})),
             "no rule matches: the proxy responds with 404"
@@ -385,7 +386,8 @@ mod tests {
         let plain = |line: String| anstream::adapter::strip_str(&line).to_string();
         let backend_line = |backend: &Value| backend_line(&from_value(backend.clone()).unwrap());
         let mirror_line = |mirror: &Value| mirror_line(&from_value(mirror.clone()).unwrap());
-        let service = json!({"service": "s", "exists": true, "endpoints": [{"address": "h:1", "weight": 1}, {"address": "h:2", "weight": 1}], "weight": 3});
+        let service = json!({"service": "s", "exists": true,
+            "endpoints": [{"address": "h:1", "weight": 1}, {"address": "h:2", "weight": 1}], "weight": 3});
         assert_eq!(
             plain(backend_line(&service)),
             "service s (weight 3): h:1, h:2"
@@ -429,8 +431,8 @@ mod tests {
     #[test]
     fn a_query_without_a_host_is_rejected() {
         let host = [("Host".to_owned(), "a.com".to_owned())];
-        let expected = "/x has no host, so the proxy would respond with 400; specify the full URL (http://HOST/x), or set \
-                        the host with -H 'Host: HOST'";
+        let expected = "/x has no host, so the proxy would respond with 400; specify the full URL \
+            (http://HOST/x), or set the host with -H 'Host: HOST'";
         assert_eq!(without_host("/x", &[]).as_deref(), Some(expected));
         assert!(without_host("*", &[]).is_some());
         for (url, headers) in [

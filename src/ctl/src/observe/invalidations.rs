@@ -20,8 +20,9 @@ pub(crate) async fn log_out(client: &Client, arguments: &LogoutArguments) -> any
     send(client, "/v1/logouts", &body, arguments.wait, &action).await?;
     if arguments.subject.is_some() {
         out(
-            "it ends the sessions whose claim `sub`, `email` or `preferred_username` has this value; \
-             sessions from version 0.3.0 may lack the username and an unverified address, so use `sub` or --all for those",
+            "it ends the sessions whose claim `sub`, `email` or `preferred_username` has this \
+             value; sessions from version 0.3.0 may lack the username and an unverified address, \
+             so use `sub` or --all for those",
         );
     }
     Ok(())
@@ -77,7 +78,8 @@ async fn send(
     });
     ensure!(
         result.live == Some(true),
-        "{action} is committed, but these nodes have not confirmed it, and apply it only when they catch up:\n  {}",
+        "{action} is committed, but these nodes have not confirmed it, and apply it only when \
+         they catch up:\n  {}",
         missing.format("\n  ")
     );
     out(format!(

@@ -165,7 +165,10 @@ mod tests {
     fn yaml_of_any_length_can_be_applied() {
         // As a single document, this output would exceed the document size limit.
         let pad = format!("a: [{{ #{}\n", "x".repeat(72)).repeat(7_000);
-        let item = |n: usize| json!({"kind": "Route", "name": format!("r{n}"), "revision": n, "spec": {"pad": pad, "none": []}});
+        let item = |n: usize| {
+            json!({"kind": "Route", "name": format!("r{n}"), "revision": n,
+            "spec": {"pad": pad, "none": []}})
+        };
         let items: Vec<Value> = (0..30).map(item).collect();
         let text = printed(Output::Yaml, &[&items[..20], &items[20..]]) + "\n";
         assert!(text.len() > 16 * 1024 * 1024, "{} bytes", text.len());

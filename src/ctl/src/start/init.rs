@@ -98,8 +98,7 @@ pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
     }
     if nodes.is_multiple_of(2) {
         warning(&format!(
-            "{nodes} nodes tolerate no more failures than {}, because changes require a \
-             majority",
+            "{nodes} nodes tolerate no more failures than {}, because changes require a majority",
             nodes - 1
         ));
     }
@@ -117,13 +116,14 @@ pub fn announce_standalone(config: &NodeConfig) {
     let data = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     if Path::new("node1.toml").exists() {
         warning(
-            "node1.toml is not used; to start that node, run: raftgate serve --config \
-             node1.toml",
+            "node1.toml is not used; to start that node, run: raftgate serve --config node1.toml",
         );
     }
     out(format!(
-        "\nOne node is running with the defaults; `raftgate init` writes a configuration to edit.\n  proxy  http://{proxy}\n  admin  http://{}\n  \
-         peers  {}\n  data   {}\nNext, with your backend on port 9001:\n  raftgate route set app --to 127.0.0.1:9001\n  curl -i http://{proxy}/\n",
+        "\nOne node is running with the defaults; `raftgate init` writes a configuration to \
+         edit.\n  proxy  http://{proxy}\n  admin  http://{}\n  peers  {}\n  data   {}\n\
+         Next, with your backend on port 9001:\n  raftgate route set app --to 127.0.0.1:9001\n  \
+         curl -i http://{proxy}/\n",
         config.admin.address,
         config.cluster.peer_address,
         data.display()
@@ -341,7 +341,8 @@ hide_names = {is_public}
                     path(&format!("node{id}"))
                 ));
                 out(format!(
-                    "  install -g raftgate -m 640 node{id}/* /etc/raftgate && systemctl enable --now raftgate"
+                    "  install -g raftgate -m 640 node{id}/* /etc/raftgate && systemctl enable \
+                     --now raftgate"
                 ));
             }
         }
@@ -351,7 +352,8 @@ hide_names = {is_public}
         ));
         if self.tls {
             out(
-                "  raftgate certificate auto letsencrypt --agree-to-terms    # for the hosts of routes",
+                "  raftgate certificate auto letsencrypt --agree-to-terms    # for the hosts of \
+                 routes",
             );
             out("  raftgate certificate set app --cert FILE --key FILE       # or your own");
             out(format!(

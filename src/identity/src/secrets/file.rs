@@ -134,7 +134,8 @@ pub(super) fn read_key_bytes(path: &Path) -> Result<Vec<KeyBytes>, KeyFileError>
     let mode = file.metadata().map_err(failed)?.mode();
     if mode & READABLE_BY_OTHERS != 0 && mode & 0o777 != MOUNTED_MODE {
         let mode = format!("{:03o}", mode & 0o777);
-        tracing::warn!(path = %path.display(), mode, "the key file is readable by other users; restrict it with chmod 600");
+        tracing::warn!(path = %path.display(), mode,
+            "the key file is readable by other users; restrict it with chmod 600");
     }
     let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize + 1));
     let content = || KeyFileError::Content {

@@ -44,9 +44,10 @@ impl SecretLocation<'_> {
 pub enum SealError {
     /// The node has no sealing key.
     #[error(
-        "this node has no key to encrypt it with that most voters have too. Members that run on the same machine or use \
-         `cluster.tls` share a key automatically, shortly after all of them are up; otherwise \
-         set `secrets.key_file` to the same key on every node (create one with raftgate secrets new-key FILE)"
+        "this node has no key to encrypt it with that most voters have too. Members that run on \
+         the same machine or use `cluster.tls` share a key automatically, shortly after all of \
+         them are up; otherwise set `secrets.key_file` to the same key on every node (create one \
+         with raftgate secrets new-key FILE)"
     )]
     NoKey,
     /// Random number generation or encryption failed.
@@ -59,8 +60,8 @@ pub enum SealError {
 pub enum OpenError {
     /// The secret was sealed with a key that this node does not have.
     #[error(
-        "it is sealed with the key {key_id}, which this node does not have: add the key's file \
-         to `secrets.key_file` or, if that has another key, to `secrets.previous_key_files`"
+        "it is sealed with the key {key_id}, which this node does not have: add the key's file to \
+         `secrets.key_file` or, if that has another key, to `secrets.previous_key_files`"
     )]
     UnknownKey {
         /// The ID of the missing key.

@@ -89,7 +89,8 @@ pub struct NodeSetup {
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ConnectError {
     #[error(
-        "the invitation is for another cluster, or older than a rotation; create one with `raftgate cluster invite`"
+        "the invitation is for another cluster, or older than a rotation; create one with \
+         `raftgate cluster invite`"
     )]
     OtherCluster,
     #[error("its certificate is not valid at this machine's time; set the clocks of both machines")]

@@ -28,7 +28,8 @@ pub enum HandshakeError {
     Certificate(String),
     /// The other side rejected this side's certificate, TLS version or cipher suites.
     #[error(
-        "the peer rejected the handshake ({0:?}): check that this node's certificate has not expired and is signed by a CA that the peer trusts"
+        "the peer rejected the handshake ({0:?}): check that this node's certificate has not \
+         expired and is signed by a CA that the peer trusts"
     )]
     Alert(AlertDescription),
     /// The other side sent invalid or unsupported TLS data.

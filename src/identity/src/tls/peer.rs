@@ -276,8 +276,7 @@ impl PeerTls {
         let name = ServerName::try_from(name.to_owned());
         let name = name.map_err(|_| {
             HandshakeError::Certificate(format!(
-                "cannot be checked against \"{host}\", which is not a valid hostname or \
-                 address"
+                "cannot be checked against \"{host}\", which is not a valid hostname or address"
             ))
         })?;
         let connector = TlsConnector::from(Arc::clone(&self.renewing.current().client));

@@ -27,7 +27,8 @@ pub struct InvitationCode {
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum InvitationCodeError {
     #[error(
-        "this is no invitation, which begins with `rgi_`; create one with `raftgate cluster invite`"
+        "this is no invitation, which begins with `rgi_`; create one with `raftgate cluster \
+         invite`"
     )]
     Missing,
     #[error("the invitation is incomplete or damaged; copy all of it again")]

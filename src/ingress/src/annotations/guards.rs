@@ -127,7 +127,11 @@ fn rate_limits(reader: &mut Reader<'_>) -> Vec<(&'static str, Value)> {
         let spec = policy(
             json!({"rateLimit": {"requests": requests, "per": per, "burst": requests.saturating_mul(multiplier)}}),
         );
-        reader.differs(name, "applies to all proxies together instead of to each, and responds with 429 instead of 503");
+        reader.differs(
+            name,
+            "applies to all proxies together instead of to each, and responds with 429 instead of \
+             503",
+        );
         Some((name, reader.or_refuse(name, spec)?))
     };
     [("limit-rps", "1s"), ("limit-rpm", "1m")]
@@ -250,7 +254,8 @@ fn clients(reader: &mut Reader<'_>) -> Option<Clients> {
     ] {
         reader.take(covered);
     }
-    let difference = "fails the handshake instead of responding, accepts chains of any depth, and describes the client in X-Forwarded-Client-Cert instead of ssl-client-*";
+    let difference = "fails the handshake instead of responding, accepts chains of any depth, and \
+                      describes the client in X-Forwarded-Client-Cert instead of ssl-client-*";
     reader.differs("auth-tls-secret", difference);
     Some(Clients {
         namespace: reader.owner.namespace.clone(),

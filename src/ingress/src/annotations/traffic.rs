@@ -14,7 +14,8 @@ const IDLE_DEFAULT: u32 = 300;
 /// The longest `connectTimeout`, in seconds.
 const CONNECT_MAX: u32 = 600;
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
-const CORS_HEADERS: &str = "DNT, Keep-Alive, User-Agent, X-Requested-With, If-Modified-Since, Cache-Control, Content-Type, Range, Authorization";
+const CORS_HEADERS: &str = "DNT, Keep-Alive, User-Agent, X-Requested-With, If-Modified-Since, \
+                            Cache-Control, Content-Type, Range, Authorization";
 
 pub(super) fn read(reader: &mut Reader<'_>) -> Options {
     let mut options = Options {
@@ -246,7 +247,8 @@ fn balancing(reader: &mut Reader<'_>) -> Option<Value> {
             Some(("cookie", name)) => Ok(format!("cookie:{name}")),
             Some(("arg", name)) => Ok(format!("query:{name}")),
             _ => Err(
-                "must be one variable for the address, host, path, a header, a cookie or a parameter",
+                "must be one variable for the address, host, path, a header, a cookie or a \
+                 parameter",
             ),
         },
     };

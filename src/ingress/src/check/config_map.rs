@@ -137,7 +137,11 @@ pub(super) fn effect_on(
             .get("allow-snippet-annotations")
             .is_some_and(|it| it != "true")
     {
-        findings.push("its snippets would apply, although the ConfigMap's `allow-snippet-annotations` forbids them".to_owned());
+        findings.push(
+            "its snippets would apply, although the ConfigMap's `allow-snippet-annotations` \
+             forbids them"
+                .to_owned(),
+        );
     }
     let words = entries
         .get("annotation-value-word-blocklist")
@@ -147,7 +151,10 @@ pub(super) fn effect_on(
         .map(str::trim)
         .find(|word| !word.is_empty() && set.values().any(|it| it.contains(word)))
     {
-        findings.push(format!("it would be served, although the ConfigMap's `annotation-value-word-blocklist` has {word:?}"));
+        findings.push(format!(
+            "it would be served, although the ConfigMap's `annotation-value-word-blocklist` has \
+             {word:?}"
+        ));
     }
     findings.into_iter().map(Finding::differs).collect()
 }

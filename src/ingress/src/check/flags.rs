@@ -43,21 +43,29 @@ pub(super) fn of(object: &Value) -> Option<BTreeMap<&str, &str>> {
 pub(super) fn judge<'f>(flags: &'f BTreeMap<&str, &str>) -> impl Iterator<Item = Finding> + 'f {
     let has_passthrough = flags.contains_key(PASSTHROUGH);
     let setting = Finding::unchanged(format!(
-        "`--{PASSTHROUGH}` is {has_passthrough}; install with `ingress.sslPassthrough={has_passthrough}`"
+        "`--{PASSTHROUGH}` is {has_passthrough}; install with \
+         `ingress.sslPassthrough={has_passthrough}`"
     ));
     let others = flags.iter().filter_map(|(name, value)| {
         let advice = match *name {
             "annotations-prefix" if *value != "nginx.ingress.kubernetes.io" => {
-                let text = format!("`--{name}`: annotations with the prefix {value} may guard access, and are not read; rename them");
+                let text = format!(
+                    "`--{name}`: annotations with the prefix {value} may guard access, and are \
+                     not read; rename them"
+                );
                 return Some(Finding::refused(text));
             }
             "default-ssl-certificate" => format!("set `ingress.defaultCertificate` to {value}"),
-            "default-backend-service" => "unknown paths get raftgate's own 404; write an Ingress with only a `defaultBackend`, or error pages".to_owned(),
+            "default-backend-service" => "unknown paths get raftgate's own 404; write an Ingress \
+                                          with only a `defaultBackend`, or error pages"
+                .to_owned(),
             "disable-catch-all" => "list the allowed hosts in `ingress.hostnames`".to_owned(),
             "tcp-services-configmap" => "write a TCPRoute for each of its entries".to_owned(),
             "udp-services-configmap" => "UDP is not supported".to_owned(),
             "watch-ingress-without-class" => "make the IngressClass the default".to_owned(),
-            "watch-namespace" | "watch-namespace-selector" => "list the namespaces in `discovery.namespaces`".to_owned(),
+            "watch-namespace" | "watch-namespace-selector" => {
+                "list the namespaces in `discovery.namespaces`".to_owned()
+            }
             _ => return None,
         };
         Some(Finding::differs(format!("`--{name}`: {advice}")))
@@ -102,10 +110,12 @@ pub(super) fn judge_passthrough(in_nginx: Option<bool>, options: &Options<'_>) -
         Some(it) if it == options.settings.allows_passthrough => return None,
         None if options.has_chosen_passthrough => return None,
         None => format!(
-            "works in ingress-nginx only with `--{PASSTHROUGH}`; pass its Deployment to the check, or set `ingress.sslPassthrough` to match"
+            "works in ingress-nginx only with `--{PASSTHROUGH}`; pass its Deployment to the \
+             check, or set `ingress.sslPassthrough` to match"
         ),
         Some(false) => format!(
-            "is ignored by ingress-nginx, which lacks `--{PASSTHROUGH}`; set `ingress.sslPassthrough: false`, and check with `--ssl-passthrough false`"
+            "is ignored by ingress-nginx, which lacks `--{PASSTHROUGH}`; set \
+             `ingress.sslPassthrough: false`, and check with `--ssl-passthrough false`"
         ),
         Some(true) => "applies in ingress-nginx; set `ingress.sslPassthrough: true`".to_owned(),
     };

@@ -117,7 +117,8 @@ impl Report {
                 return Err(CheckError::Twice(key[1..].join("/")));
             }
             if named.or(given.default_class).is_none() {
-                let text = "it has no class, so it is served only if the IngressClass is the default; pass that to the check, or set `ingressClassName`";
+                let text = "it has no class, so it is served only if the IngressClass is the \
+                            default; pass that to the check, or set `ingressClassName`";
                 self.note(&key, [Finding::differs(text)]);
             }
             match object["apiVersion"].as_str().is_none_or(|it| it == VERSION) {

@@ -90,33 +90,41 @@ impl Move {
                 "If two matching regular expressions are equally long, the one that sorts last wins"
             }
             Move::Prefix => {
-                "An ImplementationSpecific path such as /app no longer matches /app.php, unless it is guarded and `keepGuardedPrefixes` is on"
+                "An ImplementationSpecific path such as /app no longer matches /app.php, unless it \
+                 is guarded and `keepGuardedPrefixes` is on"
             }
             Move::Root => {
-                "The oldest Ingress of a host handles the requests that match none of the host's paths"
+                "The oldest Ingress of a host handles the requests that match none of the host's \
+                 paths"
             }
             Move::SameSecond => {
-                "If two Ingresses were created in the same second, the one whose name sorts last counts as the older"
+                "If two Ingresses were created in the same second, the one whose name sorts last \
+                 counts as the older"
             }
             Move::AddedSlash => {
-                "If there is a path such as /app/ but no /app, a request for /app is redirected to /app/"
+                "If there is a path such as /app/ but no /app, a request for /app is redirected to \
+                 /app/"
             }
             Move::Redirect => {
-                "A redirect drops the request's query, and `app-root` takes precedence over an Exact path /"
+                "A redirect drops the request's query, and `app-root` takes precedence over an \
+                 Exact path /"
             }
             Move::Https => "The redirect to HTTPS removes a trailing slash",
             Move::Canary => {
-                "A canary applies to every path with the same main Service, and gets no requests without a ready pod"
+                "A canary applies to every path with the same main Service, and gets no requests \
+                 without a ready pod"
             }
             Move::Cookie => "The Path of an affinity cookie is the path of its Ingress rule",
             Move::Timeout => {
                 "Setting only `proxy-send-timeout` no longer shortens the timeout for reading"
             }
             Move::Passthrough => {
-                "`ssl-passthrough` applies only to the oldest Ingress of a host, and only if the path / has a backend"
+                "`ssl-passthrough` applies only to the oldest Ingress of a host, and only if the \
+                 path / has a backend"
             }
             Move::Spelling => {
-                "Another spelling of a guarded path, such as /Admin for /admin, is now served if the two spellings reach different Services"
+                "Another spelling of a guarded path, such as /Admin for /admin, is now served if \
+                 the two spellings reach different Services"
             }
             Move::Supported => {
                 "Annotations and password hashes that were refused or ignored now take effect"
@@ -144,7 +152,8 @@ pub(super) fn of_ingress(
         .filter_map(|it| it.trim().parse::<IpNet>().ok());
     let has_host_bits = networks.any(|it| it != it.trunc());
     let target = options.guards.external.as_ref().map(|it| &it.target);
-    let has_short_name = matches!(target, Some(AuthTarget::Host(host, port)) if *port != 443 && host.matches('.').count() == 1);
+    let has_short_name = matches!(target, Some(AuthTarget::Host(host, port)) if *port !=
+        443 && host.matches('.').count() == 1);
     let is_supported = options.refusal == Refusal::None
         && options.canary.is_none()
         && (has_snippet || options.redirects_www || has_host_bits || has_short_name);
@@ -178,15 +187,28 @@ pub(super) fn of_ingress(
             .chain(&options.server_edits)
             .any(|it| it.side == Side::Response)
     {
-        report.note_for(ingress, Finding::differs("a snippet changes the backend's responses, but not the refusals of guards, such as 401"));
+        report.note_for(
+            ingress,
+            Finding::differs(
+                "a snippet changes the backend's responses, but not the refusals of guards, such \
+                 as 401",
+            ),
+        );
     }
     if options.guards.basic.is_some()
         && value("configuration-snippet").is_some_and(|it| it.contains("$http_authorization"))
     {
-        report.note_for(ingress, Finding::differs("the backend does not get `Authorization` with `auth-type`, although a snippet names it"));
+        report.note_for(
+            ingress,
+            Finding::differs(
+                "the backend does not get `Authorization` with `auth-type`, although a snippet \
+                 names it",
+            ),
+        );
     }
     if ingress.has_rules && ingress.paths.contains_key("") && ingress.root.backend.is_some() {
-        let text = "its `defaultBackend` serves unknown hosts, which ingress-nginx does only for an Ingress without rules";
+        let text = "its `defaultBackend` serves unknown hosts, which ingress-nginx does only for \
+                    an Ingress without rules";
         report.note_for(ingress, Finding::differs(text));
     }
 }
@@ -216,7 +238,8 @@ pub(super) fn of_host(
         let (text, options) = (path.path.as_str(), &ingress.options);
         if matches!(role, Role::Extends(_)) && path.path_type != PathType::Prefix {
             let message = format!(
-                "{host}{text} also guards and serves paths such as {text}.php; set `ingress.keepGuardedPrefixes: false` to end that"
+                "{host}{text} also guards and serves paths such as {text}.php; set \
+                 `ingress.keepGuardedPrefixes: false` to end that"
             );
             report.note_for(ingress, Finding::differs(message));
         }
@@ -378,7 +401,8 @@ fn spellings(host: &str, written: &[Written<'_>], report: &mut Report) {
         let is_other = |label: &&String| **label != ingress.label();
         if let Some(other) = own.and_then(|it| users.get(&it)?.iter().find(is_other)) {
             let text = format!(
-                "other spellings of {host}{}, as with `//` or in upper case, get 400 instead of reaching the same Service through {other}",
+                "other spellings of {host}{}, as with `//` or in upper case, get 400 instead of \
+                 reaching the same Service through {other}",
                 path.path
             );
             report.note_for(ingress, Finding::differs(text));

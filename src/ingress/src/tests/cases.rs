@@ -95,7 +95,8 @@ impl Case {
                     .to_string()
                     .replace(r#""PEM""#, &json!(PEM).to_string());
                 let value: Value = serde_json::from_str(&text).unwrap();
-                json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}, "spec": value, "stringData": value})
+                json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}, "spec": value,
+                    "stringData": value})
             }
         };
         let identity = |object: &Value| {

@@ -25,7 +25,8 @@ fn web(mut fields: Value) -> Value {
 
 fn controller(arguments: &[&str]) -> Value {
     let container = json!({"command": ["/nginx-ingress-controller"], "args": arguments});
-    json!({"kind": "Deployment", "metadata": {"name": "controller"}, "spec": {"template": {"spec": {"containers": [container]}}}})
+    json!({"kind": "Deployment", "metadata": {"name": "controller"},
+        "spec": {"template": {"spec": {"containers": [container]}}}})
 }
 
 #[test]

@@ -38,9 +38,11 @@ pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
     };
     let path = |text: &Value| {
         let (kind, path, service) = text.as_str().unwrap().split(' ').collect_tuple().unwrap();
-        json!({"pathType": kind.replace("Specific", "ImplementationSpecific"), "path": path, "backend": backend(service)})
+        json!({"pathType": kind.replace("Specific", "ImplementationSpecific"), "path": path,
+            "backend": backend(service)})
     };
-    let mut spec = json!({"ingressClassName": "nginx", "rules": [{"host": fields.remove("host").unwrap_or("shop.test".into())}]});
+    let mut spec = json!({"ingressClassName": "nginx",
+        "rules": [{"host": fields.remove("host").unwrap_or("shop.test".into())}]});
     if let Some(Value::Array(paths)) = fields.remove("paths") {
         spec["rules"][0]["http"] = json!({"paths": paths.iter().map(path).collect::<Value>()});
     }
@@ -62,7 +64,8 @@ pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
         )
     });
     let created = format!("2026-01-01T00:{:02}:{:02}Z", second / 60, second % 60);
-    let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": created, "annotations": BTreeMap::from_iter(annotations)});
+    let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": created,
+        "annotations": BTreeMap::from_iter(annotations)});
     json!({"kind": "Ingress", "metadata": metadata, "spec": spec})
 }
 

@@ -88,7 +88,8 @@ fn of_challenge(table: &Arc<Snapshot>, rule: &CompiledRule, listener: &str) -> V
     );
     let prefix = CHALLENGE_PATH.trim_end_matches('/');
     let effect = format!(
-        "refuses the ACME challenge http://{host}{path}, so its certificate is not issued; add `appliesTo: {{exceptPaths: [{prefix}]}}` to the policy"
+        "refuses the ACME challenge http://{host}{path}, so its certificate is not issued; add \
+         `appliesTo: {{exceptPaths: [{prefix}]}}` to the policy"
     );
     let refusing = decision
         .policies
@@ -120,7 +121,13 @@ fn of_connections(
     let closing = covering.filter_map(|policy| {
         let section = section_for_requests(policy.spec()?).map(Section::as_str);
         let section = section.or(table.has_script(&policy.name).then_some("script"))?;
-        Some((policy.name, format!("closes every connection, because `{section}` needs an HTTP request; attach it only to HTTP routes or listeners")))
+        Some((
+            policy.name,
+            format!(
+                "closes every connection, because `{section}` needs an HTTP request; attach it \
+                 only to HTTP routes or listeners"
+            ),
+        ))
     });
     closing.collect()
 }

@@ -348,7 +348,11 @@ impl Controller {
         if leading.translation.settings.policies.is_some()
             && !store.is_installed(ObjectKind::RequestPolicy)
         {
-            problems.push("the definition of RequestPolicy is not installed; set the chart's value `crds.enabled=true`".to_owned());
+            problems.push(
+                "the definition of RequestPolicy is not installed; set the chart's value \
+                 `crds.enabled=true`"
+                    .to_owned(),
+            );
         }
         let ingresses = &leading.translation.ingresses;
         problems.extend(

@@ -30,9 +30,11 @@ fn slice(name: &str, family: &str, endpoints: &[(&str, &str, Value)]) -> Value {
 }
 
 fn store(slices: &[Value]) -> Store {
-    let ports = json!([{"name": "http", "port": 80, "nodePort": 30080}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
+    let ports = json!([{"name": "http", "port": 80, "nodePort": 30080},
+        {"name": "dns", "port": 53, "protocol": "UDP"}]);
     let node = |name: &str, address: &str| {
-        let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"type": "InternalIP", "address": address}]});
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}],
+            "addresses": [{"type": "InternalIP", "address": address}]});
         json!({"kind": "Node", "metadata": {"name": name}, "status": status})
     };
     let others = [
@@ -42,7 +44,8 @@ fn store(slices: &[Value]) -> Store {
             "spec": {"ports": ports, "externalTrafficPolicy": "Local"},
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
         }),
-        json!({"kind": "Service", "metadata": {"namespace": "shop", "name": "alias"}, "spec": {"type": "ExternalName"}}),
+        json!({"kind": "Service", "metadata": {"namespace": "shop", "name": "alias"},
+            "spec": {"type": "ExternalName"}}),
         node("a", "10.9.0.1"),
         node("idle", "10.9.0.2"),
     ];

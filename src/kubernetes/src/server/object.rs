@@ -91,21 +91,45 @@ impl Object {
     pub(super) fn new(kind: ObjectKind, sent: Sent<'_>) -> Object {
         let text = |raw: Option<&RawValue>| raw.map_or("{}", RawValue::get).to_owned();
         let spec = match kind {
-            ObjectKind::EndpointSlice => json!({"addressType": sent.address_type, "endpoints": sent.endpoints, "ports": sent.ports}).to_string(),
+            ObjectKind::EndpointSlice => json!({"addressType": sent.address_type,
+                "endpoints": sent.endpoints, "ports": sent.ports})
+            .to_string(),
             ObjectKind::LabelledSecret => json!(sent.data.unwrap_or_default()).to_string(),
             // These are a Gateway's parameters, of whose other entries only the names matter.
-            ObjectKind::ConfigMap if let Some(data) = sent.data.as_ref().filter(|it| it.contains_key(SERVICE_ENTRY)) => {
+            ObjectKind::ConfigMap
+                if let Some(data) = sent
+                    .data
+                    .as_ref()
+                    .filter(|it| it.contains_key(SERVICE_ENTRY)) =>
+            {
                 let is_read = |key: &str| matches!(key, SERVICE_ENTRY | "ca.crt");
-                let entries = data.iter().map(|(key, value)| (key, if is_read(key) { json!(value) } else { json!("") }));
+                let entries = data.iter().map(|(key, value)| {
+                    (
+                        key,
+                        if is_read(key) {
+                            json!(value)
+                        } else {
+                            json!("")
+                        },
+                    )
+                });
                 json!(BTreeMap::from_iter(entries)).to_string()
             }
             ObjectKind::Secret | ObjectKind::ConfigMap => {
                 let mut data = sent.data.unwrap_or_default();
                 // These are `$2`, `$ap`, `$1$`, `$5$` and `$6$` in base64.
-                let is_hash = |value: &RawValue| ["\"JDJ", "\"JGFw", "\"JDEk", "\"JDUk", "\"JDYk"].iter().any(|it| value.get().starts_with(it));
-                let is_login = |key: &str, value: &RawValue| kind == ObjectKind::Secret && (key == "auth" || is_hash(value));
+                let is_hash = |value: &RawValue| {
+                    ["\"JDJ", "\"JGFw", "\"JDEk", "\"JDUk", "\"JDYk"]
+                        .iter()
+                        .any(|it| value.get().starts_with(it))
+                };
+                let is_login = |key: &str, value: &RawValue| {
+                    kind == ObjectKind::Secret && (key == "auth" || is_hash(value))
+                };
                 let has_revocations = data.contains_key("ca.crl");
-                data.retain(|key, value| matches!(key.as_str(), "tls.crt" | "tls.key" | "ca.crt") || is_login(key, value));
+                data.retain(|key, value| {
+                    matches!(key.as_str(), "tls.crt" | "tls.key" | "ca.crt") || is_login(key, value)
+                });
                 let mut data = json!(data);
                 // Only the presence of the list matters.
                 if has_revocations {

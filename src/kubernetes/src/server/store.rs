@@ -127,7 +127,11 @@ impl Store {
                     more => format!("cannot read {scope} and {more} more: {error}"),
                 });
         let missing = self.missing.keys().next().map(|first| {
-            format!("the API server no longer lists {} objects, such as {first}; they are kept for a minute", self.missing.len())
+            format!(
+                "the API server no longer lists {} objects, such as {first}; they are kept for a \
+                 minute",
+                self.missing.len()
+            )
         });
         failure.into_iter().chain(missing)
     }

@@ -149,7 +149,8 @@ fn only_changes_that_a_translation_can_see_are_inputs() {
 fn a_default_explains_only_exactly_its_value() {
     let field =
         json!({"default": [{"mode": "All"}], "items": {"properties": {"size": {"default": 1}}}});
-    let schema = json!({"x-kubernetes-group-version-kind": [{"kind": "Gateway"}], "properties": {"spec": {"properties": {"a": field}}}});
+    let schema = json!({"x-kubernetes-group-version-kind": [{"kind": "Gateway"}],
+        "properties": {"spec": {"properties": {"a": field}}}});
     let mut defaults = Defaults::default();
     defaults.add_document(&json!({"components": {"schemas": {"gateway": schema}}}));
     for (value, is_default) in [

@@ -216,7 +216,8 @@ impl ApiServer {
         };
         if path == "/openapi/v3/apis/gateway.networking.k8s.io/v1" {
             let spec = json!({"properties": {"scope": {"default": "None"}}});
-            let route = json!({"x-kubernetes-group-version-kind": [{"kind": "HTTPRoute"}], "properties": {"spec": spec}});
+            let route = json!({"x-kubernetes-group-version-kind": [{"kind": "HTTPRoute"}],
+                "properties": {"spec": spec}});
             return response(200, &json!({"components": {"schemas": {"route": route}}}));
         }
         if path.starts_with("/openapi/v3/apis/gateway") {

@@ -47,7 +47,8 @@ fn schema(ty: &Type) -> Value {
                 "properties": {"name": text, "key": text},
                 PRESERVED: true,
             });
-            json!({"type": "object", "required": ["secretKeyRef"], "properties": {"secretKeyRef": reference}, PRESERVED: true})
+            json!({"type": "object", "required": ["secretKeyRef"],
+                "properties": {"secretKeyRef": reference}, PRESERVED: true})
         }
         _ => json!({"type": "string"}),
     }
@@ -121,11 +122,11 @@ fn unknown_fields(value: &str, path: &str, depth: usize) -> String {
     let names = format!("variables.fields[{path}]");
     let inner = unknown_fields(&format!("{object}[{key}]"), &below, depth - 1);
     format!(
-        "dyn(type({value}) == list ? {value} : [{value}]).map({object}, {object}.map({key},\n\
-         [{path} + '.' + ({names} == '*' ? '*' : string({key}))].map({below},\n\
-         {names} != '*' && !({key} in {names}.split(' ')) ? ' ' + {below} :\n\
-         !({below} in variables.fields) ? '' : {object}[{key}] == null ? ' ' + {below} : variables.fields[{below}] == '' ? '' :\n\
-         {inner})[0]).join('')).join('')"
+        "dyn(type({value}) == list ? {value} : [{value}]).map({object}, \
+         {object}.map({key},\n[{path} + '.' + ({names} == '*' ? '*' : \
+         string({key}))].map({below},\n{names} != '*' && !({key} in {names}.split(' ')) ? ' ' + \
+         {below} :\n!({below} in variables.fields) ? '' : {object}[{key}] == null ? ' ' + {below} \
+         : variables.fields[{below}] == '' ? '' :\n{inner})[0]).join('')).join('')"
     )
 }
 
@@ -144,7 +145,8 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
     columns.push(json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}));
     let status = json!({
         "type": "object",
-        "description": "The condition `Ready` is true when every ready proxy uses this generation. `ancestors` has the conditions for each target.",
+        "description": "The condition `Ready` is true when every ready proxy uses this \
+            generation. `ancestors` has the conditions for each target.",
         // Without a status, Helm and Flux would take a new object for ready.
         "default": {"observedGeneration": -1},
         PRESERVED: true,
@@ -171,7 +173,8 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
             "schema": {"openAPIV3Schema": root},
         }],
     });
-    let rule = json!({"apiGroups": [OBJECT_GROUP], "apiVersions": ["v1"], "resources": [plural], "operations": ["CREATE", "UPDATE"]});
+    let rule = json!({"apiGroups": [OBJECT_GROUP], "apiVersions": ["v1"], "resources": [plural],
+        "operations": ["CREATE", "UPDATE"]});
     let mut fields = BTreeMap::new();
     list_fields(kind.spec(), "spec".to_owned(), &mut fields);
     let objects = fields.iter().filter(|(_, names)| !names.is_empty());
@@ -181,14 +184,17 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
         .unwrap();
     let nested = unknown_fields("variables.spec", "'spec'", depth);
     // `kubectl apply` drops an empty `allow:` before the API server sees it.
-    let emptied = "variables.spec.filter(s, s in ['addresses','appliesTo'] && variables.spec[s] != null && variables.spec[s].all(k, variables.spec[s][k] == []))";
+    let emptied = "variables.spec.filter(s, s in ['addresses','appliesTo'] && variables.spec[s] \
+                   != null && variables.spec[s].all(k, variables.spec[s][k] == []))";
     // A section with too little indentation is next to `spec`.
     let strays = "dyn(object).filter(k, !(k in ['apiVersion','kind','metadata','spec','status']))";
     let unknown = format!(
-        "{strays}.map(k, ' ' + k).join('') +\n{emptied}.map(s, ' spec.' + s).join('') + variables.nested"
+        "{strays}.map(k, ' ' + k).join('') +\n{emptied}.map(s, ' spec.' + s).join('') + \
+         variables.nested"
     );
     let is_changed = format!(
-        "oldObject == null || object.spec != oldObject.spec || {strays}.exists(k, !(k in dyn(oldObject)))"
+        "oldObject == null || object.spec != oldObject.spec || {strays}.exists(k, !(k in \
+         dyn(oldObject)))"
     );
     let advice = format!("; `kubectl explain {plural}.spec` lists the valid ones");
     let policy = json!({
@@ -221,7 +227,8 @@ fn the_charts_definitions_have_the_current_fields() {
     let names = [
         (
             "requestpolicies",
-            "Checks, limits and changes the requests of its targets, and of the rules that name it.",
+            "Checks, limits and changes the requests of its targets, and of the rules that name \
+             it.",
         ),
         (
             "backendpolicies",
@@ -229,7 +236,8 @@ fn the_charts_definitions_have_the_current_fields() {
         ),
         (
             "consumers",
-            "A caller with API keys or passwords, which the policies of its namespace can identify.",
+            "A caller with API keys or passwords, which the policies of its namespace can \
+             identify.",
         ),
     ];
     for (kind, (plural, description)) in ObjectType::ALL.into_iter().zip_eq(names) {

@@ -109,14 +109,16 @@ async fn objects_become_resources_endpoints_and_status() {
 #[tokio::test]
 async fn policies_and_consumers_become_ready_and_survive_a_new_controller_unchanged() {
     let (server, leader) = start().await;
-    let secret = "{metadata: {labels: {raftgate.internal/secret: 'true'}}, data: {ada: ZW5naW5lLXJvb20tMTg0Mw==}}";
+    let secret = "{metadata: {labels: {raftgate.internal/secret: 'true'}}, data: {ada: \
+                  ZW5naW5lLXJvb20tMTg0Mw==}}";
     server.put("secrets/keys", secret);
     let password = "{username: ada, password: {secretKeyRef: {name: keys, key: ada}}}";
     server.put(
         "consumers/ada",
         &format!("spec: {{passwords: [{password}]}}"),
     );
-    let policy = "spec: {targetRefs: [{kind: HTTPRoute, name: app}], script: {source: 'function envoy_on_request(h) end'}}";
+    let policy = "spec: {targetRefs: [{kind: HTTPRoute, name: app}], script: {source: 'function \
+                  envoy_on_request(h) end'}}";
     server.put("requestpolicies/lua", policy);
     let fields = "gateway: {}, policies: {grants: [{namespaces: [shop], use: [Scripts]}]}";
     leader.follow(&server, &format!("{{{fields}}}")).await;
@@ -445,7 +447,11 @@ async fn the_loss_of_most_listeners_is_held_although_other_resources_stay() {
 #[tokio::test]
 async fn an_ingress_gets_its_address_and_its_event() {
     let (server, leader) = start().await;
-    server.put("ingresses/app", "spec: {ingressClassName: raftgate, defaultBackend: {service: {name: web, port: {number: 80}}}}");
+    server.put(
+        "ingresses/app",
+        "spec: {ingressClassName: raftgate, defaultBackend: {service: {name: web, port: {number: \
+         80}}}}",
+    );
     put_pod(&server, "a", "127.0.0.1");
     leader
         .follow(&server, "ingress: {status: Always, service: shop/a}")

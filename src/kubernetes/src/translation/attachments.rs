@@ -244,7 +244,14 @@ pub(super) fn apply<'a>(
 ) -> (Vec<String>, Checked) {
     let names = Vec::from_iter(policies.clone().map(|it| it.name.clone()).unique());
     let fault = (names.len() > POLICIES_MAX).then(|| {
-        Fault::new("TooManyPolicies", format!("{} policies apply together, but at most {POLICIES_MAX} may, so the requests get 500", names.len()))
+        Fault::new(
+            "TooManyPolicies",
+            format!(
+                "{} policies apply together, but at most {POLICIES_MAX} may, so the requests get \
+                 500",
+                names.len()
+            ),
+        )
     });
     for Attached { usage, .. } in policies {
         reader.note_use(Use {

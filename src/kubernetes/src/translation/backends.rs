@@ -190,7 +190,8 @@ impl<'a> Backends<'a> {
             resource["managedBy"]["policy"] = self.reader.owner(policy);
         }
         if resource["endpoints"].is_null() {
-            resource["discovery"] = json!({"source": self.reader.settings.discovery, "service": format!("{}/{}:{number}", id.namespace, id.name)});
+            resource["discovery"] = json!({"source": self.reader.settings.discovery,
+                "service": format!("{}/{}:{number}", id.namespace, id.name)});
         }
         if let Some(mut tls) = tls {
             if let Some(certificate) = self

@@ -139,7 +139,8 @@ fn seal_new(
         .seal(location, &private_key, stored_key.as_ref())
     {
         Ok(sealed) => {
-            let spec = json!({"certificate": certificate, "privateKey": sealed.document(), "managedBy": reader.owner(secret)});
+            let spec = json!({"certificate": certificate, "privateKey": sealed.document(),
+                "managedBy": reader.owner(secret)});
             super::validated(key.kind, spec).map_err(|error| error.to_string())
         }
         // A leader that lacks the key must not remove a certificate that other nodes serve.
@@ -164,7 +165,10 @@ pub(super) fn authorities(
         let (map, mut entries) = if to.is(ObjectKind::Secret, ObjectKind::ConfigMap) {
             let secret = resolve(ObjectKind::Secret).or_else(|mut fault| {
                 if fault.reason == INVALID {
-                    fault.message += &format!(" and it lacks the label {SECRET_LABEL}=true, which needs the chart's value `policies.enabled`");
+                    fault.message += &format!(
+                        " and it lacks the label {SECRET_LABEL}=true, which needs the chart's \
+                         value `policies.enabled`"
+                    );
                 }
                 resolve(ObjectKind::LabelledSecret).map_err(|_| fault)
             })?;

@@ -40,7 +40,8 @@ impl Flaw {
         let place = format!("`spec{separator}{}`", self.place);
         match &self.unknown {
             Some(name) => format!(
-                "{place} is not supported, and may guard access; remove it, or accept its loss with {name} in the Discovery's `ignoreFields`"
+                "{place} is not supported, and may guard access; remove it, or accept its loss \
+                 with {name} in the Discovery's `ignoreFields`"
             ),
             None => format!("{place} has the wrong type; correct it"),
         }

@@ -204,7 +204,8 @@ pub(super) fn keep_hosts(reader: &Reader<'_>, all: &[(&Object, &Listener)]) {
         else {
             continue;
         };
-        let mut resource = json!({"port": broader.port, "bindPort": broader.bind_port, "protocol": "HTTP", "hostname": host, "routes": "Named", "managedBy": reader.owner(owner)});
+        let mut resource = json!({"port": broader.port, "bindPort": broader.bind_port, "protocol":
+            "HTTP", "hostname": host, "routes": "Named", "managedBy": reader.owner(owner)});
         if broader.protocol != "HTTP" {
             resource["protocol"] = "TLS".into();
             resource["tls"] = json!({"mode": "Passthrough"});
@@ -377,7 +378,8 @@ impl<'a> Builder<'a> {
         let settings = &self.reader.settings.gateway;
         let parent = context.parent;
         let suffix = suffix(parent, &spec.name);
-        let mut resource = json!({"port": spec.port, "bindPort": bind_port, "protocol": spec.protocol, "routes": "Named", "managedBy": self.reader.owner(parent)});
+        let mut resource = json!({"port": spec.port, "bindPort": bind_port, "protocol": spec.protocol,
+            "routes": "Named", "managedBy": self.reader.owner(parent)});
         if let Some(hostname) = &spec.hostname {
             resource["hostname"] = json!(hostname);
         }
@@ -417,10 +419,18 @@ impl<'a> Builder<'a> {
             )));
         }
         let issued = spec.tls.options.get(ISSUER_OPTION).map(|issuer| {
-            let issuer = self.reader.offered(Kind::AcmeIssuer, issuer, &parent.id.namespace)?;
-            let host = spec.hostname.as_ref().ok_or_else(|| Fault::new(INVALID, format!("{ISSUER_OPTION} needs a `hostname`")))?;
+            let issuer = self
+                .reader
+                .offered(Kind::AcmeIssuer, issuer, &parent.id.namespace)?;
+            let host = spec.hostname.as_ref().ok_or_else(|| {
+                Fault::new(INVALID, format!("{ISSUER_OPTION} needs a `hostname`"))
+            })?;
             let key = self.reader.key(Kind::Certificate, &parent.id, suffix)?;
-            self.reader.plan(&key, json!({"acme": {"issuer": issuer, "hosts": [host]}, "managedBy": self.reader.owner(parent)}))?;
+            self.reader.plan(
+                &key,
+                json!({"acme": {"issuer": issuer, "hosts": [host]},
+                "managedBy": self.reader.owner(parent)}),
+            )?;
             Ok((key.name, Ok(())))
         });
         let own = spec.tls.certificate_refs.iter().map(|it| {

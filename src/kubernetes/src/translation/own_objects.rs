@@ -56,7 +56,12 @@ pub(super) fn labelled_secret<'a>(
     let secret = reader
         .get(&id)
         .filter(|it| it.label(SECRET_LABEL) == Some("true"));
-    secret.ok_or_else(|| format!("{id} does not exist, or needs `kubectl -n {namespace} label secret {name} {SECRET_LABEL}=true`"))
+    secret.ok_or_else(|| {
+        format!(
+            "{id} does not exist, or needs `kubectl -n {namespace} label secret {name} \
+             {SECRET_LABEL}=true`"
+        )
+    })
 }
 
 fn secret_text(
@@ -220,13 +225,19 @@ fn check_limits(reader: &Reader<'_>, object: &Object, limits: [Option<u32>; 2]) 
         ("resources", counted.len()),
         ("bytes", counted.iter().map(|it| it.spec_bytes()).sum()),
     ];
-    usage.into_iter().zip(limits).try_for_each(|((name, usage), limit)| match limit {
-        Some(limit) if usage > limit as usize => Err(Fault::new(
-            "LimitExceeded",
-            format!("the namespace's `limits.{name}` in the chart's value `policies.grants` is {limit}, but this object needs {usage}"),
-        )),
-        _ => Ok(()),
-    })
+    usage
+        .into_iter()
+        .zip(limits)
+        .try_for_each(|((name, usage), limit)| match limit {
+            Some(limit) if usage > limit as usize => Err(Fault::new(
+                "LimitExceeded",
+                format!(
+                    "the namespace's `limits.{name}` in the chart's value `policies.grants` is \
+                     {limit}, but this object needs {usage}"
+                ),
+            )),
+            _ => Ok(()),
+        })
 }
 
 /// Returns the fields that a BackendPolicy gives its services.

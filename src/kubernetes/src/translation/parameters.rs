@@ -74,7 +74,8 @@ pub(super) fn target(
     }
     if matches!(reader.settings.gateway.mode, GatewayMode::Shared(_)) {
         return Err(invalid(
-            "`parametersRef` shapes a Service, but the Gateways share the nodes' addresses; remove it",
+            "`parametersRef` shapes a Service, but the Gateways share the nodes' addresses; \
+             remove it",
         ));
     }
     Ok(Some(Id::new(

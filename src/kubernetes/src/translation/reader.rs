@@ -257,7 +257,8 @@ impl<'a> Reader<'a> {
         if id.namespace != from.namespace && !grants().iter().any(permits) {
             let (kind, group, namespace) = (from.kind, from.kind.group(), &from.namespace);
             let message = format!(
-                "no ReferenceGrant allows this {kind} to use {id}; one in {} needs `from: [{{group: {group}, kind: {kind}, namespace: {namespace}}}]`",
+                "no ReferenceGrant allows this {kind} to use {id}; one in {} needs `from: \
+                 [{{group: {group}, kind: {kind}, namespace: {namespace}}}]`",
                 id.namespace
             );
             return Err(Fault::new("RefNotPermitted", message));
@@ -283,7 +284,10 @@ impl<'a> Reader<'a> {
         found.ok_or_else(|| {
             Fault::new(
                 "RefNotPermitted",
-                format!("raftgate has no {kind} {name:?} whose `offeredTo` includes the namespace {namespace}"),
+                format!(
+                    "raftgate has no {kind} {name:?} whose `offeredTo` includes the namespace \
+                     {namespace}"
+                ),
             )
         })
     }

@@ -179,7 +179,9 @@ impl Translator<'_, '_> {
             None => Ok(rule),
             Some(_) => Err(invalid(
                 "",
-                "a Service of another namespace has policies, so the rule cannot change or mirror its requests, or have a RequestPolicy; remove those from the route and from this namespace's Gateway",
+                "a Service of another namespace has policies, so the rule cannot change or mirror \
+                 its requests, or have a RequestPolicy; remove those from the route and from this \
+                 namespace's Gateway",
             )),
         }
     }
@@ -241,7 +243,8 @@ impl Translator<'_, '_> {
             _ => Err(Fault::new(
                 "InvalidKind",
                 format!(
-                    "an ExtensionRef must have the group {OBJECT_GROUP}, and the kind RequestPolicy or Policy"
+                    "an ExtensionRef must have the group {OBJECT_GROUP}, and the kind \
+                     RequestPolicy or Policy"
                 ),
             )),
         }

@@ -142,7 +142,8 @@ fn add_backend_policy(
     Ok(chosen)
 }
 
-/// Returns true if a BackendPolicy has `tls`, `protocol` or `credentials`, or a field that may be a misspelling of them.
+/// Returns true if a BackendPolicy has `tls`, `protocol` or `credentials`, or a field that may be a
+/// misspelling of them.
 fn may_encrypt(policy: &Object) -> bool {
     let spec: Map<String, Value> = policy.spec();
     let is_unknown = |name: &str| ObjectType::BackendPolicy.spec().field(name).is_none();

@@ -98,16 +98,19 @@ pub(super) fn of(
         .and_then(Value::as_str)
         .unwrap_or(service_type);
     let id = service_id(&gateway.id);
-    let owner = json!({"apiVersion": format!("{GATEWAY_GROUP}/v1"), "kind": "Gateway", "name": gateway.id.name, "uid": gateway.metadata.uid, "controller": true});
+    let owner = json!({"apiVersion": format!("{GATEWAY_GROUP}/v1"), "kind": "Gateway",
+        "name": gateway.id.name, "uid": gateway.metadata.uid, "controller": true});
     let metadata = |name: &str, labels: Value| {
-        let mut metadata = json!({"name": name, "namespace": id.namespace, "ownerReferences": [owner], "labels": labels});
+        let mut metadata = json!({"name": name, "namespace": id.namespace, "ownerReferences": [owner],
+            "labels": labels});
         metadata["labels"][CLUSTER_LABEL] = json!(*settings.cluster_label);
         if gateway.id.name.len() <= LABEL_CHARS_MAX {
             metadata["labels"][format!("{GATEWAY_GROUP}/gateway-name")] = json!(gateway.id.name);
         }
         metadata
     };
-    let of_service = ports.iter().flat_map(Port::entries).map(|(name, protocol, port)| json!({"name": name, "protocol": protocol, "port": port.number, "targetPort": port.target}));
+    let of_service = ports.iter().flat_map(Port::entries).map(|(name, protocol,
+        port)| json!({"name": name, "protocol": protocol, "port": port.number, "targetPort": port.target}));
     let mut service = json!({
         "apiVersion": "v1",
         "kind": "Service",
@@ -140,7 +143,8 @@ pub(super) fn of(
     let slice = |family: &str| {
         let own = slice_id(&id, family);
         let labels = json!({SERVICE_LABEL: id.name, "endpointslice.kubernetes.io/managed-by": "raftgate.internal"});
-        let ports = ports.iter().flat_map(Port::entries).map(|(name, protocol, port)| json!({"name": name, "protocol": protocol, "port": port.target}));
+        let ports = ports.iter().flat_map(Port::entries)
+            .map(|(name, protocol, port)| json!({"name": name, "protocol": protocol, "port": port.target}));
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",

@@ -71,7 +71,9 @@ impl Translation {
         let id = &unread.objects.first()?.id;
         let (key, _) = unread.refusals.first()?;
         Some(format!(
-            "{id} cannot be read, so its targets get 500 ({} in all); restore `policies` in the Discovery with the chart's value `policies.enabled=true`, or release the guard with `raftgate delete policy {}`",
+            "{id} cannot be read, so its targets get 500 ({} in all); restore `policies` in the \
+             Discovery with the chart's value `policies.enabled=true`, or release the guard with \
+             `raftgate delete policy {}`",
             unread.objects.len(),
             key.name
         ))

@@ -176,7 +176,8 @@ fn mistake(pattern: &str) -> Option<&'static str> {
         Some("`*` does not match `:` or `/`, and there is no `**`; write one `*` for each part")
     } else if !pattern.contains(char::is_alphanumeric) {
         Some(
-            "would match any user of the provider; write a pattern such as \"repo:acme/*:ref:refs/heads/main\"",
+            "would match any user of the provider; write a pattern such as \
+             \"repo:acme/*:ref:refs/heads/main\"",
         )
     } else {
         None

@@ -40,8 +40,9 @@ pub struct Scope {
     pub networks: Vec<String>,
     /// The resources of others to which it may refer, such as `Policy/login`. An entry such as
     /// `Discovery/consul/orders` allows one name in a registry, `Discovery/east/shop/*` a
-    /// Kubernetes namespace, `Files/www/shop` a directory, and `Socket/run/shop.sock` a Unix socket. `Listener/db` allows a `Named` or TCP listener,
-    /// and `Scripts` policies with a script.
+    /// Kubernetes namespace, `Files/www/shop` a directory, and `Socket/run/shop.sock` a Unix
+    /// socket. `Listener/db` allows a `Named` or TCP listener, and `Scripts` policies with a
+    /// script.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub r#use: Vec<String>,
 }
@@ -323,8 +324,8 @@ impl Scope {
             is_own || is_in_namespace || self.r#use.contains(&entry),
             || {
                 format!(
-                    "`scope.use` lacks {entry:?}; {whole:?} would allow only names without dots that \
-                 start with one of `scope.prefixes`"
+                    "`scope.use` lacks {entry:?}; {whole:?} would allow only names without dots \
+                     that start with one of `scope.prefixes`"
                 )
             },
         )
@@ -365,9 +366,15 @@ impl Scope {
             })?;
             for (index, rule) in route.rules.iter().enumerate() {
                 let checked = rule.matches.iter().try_for_each(|found| {
-                    require(found.path.match_type != PathMatchType::RegularExpression, || {
-                        format!("an expression for the path needs all of {host:?} in `scope.hostnames`")
-                    })?;
+                    require(
+                        found.path.match_type != PathMatchType::RegularExpression,
+                        || {
+                            format!(
+                                "an expression for the path needs all of {host:?} in \
+                                 `scope.hostnames`"
+                            )
+                        },
+                    )?;
                     self.check_request(host, &found.path.value)
                 });
                 checked.map_err(|error| error.at(format_args!("/rules/{index}")))?;
@@ -439,7 +446,8 @@ fn host_entry(text: &str) -> Result<String, String> {
 }
 
 fn use_entry(text: &str) -> Result<String, String> {
-    let expected = "must be KIND/NAME, such as \"Policy/login\", or Discovery/REGISTRY/NAME, Files/ROOT/PATH, Socket/PATH or Scripts";
+    let expected = "must be KIND/NAME, such as \"Policy/login\", or Discovery/REGISTRY/NAME, \
+                    Files/ROOT/PATH, Socket/PATH or Scripts";
     if text.eq_ignore_ascii_case(SCRIPTS) {
         return Ok(SCRIPTS.to_owned());
     }

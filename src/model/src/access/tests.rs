@@ -274,19 +274,19 @@ fn mistakes_in_an_account_are_named() {
 
 /// The free-text fields of the kinds that teams write which are known to name no other resource,
 /// host or address of the gateway's choosing. The fields of an issuer are covered by its rule.
-const PLAIN_TEXT: &str = "addresses.allow addresses.deny allow.claims allow.groups \
-    authentication.exemptAddresses respond.exemptAddresses respond.body respond.contentType \
-    rateLimit.by apiKey.header apiKey.queryParam basic.realm jwt.issuer jwt.audiences jwt.header \
-    jwt.cookie jwt.queryParam jwt.claimHeaders jwt.groupsClaim keys.keys tls.caCertificates \
-    http.path http.pathOverride http.allowedHeaders http.allowedResponseHeaders cors.allowHeaders \
-    cors.exposeHeaders compression.contentTypes rules.name path.value method.service method.method \
-    headers.name headers.value queryParams.name queryParams.value set.name set.value add.name \
-    add.value requestHeaderModifier.remove responseHeaderModifier.remove path.replaceFullPath \
-    path.replacePrefixMatch active.path active.service discovery.service discovery.tags \
-    discovery.metadata set.template add.template cookie.name cookie.path header.name \
-    loadBalancing.hashOn errorPages.contentType errorPages.body oidc.issuer oidc.clientId \
-    oidc.scopes oidc.claimHeaders oidc.groupsClaim oidc.groups oidc.claims \
-    oidc.emailDomains oidc.tenants oidc.parameters";
+const PLAIN_TEXT: &str = "addresses.allow addresses.deny allow.claims allow.groups authentication.exemptAddresses \
+     respond.exemptAddresses respond.body respond.contentType rateLimit.by apiKey.header \
+     apiKey.queryParam basic.realm jwt.issuer jwt.audiences jwt.header jwt.cookie jwt.queryParam \
+     jwt.claimHeaders jwt.groupsClaim keys.keys tls.caCertificates http.path http.pathOverride \
+     http.allowedHeaders http.allowedResponseHeaders cors.allowHeaders cors.exposeHeaders \
+     compression.contentTypes rules.name path.value method.service method.method headers.name \
+     headers.value queryParams.name queryParams.value set.name set.value add.name add.value \
+     requestHeaderModifier.remove responseHeaderModifier.remove path.replaceFullPath \
+     path.replacePrefixMatch active.path active.service discovery.service discovery.tags \
+     discovery.metadata set.template add.template cookie.name cookie.path header.name \
+     loadBalancing.hashOn errorPages.contentType errorPages.body oidc.issuer oidc.clientId \
+     oidc.scopes oidc.claimHeaders oidc.groupsClaim oidc.groups oidc.claims oidc.emailDomains \
+     oidc.tenants oidc.parameters";
 
 #[test]
 fn every_field_that_teams_write_has_a_rule_or_is_known_to_be_plain_text() {

@@ -80,9 +80,22 @@ fn spec() -> Type {
         "the route's connections are closed until it does",
     );
     Type::object([
-        Field::new("hostnames", Type::Host.list(1024), "Only for a TLSRoute. The server names to match, each either exact or a wildcard that starts with `*.`. Defaults to all names.").reach(Reach::MatchedHost),
-        listeners("The listeners that serve the route. A TCPRoute requires it, and a TLSRoute defaults to all TLS listeners."),
-        Field::new("policies", policy.list(16), "The policies that apply to each connection."),
+        Field::new(
+            "hostnames",
+            Type::Host.list(1024),
+            "Only for a TLSRoute. The server names to match, each either exact or a wildcard that \
+             starts with `*.`. Defaults to all names.",
+        )
+        .reach(Reach::MatchedHost),
+        listeners(
+            "The listeners that serve the route. A TCPRoute requires it, and a TLSRoute defaults \
+             to all TLS listeners.",
+        ),
+        Field::new(
+            "policies",
+            policy.list(16),
+            "The policies that apply to each connection.",
+        ),
         Field::required("rules", rule.list(1), "The only rule.").harmless(),
         crate::managed::field(),
     ])

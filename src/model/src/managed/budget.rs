@@ -14,7 +14,9 @@ pub struct Budget<'a> {
 
 impl<'a> Budget<'a> {
     /// The problem of a rule that gets no room.
-    pub const PROBLEM: &'static str = "there is no room for its regular expressions: all routes may have 5,000, and those of one namespace 4,000, and older objects come first";
+    pub const PROBLEM: &'static str = "there is no room for its regular expressions: all routes \
+                                       may have 5,000, and those of one namespace 4,000, and \
+                                       older objects come first";
 
     /// Returns the number of expressions, up to `wanted`, that the next object may have.
     pub fn grant(&mut self, namespace: &'a str, wanted: usize) -> usize {

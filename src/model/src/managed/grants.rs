@@ -54,12 +54,14 @@ impl Grants {
             Field::new(
                 "use",
                 Type::text(258).list(64),
-                "`Scripts` allows scripts. `Host/NAME` allows a token issuer or an ExternalName Service. A wildcard in the name allows only issuers with public addresses.",
+                "`Scripts` allows scripts. `Host/NAME` allows a token issuer or an ExternalName \
+                 Service. A wildcard in the name allows only issuers with public addresses.",
             ),
             Field::new(
                 "limits",
                 limits,
-                "The limits, of which the highest applies. The oldest objects come first. Defaults to none.",
+                "The limits, of which the highest applies. The oldest objects come first. \
+                 Defaults to none.",
             ),
         ]);
         let grants = Field::new(
@@ -131,7 +133,8 @@ impl Rights {
     fn lacks(&self, entry: &str) -> String {
         let namespace = &self.namespace;
         format!(
-            "the namespace needs a grant; add {{namespaces: [{namespace}], use: [{entry}]}} to the chart's value `policies.grants`"
+            "the namespace needs a grant; add {{namespaces: [{namespace}], use: [{entry}]}} to \
+             the chart's value `policies.grants`"
         )
     }
 

@@ -231,9 +231,12 @@ pub(crate) fn offers_field() -> Field {
     Field::new(
         "offeredTo",
         Type::text(512).list(1024),
-        "The Kubernetes namespaces whose objects may use it: `NAMESPACE`, `DISCOVERY/NAMESPACE` or `*`. Defaults to none.",
+        "The Kubernetes namespaces whose objects may use it: `NAMESPACE`, `DISCOVERY/NAMESPACE` \
+         or `*`. Defaults to none.",
     )
-    .reach(Reach::Cluster("the routes of Kubernetes could use the resource"))
+    .reach(Reach::Cluster(
+        "the routes of Kubernetes could use the resource",
+    ))
     .since(KUBERNETES_LEVEL)
 }
 

@@ -26,8 +26,8 @@ const CERTIFICATE: &str = "CERTIFICATE";
 const CERTIFICATE_WORDS: [&[u8]; 2] = [b"BEGIN CERTIFICATE", b"END CERTIFICATE"];
 
 /// The error message for a malformed boundary.
-const MALFORMED_BOUNDARY: &str = "a block must be delimited by `-----BEGIN CERTIFICATE-----` and `-----END \
-     CERTIFICATE-----`, with five hyphens on each side";
+const MALFORMED_BOUNDARY: &str = "a block must be delimited by `-----BEGIN CERTIFICATE-----` and \
+                                  `-----END CERTIFICATE-----`, with five hyphens on each side";
 
 /// Labels of unsupported certificate formats, each with the command that converts it.
 const OTHER_FORMS: [(&str, &str); 6] = [
@@ -144,7 +144,7 @@ impl Block<'_> {
             // The block may be a key, so the message must not quote it.
             let problem = match self.body[at] {
                 b'\\' => "the block contains a backslash because its line breaks were written as \
-                     `\\n`; replace them with real line breaks"
+                          `\\n`; replace them with real line breaks"
                     .to_owned(),
                 _ => format!(
                     "the block `{}` contains a character that is not base64",

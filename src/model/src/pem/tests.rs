@@ -67,13 +67,15 @@ fn all_certificates_are_read_from_every_layout() {
         (
             "openssl x509 -text",
             format!(
-                "Certificate:\n    Data:\n        Version: 3 (0x2)\n{leaf}\nCertificate:\n    Data:\n{ca}\n"
+                "Certificate:\n    Data:\n        Version: 3 (0x2)\n{leaf}\nCertificate:\n    \
+                 Data:\n{ca}\n"
             ),
         ),
         (
             "openssl pkcs12",
             format!(
-                "Bag Attributes\n    localKeyID: 01 02\nsubject=CN = a\n{leaf}\nBag Attributes: <No Attributes>\n{ca}"
+                "Bag Attributes\n    localKeyID: 01 02\nsubject=CN = a\n{leaf}\nBag Attributes: \
+                 <No Attributes>\n{ca}"
             ),
         ),
         (
@@ -94,7 +96,8 @@ fn all_certificates_are_read_from_every_layout() {
         (
             "beside other blocks",
             format!(
-                "{leaf}\n-----BEGIN DH PARAMETERS-----\nnot read\n-----END DH PARAMETERS-----\n{ca}"
+                "{leaf}\n-----BEGIN DH PARAMETERS-----\nnot read\n-----END DH \
+                 PARAMETERS-----\n{ca}"
             ),
         ),
     ];
@@ -195,7 +198,8 @@ fn errors_name_the_line() {
 fn the_first_usable_key_is_read() {
     let key = LEAF.key.trim_end();
     let expected = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
-    let encrypted = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nAAAA\n-----END RSA PRIVATE KEY-----";
+    let encrypted = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nAAAA\n-----END \
+                     RSA PRIVATE KEY-----";
     for text in [
         key.to_owned(),
         format!("\u{feff}{key}"),

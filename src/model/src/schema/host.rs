@@ -70,8 +70,8 @@ fn well_formed(text: &str) -> Result<(), String> {
     }
     if !text.split('.').all(is_label) {
         return Err(format!(
-            "a hostname must consist of dot-separated labels of 1 to {LABEL_BYTES_MAX} \
-             letters, digits, hyphens and underscores, with no hyphen at either end"
+            "a hostname must consist of dot-separated labels of 1 to {LABEL_BYTES_MAX} letters, \
+             digits, hyphens and underscores, with no hyphen at either end"
         ));
     }
     if text

@@ -138,7 +138,8 @@ fn field_schema(field: &Field, usage: Use) -> Value {
     let mut schema = schema(&field.ty, usage);
     if field.may_name_file && usage == Use::File {
         let properties = json!({"fromFile": {"type": "string"}});
-        let file = json!({"type": "object", "properties": properties, "required": ["fromFile"], "additionalProperties": false});
+        let file = json!({"type": "object", "properties": properties, "required": ["fromFile"],
+            "additionalProperties": false});
         schema = json!({"anyOf": [schema, file]});
     }
     match (&field.default, usage) {

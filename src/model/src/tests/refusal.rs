@@ -206,7 +206,8 @@ fn a_match_is_widened_only_as_far_as_necessary() {
 
 #[test]
 fn an_open_rule_refuses_no_more_than_it_matched() {
-    let rule = json!({"matches": [{"path": {"type": "RegularExpression", "value": "/(?!api).*"}}, {"path": {"value": "/a"}}]});
+    let rule = json!({"matches": [{"path": {"type": "RegularExpression", "value": "/(?!api).*"}},
+        {"path": {"value": "/a"}}]});
     let open = Unserved {
         kind: Kind::Route,
         is_guarded: false,

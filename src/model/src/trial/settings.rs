@@ -94,9 +94,8 @@ impl FromStr for Expectation {
             status => match status.parse() {
                 Ok(status @ 300..=599) => status..=status,
                 _ => {
-                    return Err(
-                        "expected a status from 300 to 599 or a class, and optionally its share, as in 404, 5xx or 401:20%",
-                    );
+                    return Err("expected a status from 300 to 599 or a class, and \
+                                    optionally its share, as in 404, 5xx or 401:20%");
                 }
             },
         };

@@ -123,7 +123,8 @@ pub(super) fn clear(headers: &mut HeaderMap) {
 /// Returns the current time as a `Date` value (RFC 9110 §6.6.1), formatted at most once per second.
 fn date() -> HeaderValue {
     thread_local! {
-        static WRITTEN: RefCell<(Duration, HeaderValue)> = const { RefCell::new((Duration::ZERO, HeaderValue::from_static(""))) };
+        static WRITTEN: RefCell<(Duration, HeaderValue)> =
+            const { RefCell::new((Duration::ZERO, HeaderValue::from_static(""))) };
     }
     let now = time::wall();
     let second = Duration::from_secs(now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());

@@ -139,7 +139,8 @@ fn error_of(obstacle: &Obstacle<'_>) -> ProxyError {
         Obstacle::Slash(refusal) => ProxyError::escaped_slash(*refusal),
         Obstacle::Ambiguous(_) => ProxyError::ambiguous_path(),
         Obstacle::Literal => ProxyError::bad_request(
-            "the path is ambiguous: with literalPath, its dot segments and backslashes must stay within the rule",
+            "the path is ambiguous: with literalPath, its dot segments and backslashes must stay \
+             within the rule",
         ),
         Obstacle::GuardedCall(..) => {
             ProxyError::forbidden("this method can be called only with gRPC")

@@ -84,7 +84,8 @@ pub(super) fn shaping<'d>(decision: &'d Decision<'_>) -> Cow<'d, [AttachedPolicy
     decision.policies.iter().filter(is_own).cloned().collect()
 }
 
-/// Removes the client's values of the headers that a failed service's policies replace or remove, and returns their names.
+/// Removes the client's values of the headers that a failed service's policies replace or remove,
+/// and returns their names.
 pub(super) fn remove_owned(
     table: &Snapshot,
     chain: &[AttachedPolicy],

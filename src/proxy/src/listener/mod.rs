@@ -359,7 +359,8 @@ pub(super) fn take_over(worker: &Rc<Worker>, listener: &Rc<Listener>, handed: Ha
     match TcpStream::from_std(handed.stream) {
         Ok(stream) => begin(worker, listener, stream, handed.peer, handed.load),
         Err(error) => {
-            tracing::warn!(listener = listener.options.name, %error, "cannot take over a connection from another worker")
+            tracing::warn!(listener = listener.options.name, %error,
+                "cannot take over a connection from another worker")
         }
     }
 }
@@ -418,7 +419,8 @@ async fn serve(
                     .connections_refused
                     .with_label_values(&["proxy_protocol"])
                     .inc();
-                return tracing::debug!(listener = listener.options.name, peer = %ends.client, error = &error as &dyn std::error::Error, "connection closed");
+                return tracing::debug!(listener = listener.options.name, peer = %ends.client, error =
+                    &error as &dyn std::error::Error, "connection closed");
             }
             Err(_) => {
                 return worker

@@ -23,7 +23,8 @@ impl fmt::Display for FramingError {
 
 macro_rules! framing_errors {
     ($( $name:ident = $status:ident, $reason:literal, $detail:literal; )+) => {
-        $( pub(in super::super) const $name: FramingError = FramingError { status: StatusCode::$status, reason: $reason, detail: $detail }; )+
+        $( pub(in super::super) const $name: FramingError =
+            FramingError { status: StatusCode::$status, reason: $reason, detail: $detail }; )+
     };
 }
 
@@ -32,9 +33,12 @@ framing_errors! {
     BARE_CR = BAD_REQUEST, "line_end", "a CR is not followed by LF";
     METHOD = BAD_REQUEST, "request_line", "the method must be a token followed by a single space";
     TARGET = BAD_REQUEST, "request_line", "the request target contains an invalid character";
-    PSEUDO_FIELDS = BAD_REQUEST, "request_line", "the :path contains a fragment, or a pseudo-header follows a regular header";
-    TARGET_FORM = BAD_REQUEST, "request_line", "the request target is not in origin, absolute, authority or asterisk form";
-    TARGET_END = BAD_REQUEST, "request_line", "the request line must be a method, a target and a version, separated by single spaces";
+    PSEUDO_FIELDS = BAD_REQUEST, "request_line",
+        "the :path contains a fragment, or a pseudo-header follows a regular header";
+    TARGET_FORM = BAD_REQUEST, "request_line",
+        "the request target is not in origin, absolute, authority or asterisk form";
+    TARGET_END = BAD_REQUEST, "request_line",
+        "the request line must be a method, a target and a version, separated by single spaces";
     PROTOCOL = BAD_REQUEST, "request_line", "the request line does not end with an HTTP version";
     VERSION = HTTP_VERSION_NOT_SUPPORTED, "version", "the HTTP version must be HTTP/1.1 or HTTP/1.0";
     TARGET_LONG = URI_TOO_LONG, "target_size", "the request target is longer than 8 KiB";
@@ -44,8 +48,8 @@ framing_errors! {
     FIELD_SPACE = BAD_REQUEST, "field", "a header name must not be preceded by whitespace";
     FIELD_NAME = BAD_REQUEST, "field", "a header name must be a token followed by a colon";
     FIELD_VALUE = BAD_REQUEST, "field", "a header value contains a control character";
-    FIELD_ENDS = BAD_REQUEST, "field", "a header value starts or ends with whitespace, or a header name contains a quotation \
-         mark";
+    FIELD_ENDS = BAD_REQUEST, "field", "a header value starts or ends with whitespace, or a \
+        header name contains a quotation mark";
     HOST_MISSING = BAD_REQUEST, "host", "Host is missing";
     HOST_TWICE = BAD_REQUEST, "host", "duplicate Host header";
     LENGTH = BAD_REQUEST, "length", "Content-Length must be a valid number of bytes";

@@ -257,15 +257,18 @@ mod tests {
         let table = [
             ("Connection: close\nAccept: a", "accept: a"),
             (
-                "Connection: x-a, X-B\nConnection: keep-alive\nX-A: 1\nX-B: 2\nX-C: 3\nKeep-Alive: timeout=5",
+                "Connection: x-a, X-B\nConnection: keep-alive\nX-A: 1\nX-B: 2\nX-C: \
+                 3\nKeep-Alive: timeout=5",
                 "x-c: 3",
             ),
             (
-                "Connection: authorization, cookie, x-forwarded-for, host, content-length\nAuthorization: b\nCookie: c",
+                "Connection: authorization, cookie, x-forwarded-for, host, \
+                 content-length\nAuthorization: b\nCookie: c",
                 "authorization: b\ncookie: c",
             ),
             (
-                "TE: trailers\nTransfer-Encoding: chunked\nUpgrade: h2c\nHTTP2-Settings: x\nProxy-Connection: y\nTrailer: t",
+                "TE: trailers\nTransfer-Encoding: chunked\nUpgrade: h2c\nHTTP2-Settings: \
+                 x\nProxy-Connection: y\nTrailer: t",
                 "trailer: t",
             ),
             (

@@ -314,7 +314,8 @@ impl PublisherTask {
                 };
             }
             Err(what) => {
-                tracing::error!(what, revision = %live.revision, "DIVERGED: the routing table differs from the configuration; rebuilding it");
+                tracing::error!(what, revision = %live.revision,
+                    "DIVERGED: the routing table differs from the configuration; rebuilding it");
                 self.live.raise_divergence(&what);
                 self.metrics.divergences.with_label_values(&["table"]).inc();
                 self.metrics.table_diverged.set(1);
@@ -390,7 +391,8 @@ impl PublisherTask {
         metrics.table_services.set(counts.services as i64);
         metrics.table_not_compiled.set(counts.not_compiled as i64);
         metrics.table_revision.set(live.revision.0 as i64);
-        tracing::debug!(revision = %live.revision, routes = counts.routes, services = counts.services, "table published");
+        tracing::debug!(revision = %live.revision, routes = counts.routes, services = counts.services,
+            "table published");
     }
 
     /// Updates the expiry metric for the certificates that changed.

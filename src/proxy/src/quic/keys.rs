@@ -51,7 +51,8 @@ impl ResetKey {
         if let Some(file) = file.filter(|_| stored.is_none())
             && let Err(error) = store(file, &key)
         {
-            tracing::warn!(%error, file = %file.display(), "cannot store the key for QUIC, so after a crash its clients wait for a timeout");
+            tracing::warn!(%error, file = %file.display(),
+                "cannot store the key for QUIC, so after a crash its clients wait for a timeout");
         }
         let own = ResetKey(OkmBlock::new(&key)).tag(address.to_string().as_bytes());
         Ok(ResetKey(OkmBlock::new(own.as_ref())))

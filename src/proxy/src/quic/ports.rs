@@ -177,7 +177,8 @@ impl UdpPorts {
                 Ok(bound) => parts.extend(bound),
                 Err(error) => {
                     let reason = format!(
-                        "cannot bind {address} for UDP: {error}; clients use TCP until the port is free, and `ss -ulpn` shows which program has it"
+                        "cannot bind {address} for UDP: {error}; clients use TCP until the port \
+                         is free, and `ss -ulpn` shows which program has it"
                     );
                     port.problem = Some((UdpState::Unavailable, reason));
                 }
@@ -194,7 +195,8 @@ impl UdpPorts {
             };
             let blocked = port.offer.is_unused().then(|| {
                 let reason = format!(
-                    "browsers were offered HTTP/3, but none has connected; let UDP reach port {} through all firewalls and load balancers, or switch `http3` off",
+                    "browsers were offered HTTP/3, but none has connected; let UDP reach port {} \
+                     through all firewalls and load balancers, or switch `http3` off",
                     address.port()
                 );
                 (UdpState::Blocked, reason)
@@ -232,7 +234,9 @@ impl Port {
             / 2;
         self.problem = (size < BUFFER_BYTES).then(|| {
             let reason = format!(
-                "the buffers for UDP have {} KiB, which slows down large transfers; run `sysctl -w net.core.rmem_max={BUFFER_BYTES} net.core.wmem_max={BUFFER_BYTES}` on the host, and restart the node",
+                "the buffers for UDP have {} KiB, which slows down large transfers; run `sysctl \
+                 -w net.core.rmem_max={BUFFER_BYTES} net.core.wmem_max={BUFFER_BYTES}` on the \
+                 host, and restart the node",
                 size / 1024
             );
             (UdpState::SmallBuffers, reason)

@@ -32,8 +32,10 @@ fn the_access_log_describes_a_whole_request() {
         assert!(fields.remove(name).is_some(), "{name}");
     }
     let expected = json!({
-        "requestId": "id1", "traceId": "4bf92f3577b34da6a3ce929d0e0e4736", "client": "127.0.0.1", "method": "GET", "host": "a.example", "path": "/p",
-        "kind": "Route", "route": "r", "rule": "all", "revision": 1, "service": "s", "endpoint": backend.address.to_string(), "status": 200,
+        "requestId": "id1", "traceId": "4bf92f3577b34da6a3ce929d0e0e4736", "client": "127.0.0.1",
+            "method": "GET", "host": "a.example", "path": "/p",
+        "kind": "Route", "route": "r", "rule": "all", "revision": 1, "service": "s",
+            "endpoint": backend.address.to_string(), "status": 200,
         "bytes": 2, "attempts": 1, "peer": "127.0.0.1", "node": 0, "protocol": "HTTP/1.1",
         "userAgent": "curl/8 \"x\"", "referer": "https://b.example/from"
     });
@@ -50,7 +52,8 @@ pub(super) fn the_access_log_includes_template_captures() {
     let to_s = json!([{"name": "s"}]);
     let rules = json!({"rules": [
         {"matches": matches("PathTemplate", "/users/{id}/files/{*rest}"), "backendRefs": to_s},
-        {"matches": matches("PathTemplate", "/gone/{id}"), "filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}}]},
+        {"matches": matches("PathTemplate", "/gone/{id}"),
+            "filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}}]},
         {"matches": matches("PathPrefix", "/plain"), "backendRefs": to_s},
     ]});
     let documents = [

@@ -20,7 +20,8 @@ const GRPC: [(&str, &str); 2] = [(":status", "200"), ("content-type", "applicati
 
 fn call(headers: &str) -> String {
     format!(
-        "POST /a.B/C HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nTE: trailers\r\n{headers}Content-Length: 0\r\n\r\n"
+        "POST /a.B/C HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nTE: \
+         trailers\r\n{headers}Content-Length: 0\r\n\r\n"
     )
 }
 

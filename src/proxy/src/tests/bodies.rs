@@ -170,7 +170,12 @@ pub(super) fn a_close_delimited_response_is_announced_to_http_1_0_clients() {
 pub(super) fn a_response_announces_whether_the_connection_closes() {
     let backend = Backend::responding(OK);
     let mut gateway = Gateway::to(&backend);
-    gateway.put(&[(Route, "r", json!({"rules": [{"matches": [{"path": {"value": "/ok"}}], "backendRefs": [{"name": "s"}]}]}))]);
+    gateway.put(&[(
+        Route,
+        "r",
+        json!({"rules": [{"matches": [{"path": {"value": "/ok"}}],
+        "backendRefs": [{"name": "s"}]}]}),
+    )]);
     let table = [
         ("/ok", "Content-Length: 4\r\n\r\nbody", 200, false),
         (
@@ -288,7 +293,8 @@ fn an_early_error_response_closes_the_connection() {
 
 #[test]
 fn a_backend_can_demand_an_upgrade() {
-    let demand = "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade\r\nUpgrade: custom/1\r\nUpgrade: b\r\nContent-Length: 0\r\n\r\n";
+    let demand = "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade\r\nUpgrade: \
+                  custom/1\r\nUpgrade: b\r\nContent-Length: 0\r\n\r\n";
     let gateway = Gateway::to(&Backend::responding(demand));
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
@@ -407,7 +413,10 @@ pub(super) fn announced_trailers_are_forwarded() {
     let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
-    client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n1\r\na\r\n0\r\nX-Sum: 7\r\nContent-Length: 5\r\n\r\n");
+    client.send(
+        "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: \
+         X-Sum\r\n\r\n1\r\na\r\n0\r\nX-Sum: 7\r\nContent-Length: 5\r\n\r\n",
+    );
     assert_eq!(status(&client.response()), 200);
     let seen = &backend.seen()[0].bytes;
     assert_eq!(field(seen, "trailer"), Some("X-Sum"));
@@ -477,7 +486,8 @@ pub(super) fn request_trailers_are_announced_only_if_they_can_follow() {
 #[test]
 pub(super) fn response_trailers_are_announced_only_if_they_can_follow() {
     let known = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nContent-Length: 2\r\n\r\nok";
-    let chunked = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 7\r\n\r\n";
+    let chunked = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nTransfer-Encoding: \
+                   chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 7\r\n\r\n";
     for (response, te, expected) in [
         (known, "TE: trailers\r\n", None),
         (chunked, "", None),
@@ -500,9 +510,10 @@ pub(super) fn response_trailers_are_announced_only_if_they_can_follow() {
 
 #[test]
 pub(super) fn interim_responses_are_forwarded_before_the_final_one() {
-    let interim = "HTTP/1.1 102 Processing\r\nContent-Length: 0\r\nConnection: x-own\r\nX-Own: 1\r\n\r\n\
-                   HTTP/1.1 103 Early Hints\r\nLink: </style.css>; rel=preload\r\n\r\n";
-    let expected = "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </style.css>; rel=preload\r\n\r\n";
+    let interim = "HTTP/1.1 102 Processing\r\nContent-Length: 0\r\nConnection: x-own\r\nX-Own: \
+                   1\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </style.css>; rel=preload\r\n\r\n";
+    let expected = "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: \
+                    </style.css>; rel=preload\r\n\r\n";
     let backend = Backend::responding(&format!("{interim}{OK}"));
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();

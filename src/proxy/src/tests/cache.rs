@@ -67,7 +67,8 @@ pub(super) fn varying_by_a_credential_or_an_identity_means_per_caller() {
         "Accept: */*",
     ];
     for is_per_caller in [false, true] {
-        let policy = json!({"authentication": {"apiKey": {"header": "X-Pass"}, "anonymous": true}, "cache": {"perCaller": is_per_caller}});
+        let policy = json!({"authentication": {"apiKey": {"header": "X-Pass"}, "anonymous": true},
+            "cache": {"perCaller": is_per_caller}});
         for (vary, expected) in [
             ("X-Pass", "123123"),
             ("x_consumer", "123123"),
@@ -98,7 +99,10 @@ pub(super) fn varying_by_a_credential_or_an_identity_means_per_caller() {
 
 #[test]
 pub(super) fn a_header_that_a_script_has_read_may_identify_the_caller() {
-    let script = |body: &str| json!({"script": {"source": format!("function envoy_on_request(h) {body} end")}, "cache": {"defaultTtl": "60s"}});
+    let script = |body: &str| {
+        json!({"script": {"source": format!(
+        "function envoy_on_request(h) {body} end")}, "cache": {"defaultTtl": "60s"}})
+    };
     let callers = ["X-Client-Id: ada", "X-Client-Id: bob"];
     for (body, expected) in [
         (r#"h:headers():get("X-Client-Id")"#, "12"),

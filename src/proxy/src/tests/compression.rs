@@ -86,7 +86,8 @@ fn document() -> String {
 pub(super) fn clients_get_the_same_bytes_in_the_encoding_they_accept() {
     let content = document();
     let response = format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nETag: \"a\"\r\nAccept-Ranges: bytes\r\nContent-Length: {}\r\n\r\n{content}",
+        "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nETag: \"a\"\r\nAccept-Ranges: \
+         bytes\r\nContent-Length: {}\r\n\r\n{content}",
         content.len()
     );
     let backend = Backend::responding(&response);
@@ -163,7 +164,8 @@ pub(super) fn small_encoded_and_binary_responses_are_not_compressed() {
         );
     }
     let partial = format!(
-        "HTTP/1.1 206 Partial Content\r\nContent-Type: text/plain\r\nContent-Length: 4096\r\n\r\n{long}"
+        "HTTP/1.1 206 Partial Content\r\nContent-Type: text/plain\r\nContent-Length: \
+         4096\r\n\r\n{long}"
     );
     let (head, body) = ask(
         &gateway(&Backend::responding(&partial), json!({})),
@@ -192,7 +194,8 @@ pub(super) fn head_and_304_have_the_headers_of_the_200() {
             Some(_) => "HTTP/1.1 304 Not Modified\r\nETag: \"a\"\r\n\r\n".to_owned(),
             None => {
                 format!(
-                    "HTTP/1.1 200 OK\r\nContent-Type: {content_type}\r\nETag: \"a\"\r\nContent-Length: 4096\r\n\r\n{body}"
+                    "HTTP/1.1 200 OK\r\nContent-Type: {content_type}\r\nETag: \
+                     \"a\"\r\nContent-Length: 4096\r\n\r\n{body}"
                 )
             }
         };
@@ -240,7 +243,12 @@ pub(super) fn a_stream_that_pauses_is_not_delayed() {
         let (go_on, wait) = channel::<()>();
         let wait = std::sync::Mutex::new(wait);
         let backend = Backend::with(move |_, _, stream| {
-            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n").unwrap();
+            stream
+                .write_all(
+                    b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\
+                Transfer-Encoding: chunked\r\n\r\n",
+                )
+                .unwrap();
             for part in 0..3 {
                 stream
                     .write_all(format!("6\r\npart {part}\r\n").as_bytes())

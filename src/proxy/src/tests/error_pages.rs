@@ -56,7 +56,8 @@ pub(super) fn a_listener_can_hide_names() {
         ..ListenerOptions::default()
     };
     let mut gateway = Gateway::start(options, &[(Route, "r", route_to("internal"))]);
-    let call = "POST /a/b HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
+    let call = "POST /a/b HTTP/1.1\r\nHost: a\r\nContent-Type: \
+                application/grpc\r\nContent-Length: 0\r\n\r\n";
     let mut responses = vec![gateway.get("/"), gateway.request(call)];
     gateway.put(&[(Service, "internal", service(&[refusing()]))]);
     responses.push(gateway.get("/"));
@@ -139,7 +140,8 @@ pub(super) fn a_refusal_keeps_its_status_and_headers() {
 #[test]
 pub(super) fn the_error_of_a_backend_is_replaced_only_on_request_and_with_its_encoding() {
     let backend = Backend::responding(
-        "HTTP/1.1 500 No\r\nContent-Encoding: gzip\r\nETag: \"1\"\r\nContent-Length: 5\r\n\r\ntrace",
+        "HTTP/1.1 500 No\r\nContent-Encoding: gzip\r\nETag: \"1\"\r\nContent-Length: \
+         5\r\n\r\ntrace",
     );
     for (from_backend, accept, text) in [
         (false, BROWSER, "trace"),
@@ -160,8 +162,8 @@ pub(super) fn the_error_of_a_backend_is_replaced_only_on_request_and_with_its_en
 #[test]
 pub(super) fn the_headers_of_a_replaced_body_go_with_it() {
     let backend = Backend::responding(
-        "HTTP/1.1 404 No\r\nContent-Security-Policy: default-src 'none'\r\nLink: </a.css>; rel=preload\r\n\
-         Content-MD5: x\r\nSet-Cookie: a=1\r\nContent-Length: 2\r\n\r\n{}",
+        "HTTP/1.1 404 No\r\nContent-Security-Policy: default-src 'none'\r\nLink: </a.css>; \
+         rel=preload\r\nContent-MD5: x\r\nSet-Cookie: a=1\r\nContent-Length: 2\r\n\r\n{}",
     );
     let page = json!({"statusCodes": [404], "body": "<style></style>", "fromBackend": true});
     let documents = [

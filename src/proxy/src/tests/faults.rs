@@ -38,8 +38,10 @@ pub(super) fn every_error_response_names_its_cause() {
     };
     let to = |name: &str| json!([{"name": name}]);
     let rules = json!({"rules": [
-        rule("/dangling", to("nowhere")), rule("/weightless", json!([{"name": "none", "weight": 0}])), rule("/none", to("none")), rule("/empty", json!([])),
-        rule("/refused", to("refused")), rule("/garbage", to("garbage")), rule("/wide", to("wide")), rule("/silent", to("silent")), rule("/broken", to("broken")),
+        rule("/dangling", to("nowhere")), rule("/weightless", json!([{"name": "none", "weight": 0}])),
+            rule("/none", to("none")), rule("/empty", json!([])),
+        rule("/refused", to("refused")), rule("/garbage", to("garbage")), rule("/wide", to("wide")),
+            rule("/silent", to("silent")), rule("/broken", to("broken")),
         rule("/unasked", to("unasked")), rule("/slow", to("slow")), rule("/unresolved", to("unresolved")),
     ]});
     let documents = [
@@ -169,9 +171,18 @@ pub(super) fn every_error_response_names_its_cause() {
         text.contains("raftgate_proxy_errors_total{error=\"connection_refused\"} 1"),
         "{text}"
     );
-    assert!(text.contains("raftgate_requests_total{code=\"404\",kind=\"\",method=\"GET\",route=\"\",service=\"\"} 1"), "{text}");
     assert!(
-        text.contains("raftgate_requests_total{code=\"503\",kind=\"Route\",method=\"GET\",route=\"r\",service=\"none\"} 1"),
+        text.contains(
+            "raftgate_requests_total{code=\"404\",kind=\"\",method=\"GET\",route=\"\",service=\"\"\
+             } 1"
+        ),
+        "{text}"
+    );
+    assert!(
+        text.contains(
+            "raftgate_requests_total{code=\"503\",kind=\"Route\",method=\"GET\",route=\"r\",\
+             service=\"none\"} 1"
+        ),
         "{text}"
     );
 }
@@ -242,7 +253,8 @@ fn responses_before_routing_carry_the_live_revision() {
         ("Brew / HTTP/1.1\r\nHost: a\r\n\r\n", 501),
         ("GET / HTTP/1.1\r\nHost: a\r\nExpect: y\r\n\r\n", 417),
         (
-            "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+            "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: \
+             chunked\r\n\r\n0\r\n\r\n",
             400,
         ),
         (
@@ -250,7 +262,8 @@ fn responses_before_routing_carry_the_live_revision() {
             400,
         ),
         (
-            "GET / HTTP/1.1\r\nHost: a\r\nRaftgate-Min-Revision: 9\r\nRaftgate-Timeout: 50ms\r\n\r\n",
+            "GET / HTTP/1.1\r\nHost: a\r\nRaftgate-Min-Revision: 9\r\nRaftgate-Timeout: \
+             50ms\r\n\r\n",
             503,
         ),
     ];
@@ -275,7 +288,8 @@ pub(super) fn a_request_waits_for_its_minimum_revision() {
     let mut gateway = Gateway::with(options, &backend);
     let ask = |least: &str, timeout: &str| {
         format!(
-            "GET / HTTP/1.1\r\nHost: a\r\nRaftgate-Min-Revision: {least}\r\nRaftgate-Timeout: {timeout}\r\n\r\n"
+            "GET / HTTP/1.1\r\nHost: a\r\nRaftgate-Min-Revision: {least}\r\nRaftgate-Timeout: \
+             {timeout}\r\n\r\n"
         )
     };
     assert_eq!(status(&gateway.request(&ask("1", "1s"))), 200);
@@ -306,7 +320,8 @@ fn the_number_of_requests_waiting_for_a_revision_is_limited() {
     let mut gateway = Gateway::start(options, &[(Route, "r", route_to("s"))]);
     let ask = |timeout: &str| {
         format!(
-            "GET / HTTP/1.1\r\nHost: a\r\nRaftgate-Min-Revision: 2\r\nRaftgate-Timeout: {timeout}\r\n\r\n"
+            "GET / HTTP/1.1\r\nHost: a\r\nRaftgate-Min-Revision: 2\r\nRaftgate-Timeout: \
+             {timeout}\r\n\r\n"
         )
     };
     // Streams need fewer descriptors than connections.

@@ -118,7 +118,10 @@ fn errors_of_a_grpc_route_use_grpc_codes() {
     );
     assert_eq!(backend.seen().len(), 1);
     // A malformed request gets a plain HTTP error.
-    let response = gateway.request("POST /a.Http/M HTTP/1.1\r\nHost: a.example\r\nHost: b\r\nContent-Type: application/grpc\r\n\r\n");
+    let response = gateway.request(
+        "POST /a.Http/M HTTP/1.1\r\nHost: a.example\r\nHost: b\r\nContent-Type: \
+         application/grpc\r\n\r\n",
+    );
     assert_eq!(
         (status(&response), field(&response, "grpc-status")),
         (400, None),
@@ -156,7 +159,8 @@ pub(super) fn routes_with_the_same_name_are_distinguished_by_kind() {
         ("", "", 200),
     ] {
         let series = format!(
-            "raftgate_requests_total{{code=\"{code}\",kind=\"{kind}\",method=\"POST\",route=\"{route}\",service="
+            "raftgate_requests_total{{code=\"{code}\",kind=\"{kind}\",method=\"POST\",route=\"\
+             {route}\",service="
         );
         let found: Vec<&str> = text
             .lines()
@@ -230,7 +234,8 @@ fn errors_of_an_http_route_use_grpc_codes_for_grpc_calls() {
             "{host}: {response}"
         );
     }
-    let large = "POST /s/M HTTP/1.1\r\nHost: none.example\r\nContent-Type: application/grpc\r\nContent-Length: 11\r\n\r\n12345678901";
+    let large = "POST /s/M HTTP/1.1\r\nHost: none.example\r\nContent-Type: \
+                 application/grpc\r\nContent-Length: 11\r\n\r\n12345678901";
     let response = gateway.request(large);
     assert_eq!(outcome(&response).0, "8");
     assert_eq!(field(&response, "connection"), Some("close"));

@@ -275,7 +275,8 @@ pub(super) fn calls_are_mirrored_to_services_that_carry_them() {
         let (address, _) = start().await;
         let (shadow, shadowed) = start().await;
         let at = |address: SocketAddr| json!({"protocol": "h2c", "endpoints": [{"address": address.to_string()}]});
-        let mirror = |service: &str| json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": service}}});
+        let mirror = |service: &str| json!({"type": "RequestMirror",
+            "requestMirror": {"backendRef": {"name": service}}});
         let mut mirrored = route("t.Echo", "echo");
         mirrored["rules"][0]["filters"] = json!([mirror("shadow"), mirror("plain")]);
         let plain = json!({"endpoints": [{"address": shadow.to_string()}]});
@@ -544,21 +545,30 @@ fn calls_in_grpc_web_are_translated() {
     );
     let post = |method: &str, body: &str| {
         format!(
-            "POST /t.Echo/{method} | Origin: https://b.example | Content-Type: application/grpc-web-text+proto | \"{body}\""
+            "POST /t.Echo/{method} | Origin: https://b.example | Content-Type: \
+             application/grpc-web-text+proto | \"{body}\""
         )
     };
     for (request, expected) in [
         (
-            "OPTIONS /t.Echo/Unary | Origin: https://b.example | Access-Control-Request-Method: POST".to_owned(),
+            "OPTIONS /t.Echo/Unary | Origin: https://b.example | Access-Control-Request-Method: \
+             POST"
+                .to_owned(),
             "x-grpc-web",
         ),
         // The message "a" in two padded parts, and the trailer `grpc-status:0`.
         (post("Unary", "AAAAAAM=CgFh"), "AAAAAAMKAWE="),
-        (post("ServerStreaming", "AAAAAAA="), "gAAAAA9ncnBjLXN0YXR1czowDQo="),
+        (
+            post("ServerStreaming", "AAAAAAA="),
+            "gAAAAA9ncnBjLXN0YXR1czowDQo=",
+        ),
         (post("Unary", "AAAAAAYKBGZhaWw="), "grpc-status: 9"),
         (post("Unary", "AAAAAA"), "400 Bad Request"),
         (post("Unary", ""), "grpc-status: 8"),
-(post("Unary", "").replace("-text+proto", " | Accept: application/grpc-web-text"), "content-type: application/grpc-web-text"),
+        (
+            post("Unary", "").replace("-text+proto", " | Accept: application/grpc-web-text"),
+            "content-type: application/grpc-web-text",
+        ),
         (post("Unary", ""), "expose-headers: grpc-status"),
     ] {
         let response = gateway.exchange(&request);

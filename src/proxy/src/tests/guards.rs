@@ -39,7 +39,8 @@ pub(super) fn an_ambiguous_path_gets_400_and_other_paths_stay_as_written() {
     }
     assert_eq!(status(&gateway.get("/admin//X;y")), 401);
     assert!(backend.seen().is_empty());
-    let request = "GET //Shop;v=1/ HTTP/1.1\r\nHost: a\r\nX-Original-URL: /admin\r\nX_Rewrite_URL: /admin\r\n\r\n";
+    let request = "GET //Shop;v=1/ HTTP/1.1\r\nHost: a\r\nX-Original-URL: \
+                   /admin\r\nX_Rewrite_URL: /admin\r\n\r\n";
     assert_eq!(status(&gateway.request(request)), 200);
     let seen = last_request(&backend);
     assert!(
@@ -71,8 +72,9 @@ pub(super) fn an_authorization_service_gets_the_request_that_was_routed() {
         ..ListenerOptions::default()
     };
     let gateway = Gateway::start(options, &documents);
-    let names = "X-Forwarded-Host X_Forwarded_Host X-Forwarded-Uri X-Forwarded-Method X-Forwarded-Prefix X-Forwarded-Server \
-                 X_Forwarded_Proto X-Original-URL X-Original-Uri X-Original-Method X-Rewrite-URL X-Envoy-Original-Path \
+    let names = "X-Forwarded-Host X_Forwarded_Host X-Forwarded-Uri X-Forwarded-Method \
+                 X-Forwarded-Prefix X-Forwarded-Server X_Forwarded_Proto X-Original-URL \
+                 X-Original-Uri X-Original-Method X-Rewrite-URL X-Envoy-Original-Path \
                  X-HTTP-Method-Override X-Auth-Request-Redirect Forwarded";
     let forged: String = names
         .split(' ')
@@ -211,7 +213,8 @@ pub(super) fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
         ("/site/api", "POST", "a", 200),
     ] {
         let announced = format!(
-            "Access-Control-Request-Method: {method}\r\nAccess-Control-Request-Headers: {headers}\r\n"
+            "Access-Control-Request-Method: {method}\r\nAccess-Control-Request-Headers: \
+             {headers}\r\n"
         );
         let response = gateway.request(&format!(
             "OPTIONS {path} HTTP/1.1\r\nHost: a\r\nOrigin: https://app.test\r\n{announced}\r\n"

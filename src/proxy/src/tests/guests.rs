@@ -70,7 +70,8 @@ fn gateway(backends: &[&Backend], mut settings: Value, mut rule: Value) -> Gatew
 fn only_the_owners_timeouts_count_as_failures() {
     for timeout in ["request", "backendRequest"] {
         let passive = json!({"passive": {"consecutiveErrors": 1}});
-        let settings = json!({"breaker": {"minRequests": 1, "errorPercent": 1, "openFor": "1m"}, "healthCheck": passive});
+        let settings = json!({"breaker": {"minRequests": 1, "errorPercent": 1, "openFor": "1m"},
+            "healthCheck": passive});
         let gateway = gateway(
             &[&backend_with_delay(200), &backend_with_delay(200)],
             settings,

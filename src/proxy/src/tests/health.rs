@@ -179,7 +179,8 @@ fn a_grpc_check_follows_the_serving_status() {
             .add_service(health_service)
             .serve_with_incoming(incoming),
     );
-    let mut active = json!({"type": "GRPC", "service": "orders", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
+    let mut active = json!({"type": "GRPC", "service": "orders", "interval": "100ms",
+        "unhealthyAfter": 1, "healthyAfter": 1});
     active["headers"] = json!([{"name": "x-token", "value": "t"}]);
     let mut spec = service(&[address]);
     spec["protocol"] = json!("h2c");

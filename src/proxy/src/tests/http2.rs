@@ -360,7 +360,8 @@ pub(super) fn a_service_may_speak_http2() {
     );
     // The length, headers and trailers of an HTTP/1.1 request are preserved.
     let response = gateway.request(
-        "POST /x?y=1 HTTP/1.1\r\nHost: A.example:81\r\nTE: trailers\r\nConnection: TE, keep-alive\r\nContent-Length: 5\r\n\r\nhello",
+        "POST /x?y=1 HTTP/1.1\r\nHost: A.example:81\r\nTE: trailers\r\nConnection: TE, \
+         keep-alive\r\nContent-Length: 5\r\n\r\nhello",
     );
     assert_eq!(status(&response), 200, "{response}");
     assert!(
@@ -457,7 +458,8 @@ fn only_announced_request_trailers_are_forwarded() {
         ("X-Forwarded-Client-Cert", "application/grpc"),
     ] {
         let response = gateway.request(&format!(
-            "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: {content_type}\r\nTransfer-Encoding: chunked\r\nTrailer: {name}\r\n\r\n3\r\nabc\r\n0\r\n{name}: forged\r\n\r\n"
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: {content_type}\r\nTransfer-Encoding: \
+             chunked\r\nTrailer: {name}\r\n\r\n3\r\nabc\r\n0\r\n{name}: forged\r\n\r\n"
         ));
         assert_eq!(
             (status(&response), names()),

@@ -55,7 +55,8 @@ pub(super) fn a_stalled_stream_gets_504_and_other_streams_continue() {
         (
             Route,
             "never",
-            json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": "/never"}}], "backendRefs": [{"name": "stuck"}]}]}),
+            json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": "/never"}}],
+                "backendRefs": [{"name": "stuck"}]}]}),
         ),
     ];
     let options = ListenerOptions {
@@ -112,7 +113,8 @@ pub(super) fn a_drain_finishes_streams_in_flight_and_accepts_no_more() {
         hold.wait();
         std::io::Write::write_all(stream, OK.as_bytes()).is_ok()
     });
-    let exact = json!({"rules": [{"matches": [{"path": {"type": "Exact", "value": "/slow"}}], "backendRefs": [{"name": "slow"}]}]});
+    let exact = json!({"rules": [{"matches": [{"path": {"type": "Exact", "value": "/slow"}}],
+        "backendRefs": [{"name": "slow"}]}]});
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Service, "slow", service(&[slow.address])),

@@ -476,7 +476,12 @@ fn an_upload_gets_a_large_window_and_its_stall_leaves_room_for_another() {
     // The backend's handshake never ends, so nothing is forwarded.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut gateway = Gateway::with(crate::ListenerOptions::default(), &Backend::responding(""));
-    gateway.put(&[(raftgate_model::Kind::Service, "s", serde_json::json!({"protocol": "h2c", "connectTimeout": "30s", "endpoints": [{"address": silent.local_addr().unwrap()}]}))]);
+    gateway.put(&[(
+        raftgate_model::Kind::Service,
+        "s",
+        serde_json::json!({"protocol": "h2c",
+        "connectTimeout": "30s", "endpoints": [{"address": silent.local_addr().unwrap()}]}),
+    )]);
     super::http2::block_on(async {
         let socket = tokio::net::TcpStream::connect(gateway.address)
             .await

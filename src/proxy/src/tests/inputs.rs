@@ -43,7 +43,8 @@ fn bad_requests_never_reach_a_backend() {
             501,
         ),
         (
-            "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+            "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: \
+             chunked\r\n\r\n0\r\n\r\n",
             400,
         ),
         (
@@ -157,7 +158,10 @@ fn a_kept_escaped_slash_is_one_element() {
 #[test]
 fn a_rules_body_limit_overrides_the_listeners() {
     let backend = Backend::responding(OK);
-    let rule = |path: &str, limits: Value| json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "s"}], "limits": limits});
+    let rule = |path: &str, limits: Value| {
+        json!({"matches": [{"path": {"value": path}}],
+        "backendRefs": [{"name": "s"}], "limits": limits})
+    };
     let rules = [
         rule("/small", json!({"maxRequestBody": 2})),
         rule("/large", json!({"maxRequestBody": "1KiB"})),
@@ -216,7 +220,8 @@ fn bodies_over_the_limit_are_refused() {
     let known = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nabcde";
     assert_eq!(status(&gateway.request(known)), 413);
     assert_eq!(backend.seen().len(), 1);
-    let chunked = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n";
+    let chunked = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: \
+                   chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n";
     assert_eq!(status(&gateway.request(chunked)), 413);
     assert_eq!(
         gateway

@@ -59,7 +59,10 @@ fn a_failure_is_kept_with_each_attempt_and_without_its_secrets() {
         ..ListenerOptions::default()
     };
     let mut gateway = keeping(Gateway::start(options, &documents));
-    gateway.request("GET /p?secret HTTP/1.1\r\nHost: h\r\nCookie: secret\r\nX-Forwarded-For: 192.0.2.7\r\nX-Forwarded-Proto: https\r\n\r\n");
+    gateway.request(
+        "GET /p?secret HTTP/1.1\r\nHost: h\r\nCookie: secret\r\nX-Forwarded-For: \
+         192.0.2.7\r\nX-Forwarded-Proto: https\r\n\r\n",
+    );
     let request = kept(&gateway, 1).remove(0);
     assert_eq!(
         ["fault", "client", "scheme", "host", "path"].map(|name| &request[name]),

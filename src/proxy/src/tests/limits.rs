@@ -25,7 +25,8 @@ fn gateway(backends: &[&Backend], fields: Value) -> Gateway {
     for (name, value) in fields.as_object().unwrap() {
         spec[name] = value.clone();
     }
-    let route = json!({"rules": [{"backendRefs": [{"name": "s"}], "retry": {"codes": [503], "attempts": 1, "backoff": "0s"}}]});
+    let route = json!({"rules": [{"backendRefs": [{"name": "s"}],
+        "retry": {"codes": [503], "attempts": 1, "backoff": "0s"}}]});
     let route = if fields["limits"]["retryBudgetPercent"].is_null() {
         route_to("s")
     } else {

@@ -49,8 +49,14 @@ pub(super) fn a_copy_passes_the_rules_filters_and_its_response_is_discarded() {
     let backend = Backend::responding(OK);
     let copies =
         Backend::responding("HTTP/1.1 500 No\r\nX-Copy: 1\r\nContent-Length: 3\r\n\r\nbad");
-    let rewrite = |prefix: &str| json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix}}});
-    let set = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}});
+    let rewrite = |prefix: &str| {
+        json!({"type": "URLRewrite",
+        "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix}}})
+    };
+    let set = |value: &str| {
+        json!({"type": "RequestHeaderModifier",
+        "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}})
+    };
     let fields = json!({
         "filters": [rewrite("/rule"), set("rule"), mirror_to("copies")],
         "backendRefs": [{"name": "s", "filters": [rewrite("/own"), set("own")]}]
@@ -94,11 +100,19 @@ pub(super) fn a_copy_passes_the_rules_filters_and_its_response_is_discarded() {
 fn a_mirror_sees_the_result_of_the_preceding_filters() {
     let backend = Backend::responding(OK);
     let copies = Backend::responding(OK);
-    let add = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"add": [{"name": "X-Env", "value": value}]}});
-    let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "other.example", "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/rule"}}});
-    let fields = json!({"filters": [mirror_to("copies"), add("first"), mirror_to("copies"), rewrite, mirror_to("copies")]});
+    let add = |value: &str| {
+        json!({"type": "RequestHeaderModifier",
+        "requestHeaderModifier": {"add": [{"name": "X-Env", "value": value}]}})
+    };
+    let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "other.example",
+        "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/rule"}}});
+    let fields = json!({"filters": [mirror_to("copies"), add("first"), mirror_to("copies"), rewrite,
+        mirror_to("copies")]});
     let gateway = gateway(&backend, &copies, fields);
-    let response = gateway.request("GET /a/%2e/x?q=1 HTTP/1.1\r\nHost: a\r\nConnection: x-drop\r\nX-Drop: 1\r\nX-Env: sent\r\n\r\n");
+    let response = gateway.request(
+        "GET /a/%2e/x?q=1 HTTP/1.1\r\nHost: a\r\nConnection: x-drop\r\nX-Drop: 1\r\nX-Env: \
+         sent\r\n\r\n",
+    );
     assert_eq!(status(&response), 200);
     block_until("the copies", || count(&gateway, "copies", "sent") == 3);
     let summarize = |message: &str| {
@@ -138,7 +152,10 @@ pub(super) fn a_chunked_body_is_copied_with_its_trailers() {
     let copies = Backend::responding(OK);
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let mut client = gateway.connect();
-    client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n5\r\nfirst\r\n");
+    client.send(
+        "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: \
+         X-Sum\r\n\r\n5\r\nfirst\r\n",
+    );
     block_until("the copy's head", || copies.connections() == 1);
     client.send("6\r\nsecond\r\n0\r\nX-Sum: 7\r\n\r\n");
     assert_eq!(status(&client.response()), 200);
@@ -237,7 +254,10 @@ pub(super) fn a_mirror_that_lags_is_dropped_and_the_request_goes_on() {
 
 #[test]
 fn percent_and_fraction_select_the_requests_to_copy() {
-    let share = |name: &str, field: &str, share: Value| json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": name}, field: share}});
+    let share = |name: &str, field: &str, share: Value| {
+        json!({"type": "RequestMirror",
+        "requestMirror": {"backendRef": {"name": name}, field: share}})
+    };
     let backend = Backend::responding(OK);
     let copies = Backend::responding(OK);
     let fields = json!({"filters": [

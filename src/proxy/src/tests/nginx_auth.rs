@@ -33,7 +33,8 @@ fn the_service_gets_verified_values_and_a_rule_without_a_backend_is_guarded() {
     );
     let forged = "X-Real-IP: 10.0.0.1\r\nX_Real_IP: 10.0.0.1\r\nX-Role: 10.0.0.1";
     let response = gateway.request(&format!(
-        "PUT /a?b HTTP/1.1\r\nHost: a.test:81\r\nX-Forwarded-For: 10.0.0.1, 192.0.2.7\r\n{forged}\r\n\r\n"
+        "PUT /a?b HTTP/1.1\r\nHost: a.test:81\r\nX-Forwarded-For: 10.0.0.1, \
+         192.0.2.7\r\n{forged}\r\n\r\n"
     ));
     assert_eq!(
         (status(&response), field(&response, "location")),

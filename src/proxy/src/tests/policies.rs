@@ -46,7 +46,8 @@ pub(super) fn the_backend_learns_the_consumer_and_a_client_cannot_forge_it() {
     let backend = Backend::responding(OK);
     let login = json!({"authentication": {"apiKey": {"queryParam": "key"}, "anonymous": true}});
     let gateway = gateway(ListenerOptions::default(), &backend, &[("login", login)]);
-    let forged = "X-Consumer: admin\r\nX_Consumer: admin\r\nx-consumer.groups: root\r\nX-Consumer-Groups: root\r\nX-Consumer-Id: 1\r\n";
+    let forged = "X-Consumer: admin\r\nX_Consumer: admin\r\nx-consumer.groups: \
+                  root\r\nX-Consumer-Groups: root\r\nX-Consumer-Id: 1\r\n";
     let ask = |target: &str, more: &str| {
         let response = gateway.request(&format!(
             "GET {target} HTTP/1.1\r\nHost: a\r\n{forged}{more}\r\n"
@@ -82,7 +83,8 @@ pub(super) fn the_backend_learns_the_consumer_and_a_client_cannot_forge_it() {
         assert_eq!(seen.matches("consumer").count(), 2, "{seen}");
         assert!(!seen.contains(&KEY.to_ascii_lowercase()), "{seen}");
     }
-    let trailers = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Consumer, X-Sum\r\n\r\n1\r\na\r\n0\r\nX-Consumer: admin\r\nX-Sum: 1\r\n\r\n";
+    let trailers = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: \
+                    X-Consumer, X-Sum\r\n\r\n1\r\na\r\n0\r\nX-Consumer: admin\r\nX-Sum: 1\r\n\r\n";
     assert_eq!(status(&gateway.request(trailers)), 200);
     let seen = backend.seen().pop().unwrap().bytes.to_ascii_lowercase();
     assert!(
@@ -147,7 +149,8 @@ pub(super) fn refusals_name_the_authentication_scheme_and_nothing_more() {
         );
     }
     assert!(backend.seen().is_empty());
-    let preflight = "OPTIONS / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\nAccess-Control-Request-Method: PUT\r\n\r\n";
+    let preflight = "OPTIONS / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\n\
+        Access-Control-Request-Method: PUT\r\n\r\n";
     assert_eq!(
         status(&gateway.request(preflight)),
         204,
@@ -156,7 +159,8 @@ pub(super) fn refusals_name_the_authentication_scheme_and_nothing_more() {
     let metrics = gateway.metrics.render();
     for (section, consumer, count) in [("authentication", "", 2), ("access", "acme", 1)] {
         let counted = format!(
-            "raftgate_policy_refusals_total{{consumer=\"{consumer}\",policy=\"login\",section=\"{section}\"}} {count}"
+            "raftgate_policy_refusals_total{{consumer=\"{consumer}\",policy=\"login\",section=\"\
+             {section}\"}} {count}"
         );
         assert!(metrics.contains(&counted), "{counted}");
     }
@@ -165,7 +169,10 @@ pub(super) fn refusals_name_the_authentication_scheme_and_nothing_more() {
 #[test]
 pub(super) fn a_missing_policy_fails_closed() {
     let backend = Backend::responding(OK);
-    let rule = |path: &str, filters: Value| json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "s"}], "filters": filters});
+    let rule = |path: &str, filters: Value| {
+        json!({"matches": [{"path": {"value": path}}],
+        "backendRefs": [{"name": "s"}], "filters": filters})
+    };
     let missing = json!([{"type": "Policy", "policy": {"name": "missing"}}]);
     let off = json!([{"type": "Policy", "policy": {"name": "missing", "enabled": false}}]);
     let rules = json!([
@@ -182,13 +189,15 @@ pub(super) fn a_missing_policy_fails_closed() {
         ["/", "/closed", "/off"].map(|path| status(&gateway.get(path))),
         [200, 500, 200]
     );
-    let call = "POST /closed HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
+    let call = "POST /closed HTTP/1.1\r\nHost: a\r\nContent-Type: \
+                application/grpc\r\nContent-Length: 0\r\n\r\n";
     assert_eq!(field(&gateway.request(call), "grpc-status"), Some("14"));
 }
 
 #[test]
 pub(super) fn a_policy_can_respond_without_a_backend() {
-    let page = json!({"respond": {"statusCode": 503, "body": "<p>later", "contentType": "text/html", "retryAfter": "1h"}});
+    let page = json!({"respond": {"statusCode": 503, "body": "<p>later", "contentType": "text/html",
+        "retryAfter": "1h"}});
     let rule = json!({"filters": [{"type": "Policy", "policy": {"name": "page"}}]});
     let documents = [
         (Route, "r", json!({"rules": [rule]})),
@@ -319,15 +328,17 @@ pub(super) fn the_connection_to_an_authorization_service_is_reused() {
 fn an_authorization_service_gets_the_conventional_forwarded_headers() {
     let backend = Backend::responding(OK);
     let auth = Backend::responding(
-        "HTTP/1.1 202 Accepted\r\nX-User: ada\r\nX-Secret: s\r\nSet-Cookie: session=2\r\nContent-Length: 2\r\n\r\nok",
+        "HTTP/1.1 202 Accepted\r\nX-User: ada\r\nX-Secret: s\r\nSet-Cookie: \
+         session=2\r\nContent-Length: 2\r\n\r\nok",
     );
     let gateway = asking(
         &auth,
         &backend,
         json!({"http": {"path": "/verify/", "allowedResponseHeaders": ["X-User", "X-None"]}}),
     );
-    let request = "POST /a%20b?c=1 HTTP/1.1\r\nHost: shop.example\r\nCookie: session=1\r\nX-User: root\r\nX_User: root\r\nX-None: root\r\n\
-                   X-Forwarded-Uri: /public\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n\r\nabc";
+    let request = "POST /a%20b?c=1 HTTP/1.1\r\nHost: shop.example\r\nCookie: session=1\r\nX-User: \
+                   root\r\nX_User: root\r\nX-None: root\r\nX-Forwarded-Uri: \
+                   /public\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n\r\nabc";
     let response = gateway.request(request);
     assert_eq!(
         (status(&response), field(&response, "set-cookie")),
@@ -367,7 +378,8 @@ fn an_authorization_service_gets_the_conventional_forwarded_headers() {
 #[test]
 pub(super) fn the_refusal_of_an_authorization_service_is_returned_to_the_client() {
     let backend = Backend::responding(OK);
-    let login = "HTTP/1.1 302 Found\r\nLocation: https://login.example/?a=1\r\nSet-Cookie: csrf=1\r\nConnection: close\r\nContent-Length: 5\r\n\r\nlogin";
+    let login = "HTTP/1.1 302 Found\r\nLocation: https://login.example/?a=1\r\nSet-Cookie: \
+                 csrf=1\r\nConnection: close\r\nContent-Length: 5\r\n\r\nlogin";
     let auth = Backend::responding(login);
     let gateway = asking(
         &auth,
@@ -392,7 +404,8 @@ pub(super) fn the_refusal_of_an_authorization_service_is_returned_to_the_client(
         ["x-known", "x-other", "authorization"].map(|name| field(auth_request, name)),
         [Some("1"), None, Some("Basic x")]
     );
-    let call = "POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
+    let call = "POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: \
+                0\r\n\r\n";
     assert_eq!(field(&gateway.request(call), "grpc-status"), Some("16"));
     assert!(backend.seen().is_empty());
 }
@@ -408,7 +421,8 @@ pub(super) fn a_failing_authorization_service_fails_closed() {
         let gateway = asking(auth, &backend, json!({"timeout": "100ms"}));
         let response = gateway.get("/");
         assert_eq!(status(&response), 503, "{response}");
-        let call = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
+        let call = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: \
+                    application/grpc\r\nContent-Length: 0\r\n\r\n";
         assert_eq!(field(&gateway.request(call), "grpc-status"), Some("14"));
     }
     let mut gateway = asking(&failing, &backend, json!({}));
@@ -422,7 +436,10 @@ pub(super) fn a_failing_authorization_service_fails_closed() {
 #[test]
 pub(super) fn a_toggled_policy_applies_to_whole_requests() {
     let backend = Backend::responding(OK);
-    let policy = |enabled: bool| json!({"enabled": enabled, "addresses": {"deny": ["127.0.0.1"]}, "securityHeaders": {}});
+    let policy = |enabled: bool| {
+        json!({"enabled": enabled, "addresses": {"deny": ["127.0.0.1"]},
+        "securityHeaders": {}})
+    };
     let options = ListenerOptions {
         debug_headers: true,
         ..ListenerOptions::default()
@@ -471,7 +488,8 @@ pub(super) fn an_authorization_service_sees_the_same_target_as_the_backend() {
     let login = json!({"listeners": ["*"], "authentication": {"apiKey": {"queryParam": "key"}}});
     gateway.put(&[(Consumer, "acme", consumer()), (Policy, "login", login)]);
     let request = format!(
-        "GET /public/%2e%2e/admin?a=1&key={KEY} HTTP/1.1\r\nHost: a\r\nX-Consumer: root\r\nX-API-Key: {KEY}\r\n\r\n"
+        "GET /public/%2e%2e/admin?a=1&key={KEY} HTTP/1.1\r\nHost: a\r\nX-Consumer: \
+         root\r\nX-API-Key: {KEY}\r\n\r\n"
     );
     assert_eq!(status(&gateway.request(&request)), 200);
     let auth_request = &auth.seen()[0].bytes;

@@ -317,8 +317,10 @@ fn no_request_is_served_by_parts_of_two_tables() {
     let address = backend.address;
     let documents = |revision: u64| {
         let filters = json!([
-            {"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Revision", "value": revision.to_string()}]}},
-            {"type": "ResponseHeaderModifier", "responseHeaderModifier": {"set": [{"name": "X-Answer", "value": revision.to_string()}]}}
+            {"type": "RequestHeaderModifier",
+                "requestHeaderModifier": {"set": [{"name": "X-Revision", "value": revision.to_string()}]}},
+            {"type": "ResponseHeaderModifier",
+                "responseHeaderModifier": {"set": [{"name": "X-Answer", "value": revision.to_string()}]}}
         ]);
         let name = format!("s{revision}");
         let route = json!({"rules": [{"filters": filters, "backendRefs": [{"name": name}]}]});

@@ -66,7 +66,8 @@ pub(super) fn each_key_has_its_own_bucket() {
             ..ListenerOptions::default()
         };
         let mut gateway = gateway(options, &backend, &[("limit", limit(1, by))]);
-        let rule = json!({"matches": [{"path": {"type": "PathTemplate", "value": "/t/{tenant}"}}], "backendRefs": [{"name": "s"}]});
+        let rule = json!({"matches": [{"path": {"type": "PathTemplate", "value": "/t/{tenant}"}}],
+            "backendRefs": [{"name": "s"}]});
         gateway.put(&[(
             Route,
             "tenants",

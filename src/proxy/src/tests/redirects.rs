@@ -72,7 +72,8 @@ fn a_redirect_keeps_scheme_and_port_of_the_client() {
             "http://10.0.0.7:28181/new",
         ),
         (
-            "Host: 10.0.0.7\r\nForwarded: for=192.0.2.1;proto=https;host=\"[2001:db8::1]:8443\"\r\n",
+            "Host: 10.0.0.7\r\nForwarded: \
+             for=192.0.2.1;proto=https;host=\"[2001:db8::1]:8443\"\r\n",
             "https://[2001:db8::1]:8443/new",
             "http://10.0.0.7/new",
         ),
@@ -91,7 +92,8 @@ fn a_redirect_keeps_scheme_and_port_of_the_client() {
 
 #[test]
 fn the_redirects_own_fields_override_the_clients_url() {
-    let request = "GET /old HTTP/1.1\r\nHost: shop.test:28181\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Port: 8443\r\n\r\n";
+    let request = "GET /old HTTP/1.1\r\nHost: shop.test:28181\r\nX-Forwarded-Proto: \
+                   https\r\nX-Forwarded-Port: 8443\r\n\r\n";
     for (redirect, expected) in [
         (json!({"scheme": "http"}), "http://shop.test/old"),
         (json!({"scheme": "https"}), "https://shop.test/old"),

@@ -196,7 +196,10 @@ pub(super) fn a_refusal_is_counted_and_logged() {
         ..ListenerOptions::default()
     };
     let gateway = Gateway::logging(options, &documents, Some(log));
-    let response = gateway.request("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n");
+    let response = gateway.request(
+        "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nTransfer-Encoding: \
+         chunked\r\n\r\n0\r\n\r\n",
+    );
     assert_eq!(
         field(&response, "raftgate-revision"),
         Some("1"),
@@ -214,9 +217,12 @@ pub(super) fn a_refusal_is_counted_and_logged() {
     let mut line: serde_json::Value = serde_json::from_str(&read()).unwrap();
     assert!(line.as_object_mut().unwrap().remove("time").is_some());
     let expected = json!({
-        "requestId": field(&response, "x-request-id").unwrap(), "traceId": null, "client": "127.0.0.1", "method": "", "host": "", "path": "",
-        "kind": "", "route": "", "revision": 1, "service": "", "endpoint": "", "status": 400, "bytes": problem.to_string().len() + 1, "duration": 0.0,
-        "attempts": 0, "error": "http_request_error", "errorDetail": detail, "peer": "127.0.0.1", "node": 0, "protocol": ""
+        "requestId": field(&response, "x-request-id").unwrap(), "traceId": null, "client": "127.0.0.1",
+            "method": "", "host": "", "path": "",
+        "kind": "", "route": "", "revision": 1, "service": "", "endpoint": "", "status": 400,
+            "bytes": problem.to_string().len() + 1, "duration": 0.0,
+        "attempts": 0, "error": "http_request_error", "errorDetail": detail, "peer": "127.0.0.1",
+            "node": 0, "protocol": ""
     });
     assert_eq!(line, expected);
     let metrics = &gateway.metrics;

@@ -52,7 +52,8 @@ pub(super) fn body_of(seen: &Seen) -> &str {
 pub(super) fn a_code_is_retried_whatever_the_method_and_others_are_not() {
     let _running = run_clock();
     let post = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";
-    let chunked = "PATCH / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\nX-Sum: 7\r\n\r\n";
+    let chunked = "PATCH / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: \
+                   X-Sum\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\nX-Sum: 7\r\n\r\n";
     for (request, expected) in [(GET, ""), (post, "hello"), (chunked, "abcdex-sum: 7")] {
         let backend = in_turn(&[BUSY, BUSY, OK]);
         let gateway = gateway(
@@ -199,9 +200,9 @@ pub(super) fn a_request_that_cannot_be_replayed_does_not_use_an_idle_connection(
             body.len()
         )
     };
-    let chunked =
-        "PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"
-            .to_owned();
+    let chunked = "PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: \
+                   chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"
+        .to_owned();
     // Only idempotent requests are ever resent.
     for (request, connections) in [
         (GET.to_owned(), 1),
@@ -419,7 +420,8 @@ pub(super) fn the_access_log_counts_the_tries() {
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
     let backend = in_turn(&[BUSY, "", OK]);
-    let rules = json!({"rules": [{"backendRefs": [{"name": "s"}], "retry": {"codes": [503], "attempts": 5, "backoff": "1ms"}}]});
+    let rules = json!({"rules": [{"backendRefs": [{"name": "s"}],
+        "retry": {"codes": [503], "attempts": 5, "backoff": "1ms"}}]});
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Route, "r", rules),

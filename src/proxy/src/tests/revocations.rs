@@ -25,7 +25,8 @@ pub(super) fn streaming() -> Backend {
     Backend::with(|_, seen, stream| {
         let start = match seen.bytes.split(' ').nth(1).unwrap() {
             "/chat" => format!(
-                "HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n"
+                "HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: \
+                 websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n"
             ),
             "/events" => {
                 "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n".to_owned()

@@ -13,9 +13,11 @@ use crate::ListenerOptions;
 fn the_backend_gets_exactly_these_bytes() {
     let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
-    let request = "GET http://B.example:81/a/%2e%2e/%7Eb?q=%2e HTTP/1.1\r\nHost: other\r\nConnection: x-drop, authorization\r\n\
-        X-Drop: 1\r\nAuthorization: keep\r\nX-Forwarded-For: 9.9.9.9\r\nUpgrade: h2c\r\nHTTP2-Settings: x\r\nTE: trailers\r\n\
-        Raftgate-Secret: 1\r\nVia: 1.0 forged\r\nX-Request-Id: id1\r\nTraceparent: 00-ab-cd-01\r\n\r\n";
+    let request = "GET http://B.example:81/a/%2e%2e/%7Eb?q=%2e HTTP/1.1\r\nHost: \
+                   other\r\nConnection: x-drop, authorization\r\nX-Drop: 1\r\nAuthorization: \
+                   keep\r\nX-Forwarded-For: 9.9.9.9\r\nUpgrade: h2c\r\nHTTP2-Settings: x\r\nTE: \
+                   trailers\r\nRaftgate-Secret: 1\r\nVia: 1.0 forged\r\nX-Request-Id: \
+                   id1\r\nTraceparent: 00-ab-cd-01\r\n\r\n";
     assert_eq!(status(&gateway.request(request)), 200);
     let mut lines: Vec<String> = backend.seen()[0].bytes.lines().map(str::to_owned).collect();
     assert_eq!(lines.remove(0), "GET /~b?q=%2e HTTP/1.1");
@@ -58,7 +60,8 @@ pub(super) fn each_request_is_counted_by_its_outcome() {
     let check = |gateway: &Gateway, service: &str| {
         for (method, code, count) in [("GET", 200, 3), ("GET", 404, 1), ("POST", 200, 1)] {
             let labels = format!(
-                "code=\"{code}\",kind=\"Route\",method=\"{method}\",route=\"r\",service=\"{service}\""
+                "code=\"{code}\",kind=\"Route\",method=\"{method}\",route=\"r\",service=\"\
+                 {service}\""
             );
             let line = format!("raftgate_requests_total{{{labels}}} {count}\n");
             block_until(&line, || gateway.metrics.render().contains(&line));
@@ -275,8 +278,9 @@ fn filters_do_not_change_the_asterisk_target() {
 #[test]
 pub(super) fn hop_by_hop_headers_are_removed_from_a_response() {
     let backend = Backend::responding(
-        "HTTP/1.1 201 Made\r\nConnection: x-drop\r\nX-Drop: 1\r\nKeep-Alive: timeout=5\r\nRaftgate-Revision: 99\r\nVia: 1.1 inner\r\nX-Keep: 1\r\n\
-         Set-Cookie: a\r\nSet-Cookie: b\r\nContent-Length: 2\r\n\r\nok",
+        "HTTP/1.1 201 Made\r\nConnection: x-drop\r\nX-Drop: 1\r\nKeep-Alive: \
+         timeout=5\r\nRaftgate-Revision: 99\r\nVia: 1.1 inner\r\nX-Keep: 1\r\nSet-Cookie: \
+         a\r\nSet-Cookie: b\r\nContent-Length: 2\r\n\r\nok",
     );
     let response = Gateway::to(&backend).get("/");
     assert_eq!(status(&response), 201);
@@ -299,7 +303,8 @@ pub(super) fn filters_change_requests_and_responses() {
         "matches": [{"path": {"type": "PathTemplate", "value": "/users/{id}"}}],
         "filters": [
             {"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Env", "value": "blue"}]}},
-            {"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "X-Answer", "value": "42"}]}},
+            {"type": "ResponseHeaderModifier",
+                "responseHeaderModifier": {"add": [{"name": "X-Answer", "value": "42"}]}},
             {"type": "URLRewrite", "urlRewrite": {"hostname": "inner.example",
                 "path": {"type": "ReplaceFullPath", "replaceFullPath": "/v2/{id}/profile"}}}
         ],
@@ -331,13 +336,20 @@ pub(super) fn filters_change_requests_and_responses() {
 pub(super) fn a_backends_filters_run_after_the_rules_and_for_its_share_alone() {
     let plain = Backend::responding(OK);
     let changed = Backend::responding(OK);
-    let set = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}});
-    let add = |value: &str| json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "X-By", "value": value}]}});
+    let set = |value: &str| {
+        json!({"type": "RequestHeaderModifier",
+        "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}})
+    };
+    let add = |value: &str| {
+        json!({"type": "ResponseHeaderModifier",
+        "responseHeaderModifier": {"add": [{"name": "X-By", "value": value}]}})
+    };
     let rewrite = |hostname: &str, prefix: &str| {
         let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix});
         json!({"type": "URLRewrite", "urlRewrite": {"hostname": hostname, "path": path}})
     };
-    let path_alone = json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/own"}}});
+    let path_alone = json!({"type": "URLRewrite",
+        "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/own"}}});
     let rule = json!({
         "matches": [{"path": {"type": "PathPrefix", "value": "/a"}}],
         "filters": [set("rule"), add("rule"), rewrite("rule.example", "/rule")],
@@ -379,7 +391,8 @@ pub(super) fn a_backends_filters_run_after_the_rules_and_for_its_share_alone() {
 
 #[test]
 pub(super) fn redirects_need_no_backend() {
-    let redirect = json!({"scheme": "https", "statusCode": 301, "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"}});
+    let redirect = json!({"scheme": "https", "statusCode": 301,
+        "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"}});
     let rule = json!({
         "matches": [{"path": {"type": "PathPrefix", "value": "/old"}}],
         "filters": [{"type": "RequestRedirect", "requestRedirect": redirect}]
@@ -463,7 +476,10 @@ fn listeners_of_one_address_divide_its_hosts() {
         Backend::responding(OK),
         Backend::responding(OK),
     ];
-    let route = |listeners: serde_json::Value, hostnames: serde_json::Value, service: &str| json!({"listeners": listeners, "hostnames": hostnames, "rules": [{"backendRefs": [{"name": service}]}]});
+    let route = |listeners: serde_json::Value, hostnames: serde_json::Value, service: &str| {
+        json!(
+        {"listeners": listeners, "hostnames": hostnames, "rules": [{"backendRefs": [{"name": service}]}]})
+    };
     let others = vec![listener("exact", Some("a.example.com"), true)];
     let gateway = Gateway::shared(
         listener("wild", Some("*.example.com"), false),

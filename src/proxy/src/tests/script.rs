@@ -29,7 +29,8 @@ use super::http3::is_relayed;
 use crate::ListenerOptions;
 
 /// The backend's response, with headers that the gateway never sets to these values.
-const RESPONSE: &str = "HTTP/1.1 200 OK\r\nX-Powered-By: backend\r\nX-Twice: 1\r\nX-Twice: 2\r\nAccess-Control-Allow-Origin: https://backend.example\r\n\
+const RESPONSE: &str = "HTTP/1.1 200 OK\r\nX-Powered-By: backend\r\nX-Twice: 1\r\nX-Twice: 2\r\n\
+    Access-Control-Allow-Origin: https://backend.example\r\n\
     Content-Length: 0\r\n\r\n";
 
 #[test]

@@ -9,7 +9,10 @@ use crate::ListenerOptions;
 /// Starts a gateway with this CORS filter on two rules: `/`, and `/missing`, whose service does not
 /// exist.
 fn gateway(backend: &Backend, cors: Value) -> Gateway {
-    let rule = |path: &str, service: &str| json!({"matches": [{"path": {"value": path}}], "filters": [{"type": "CORS", "cors": cors}], "backendRefs": [{"name": service}]});
+    let rule = |path: &str, service: &str| {
+        json!({"matches": [{"path": {"value": path}}],
+        "filters": [{"type": "CORS", "cors": cors}], "backendRefs": [{"name": service}]})
+    };
     let documents = [
         (Service, "s", service(&[backend.address])),
         (
@@ -23,8 +26,8 @@ fn gateway(backend: &Backend, cors: Value) -> Gateway {
 
 fn preflight(gateway: &Gateway, origin: &str) -> String {
     gateway.request(&format!(
-        "OPTIONS / HTTP/1.1\r\nHost: a\r\nOrigin: {origin}\r\nAccess-Control-Request-Method: PUT\r\n\
-         Access-Control-Request-Headers: x-one,x-two\r\n\r\n"
+        "OPTIONS / HTTP/1.1\r\nHost: a\r\nOrigin: {origin}\r\nAccess-Control-Request-Method: \
+         PUT\r\nAccess-Control-Request-Headers: x-one,x-two\r\n\r\n"
     ))
 }
 
@@ -139,7 +142,8 @@ fn with_credentials_the_headers_echo_the_request() {
         "HTTP/1.1 200 OK\r\nX-Seen: 1\r\nSet-Cookie: a\r\nContent-Length: 2\r\n\r\nok",
     );
     let all = json!({
-        "allowOrigins": ["*"], "allowMethods": ["*"], "allowHeaders": ["*"], "exposeHeaders": ["*"], "allowCredentials": true
+        "allowOrigins": ["*"], "allowMethods": ["*"], "allowHeaders": ["*"], "exposeHeaders": ["*"],
+            "allowCredentials": true
     });
     let gateway = gateway(&backend, all);
     assert_fields(
@@ -169,8 +173,9 @@ fn with_credentials_the_headers_echo_the_request() {
 #[test]
 fn the_backends_cors_headers_are_replaced() {
     let backend = Backend::responding(
-        "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nAccess-Control-Allow-Credentials: true\r\n\
-         Access-Control-Expose-Headers: x-secret\r\nVary: Accept\r\nContent-Length: 2\r\n\r\nok",
+        "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nAccess-Control-Allow-Credentials: \
+         true\r\nAccess-Control-Expose-Headers: x-secret\r\nVary: Accept\r\nContent-Length: \
+         2\r\n\r\nok",
     );
     let gateway = gateway(
         &backend,

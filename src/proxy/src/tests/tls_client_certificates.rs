@@ -223,7 +223,8 @@ fn without_its_certificate_a_service_gets_no_request() {
         proxy_status.contains("service s: its client certificate gateway does not exist"),
         "{response}"
     );
-    let call = "POST /t.Echo/Unary HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
+    let call = "POST /t.Echo/Unary HTTP/1.1\r\nHost: a\r\nContent-Type: \
+                application/grpc\r\nContent-Length: 0\r\n\r\n";
     let response = gateway.request(call);
     assert_eq!(field(&response, "grpc-status"), Some("14"), "{response}");
     assert_eq!(

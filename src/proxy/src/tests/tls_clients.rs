@@ -68,7 +68,8 @@ fn expected(issued: &Issued, rest: &str) -> Option<String> {
     Some(format!("Hash={hash};{rest}"))
 }
 
-const FORGED: &str = "X-Forwarded-Client-Cert: Hash=0;URI=spiffe://x/admin\r\nConnection: keep-alive, x-forwarded-client-cert\r\n";
+const FORGED: &str = "X-Forwarded-Client-Cert: Hash=0;URI=spiffe://x/admin\r\nConnection: \
+                      keep-alive, x-forwarded-client-cert\r\n";
 
 #[test]
 fn a_required_certificate_must_be_there_and_good() {
@@ -174,7 +175,8 @@ fn a_rule_may_match_on_the_clients_identity() {
                 Route,
                 "admin",
                 json!({"rules": [{
-                    "matches": [{"headers": [{"name": "X-Forwarded-Client-Cert", "value": "Hash=0;URI=spiffe://x/admin"}]}],
+                    "matches": [{"headers": [{"name": "X-Forwarded-Client-Cert", "value":
+                        "Hash=0;URI=spiffe://x/admin"}]}],
                     "backendRefs": [{"name": "admin"}]
                 }]}),
             ),

@@ -158,7 +158,8 @@ fn a_span_describes_a_request_with_its_template_captures() {
     let gateway = gateway(&backend, traces(&runtime, address, 0, &metrics).0);
     let before = time::wall();
     let response = gateway.request(&format!(
-        "GET /users/42?secret=1 HTTP/1.1\r\nHost: A.example\r\nX-Request-Id: id1\r\nTraceparent: 00-{TRACE}-{PARENT}-01\r\nTracestate: a=b\r\n\r\n"
+        "GET /users/42?secret=1 HTTP/1.1\r\nHost: A.example\r\nX-Request-Id: id1\r\nTraceparent: \
+         00-{TRACE}-{PARENT}-01\r\nTracestate: a=b\r\n\r\n"
     ));
     assert_eq!(status(&response), 200);
     let span = collector.span();

@@ -246,7 +246,10 @@ pub(super) fn each_version_of_a_service_keeps_its_connections_and_follows_other_
 #[test]
 pub(super) fn the_groups_have_separate_cached_responses_and_a_purge_reaches_both() {
     let old = responding("old", "Cache-Control: max-age=600\r\n");
-    let policy = |value| json!({"listeners": ["*"], "cache": {}, "responseHeaderModifier": {"set": [{"name": "x-version", "value": value}]}});
+    let policy = |value| {
+        json!({"listeners": ["*"], "cache": {},
+        "responseHeaderModifier": {"set": [{"name": "x-version", "value": value}]}})
+    };
     let mut tried = Tried::start(
         &[
             (Service, "s", service(&[old.address])),
@@ -305,7 +308,8 @@ fn a_websocket_counts_by_its_handshake_and_outlives_the_trial() {
         Backend::raw(|mut stream| {
             super::gateway::read_message(&mut stream, &mut Vec::new());
             drop(stream.write_all(
-                b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n",
+                b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+                    Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n",
             ));
             drop(std::io::copy(&mut &stream, &mut &stream));
         })
@@ -321,7 +325,11 @@ fn a_websocket_counts_by_its_handshake_and_outlives_the_trial() {
     tried.trial.grant(50, u64::MAX, time::now());
     let mut clients = Vec::from_iter((0..30).map(|_| tried.gateway.connect()));
     for client in &mut clients {
-        client.send("GET / HTTP/1.1\r\nHost: a.example\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n");
+        client.send(
+            "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: upgrade\r\nUpgrade: \
+             websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: \
+             dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
+        );
         assert_eq!(status(&client.until("\r\n\r\n")), 101);
     }
     assert!(
@@ -353,7 +361,8 @@ pub(super) fn a_trial_neither_opens_the_breaker_nor_ejects_an_endpoint_of_a_shar
     let mut shared = service(&[backends[0].address, backends[1].address]);
     shared["breaker"] = json!({"errorPercent": 10});
     shared["healthCheck"] = json!({"passive": {"consecutiveErrors": 1, "statuses": [502]}});
-    let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplaceFullPath", "replaceFullPath": "/broken"}}});
+    let rewrite = json!({"type": "URLRewrite",
+        "urlRewrite": {"path": {"type": "ReplaceFullPath", "replaceFullPath": "/broken"}}});
     let tried = Tried::start(
         &[(Service, "s", shared), (Route, "r", route_to("s"))],
         &[(
@@ -524,7 +533,10 @@ fn a_client_that_loads_a_page_stays_in_its_group_and_still_uses_the_cache() {
 fn a_websocket_that_its_backend_drops_is_broken() {
     let old = responding("old", "");
     let new = Backend::with(|_, _, stream| {
-        drop(stream.write_all(b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"));
+        drop(stream.write_all(
+            b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\n\
+            Upgrade: websocket\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n",
+        ));
         false
     });
     let tried = Tried::start(
@@ -536,7 +548,11 @@ fn a_websocket_that_its_backend_drops_is_broken() {
     );
     tried.trial.grant(50, u64::MAX, time::now());
     let mut client = tried.gateway.connect();
-    client.send("GET / HTTP/1.1\r\nHost: a.example\r\nCookie: raftgate-trial-00000007=0.50\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n");
+    client.send(
+        "GET / HTTP/1.1\r\nHost: a.example\r\nCookie: raftgate-trial-00000007=0.50\r\nConnection: \
+         upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: \
+         dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
+    );
     assert!(status(&client.response()) == 101 && client.is_closed());
     drop(client);
     block_until("the broken WebSocket", || {

@@ -24,7 +24,9 @@ use super::gateway::{
 use crate::ListenerOptions;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-pub(super) const HANDSHAKE: &str = "GET /chat HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+pub(super) const HANDSHAKE: &str = "GET /chat HTTP/1.1\r\nHost: a.example\r\nConnection: \
+                                    Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: \
+                                    13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 pub(super) const ACCEPT: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -216,7 +218,8 @@ pub(super) fn a_websocket_passes_over_a_stream_of_http2() {
 #[test]
 pub(super) fn a_tunnel_opens_only_after_the_right_101() {
     let right = format!(
-        "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n"
+        "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: \
+         websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n"
     );
     let table = [
         // The backend accepts, and the client gets the 101.
@@ -330,7 +333,12 @@ pub(super) fn bytes_sent_before_the_101_are_not_forwarded() {
         }
         // Give the early bytes time to arrive.
         std::thread::sleep(Duration::from_millis(100));
-        write!(stream, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n").unwrap();
+        write!(
+            stream,
+            "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: \
+             websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n"
+        )
+        .unwrap();
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).ok();
         reporter
@@ -407,11 +415,14 @@ const CONTENTS: [(&str, &str); 4] = [
 ];
 
 /// Docker's response to `POST /exec/ID/start`.
-const UPGRADED: &str = "HTTP/1.1 101 UPGRADED\r\nContent-Type: application/vnd.docker.raw-stream\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
+const UPGRADED: &str = "HTTP/1.1 101 UPGRADED\r\nContent-Type: \
+                        application/vnd.docker.raw-stream\r\nConnection: Upgrade\r\nUpgrade: \
+                        tcp\r\n\r\n";
 
 fn exec(fields: &str) -> String {
     format!(
-        "POST /exec/1/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n{fields}\r\n"
+        "POST /exec/1/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: \
+         tcp\r\n{fields}\r\n"
     )
 }
 

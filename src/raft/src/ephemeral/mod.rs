@@ -134,7 +134,8 @@ impl Ephemeral {
             }
             tracing::warn!(
                 id = old.core.node_id(),
-                "this node was removed from the cluster; it keeps serving, and joins again under a new ID"
+                "this node was removed from the cluster; it keeps serving, and joins again under \
+                 a new ID"
             );
             let options = self.options_after(&old, join).await;
             let started = async {

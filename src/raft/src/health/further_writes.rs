@@ -43,9 +43,9 @@ impl Divergence {
         }
         let own = core.node_id();
         let detail = format!(
-            "It has committed entries, up to revision {revision}, that the log of leader {} lacks, \
-             because another voter started from an old disk. It may have their only copy. Back it up \
-             first (`raftgate backup --local` at node {own}), and only then replace it.",
+            "It has committed entries, up to revision {revision}, that the log of leader {} \
+             lacks, because another voter started from an old disk. It may have their only copy. \
+             Back it up first (`raftgate backup --local` at node {own}), and only then replace it.",
             vote.leader_id.node_id
         );
         let _ = self

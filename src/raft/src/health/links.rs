@@ -61,8 +61,8 @@ impl BrokenLinks {
         lasting.retain(|_, due| *due <= Instant::now());
         let trouble = |(from, to): BrokenLink| {
             let detail = format!(
-                "It is running, but node {from} gets no response from {}. Open that port to node {from}, \
-                 because each voter must reach all others.",
+                "It is running, but node {from} gets no response from {}. Open that port to node \
+                 {from}, because each voter must reach all others.",
                 reception::registered_address(core, to)?
             );
             Some(Trouble::new(TroubleKind::PeerPortUnreachable, to, detail))

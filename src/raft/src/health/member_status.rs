@@ -224,7 +224,8 @@ fn count_elections(
         .with_label_values(&[label])
         .inc_by(term.saturating_sub(before));
     if starved && term > before && !core.tiers.is_learner(core.node_id()) {
-        tracing::warn!(term, gap = ?scheduling_gap.worst(), "an election occurred while this process was starved of CPU time");
+        tracing::warn!(term, gap = ?scheduling_gap.worst(),
+            "an election occurred while this process was starved of CPU time");
     }
 }
 

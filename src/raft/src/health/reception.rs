@@ -195,13 +195,13 @@ impl Reception {
         let detail = match unreached {
             _ if resident == Resident::Original => format!(
                 "This process is a copy: another one with its data directory has responded at {}. \
-                 Stop this one. To keep it instead, stop the other one, and run `raftgate cluster move \
-                 {own} HOST:PORT`.",
+                 Stop this one. To keep it instead, stop the other one, and run `raftgate cluster \
+                 move {own} HOST:PORT`.",
                 registered()
             ),
             Some((leader, _)) => format!(
-                "The leader, node {leader}, does not reach it at {}. Check the network, or, if the \
-                 node has moved, run `raftgate cluster move {own} HOST:PORT`.",
+                "The leader, node {leader}, does not reach it at {}. Check the network, or, if \
+                 the node has moved, run `raftgate cluster move {own} HOST:PORT`.",
                 registered()
             ),
             None if stalled
@@ -228,12 +228,12 @@ impl Reception {
             let has_original = id == core.node_id() || core.is_reachable(id);
             let detail = match has_original {
                 true => format!(
-                    "A copy of it runs at {address}, while the member is at {registered}. The copy \
-                     receives no changes. Stop it."
+                    "A copy of it runs at {address}, while the member is at {registered}. The \
+                     copy receives no changes. Stop it."
                 ),
                 false => format!(
-                    "It runs at {address}, but the cluster looks for it at {registered}. Run `raftgate \
-                     cluster move {id} HOST:PORT` with its new peer address."
+                    "It runs at {address}, but the cluster looks for it at {registered}. Run \
+                     `raftgate cluster move {id} HOST:PORT` with its new peer address."
                 ),
             };
             Some(Trouble::new(TroubleKind::SecondAddress, id, detail))
@@ -297,8 +297,8 @@ pub(super) fn lone_address_trouble(shared: &Shared) -> Option<Trouble> {
         && !shared.formation.initial_members.contains_key(&own);
     (has_moved && core.tiers.voters()[..] == [own]).then(|| {
         let detail = format!(
-            "It runs at {address}, but other nodes would look for it at {registered}. Run `raftgate \
-             cluster move {own} {address}`."
+            "It runs at {address}, but other nodes would look for it at {registered}. Run \
+             `raftgate cluster move {own} {address}`."
         );
         Trouble::new(TroubleKind::SecondAddress, own, detail)
     })

@@ -140,8 +140,8 @@ impl WriteWatch {
             .overdue(core.timing.for_problem(FAILING_MAX))
             .filter(|_| !core.tiers.is_own_ephemeral)?;
         let detail = format!(
-            "None has succeeded for {} seconds ({}). The node keeps proxying. Check the disks of the \
-             voters, and the connections between their peer ports.",
+            "None has succeeded for {} seconds ({}). The node keeps proxying. Check the disks of \
+             the voters, and the connections between their peer ports.",
             writes.since.elapsed().as_secs(),
             writes.last_error.as_deref().unwrap_or("still pending")
         );

@@ -262,8 +262,8 @@ fn next_step(
         if let Some(cluster) = hello.cluster_id.filter(|_| own == lowest) {
             return Step::Stop(format!(
                 "member {id} has adopted cluster {cluster}, which this node does not recognise \
-                 because this node's data directory was lost while the cluster was being \
-                 formed; empty the data directories of all members and start again"
+                 because this node's data directory was lost while the cluster was being formed; \
+                 empty the data directories of all members and start again"
             ));
         }
     }

@@ -45,7 +45,7 @@ pub(crate) async fn check_voters(
         {
             return Err(MemberError::Conflict(format!(
                 "node {id} does not receive the leader's messages: check that its peer port is \
-             open, and the MTU of the link"
+                 open, and the MTU of the link"
             )));
         }
     }

@@ -23,8 +23,7 @@ pub(crate) async fn raise_feature_level(
 ) -> Result<(), MemberError> {
     if level > FEATURE_LEVEL_MAX {
         let reason = format!(
-            "this node's version supports feature levels up to {FEATURE_LEVEL_MAX}, not \
-             {level}"
+            "this node's version supports feature levels up to {FEATURE_LEVEL_MAX}, not {level}"
         );
         return Err(MemberError::Refused(reason));
     }
@@ -40,8 +39,8 @@ pub(crate) async fn raise_feature_level(
             let version = &report.version;
             let known = report.feature_level_max;
             return Err(MemberError::Conflict(format!(
-                "node {id} runs version {version}, which supports feature levels up to \
-                 {known}: upgrade it first"
+                "node {id} runs version {version}, which supports feature levels up to {known}: \
+                 upgrade it first"
             )));
         }
     }

@@ -61,8 +61,7 @@ impl Candidate {
         }
         if request.cluster_name != cluster_name {
             return refused(format!(
-                "the joining node's cluster.name is {:?}, but this cluster's is \
-                 {cluster_name:?}",
+                "the joining node's cluster.name is {:?}, but this cluster's is {cluster_name:?}",
                 request.cluster_name
             ));
         }
@@ -105,7 +104,8 @@ enum JoinDecision {
 
 /// The advice given to a node that cannot join with its current ID.
 const NEW_ID_ADVICE: &str = "join under a new ID. Remove `node_id`; with TLS the certificate in \
-    `cluster.tls.cert` sets the ID, so replace it and its key (raftgate certs node)";
+                             `cluster.tls.cert` sets the ID, so replace it and its key (raftgate \
+                             certs node)";
 
 fn decide_join(
     candidate: &Candidate,
@@ -367,8 +367,8 @@ pub(crate) async fn add_member(
         Ok(Ok(applied)) => Ok(member_id(applied.membership.nodes(), incarnation).unwrap_or(0)),
         Ok(Err(_)) => Err(MemberError::Unknown("this node is stopping".to_owned())),
         Err(_) => Err(MemberError::Unknown(format!(
-            "the node at {peer_address} was invited but has not joined yet; see its log for \
-             the reason"
+            "the node at {peer_address} was invited but has not joined yet; see its log for the \
+             reason"
         ))),
     }
 }

@@ -79,7 +79,10 @@ impl KeyCensus {
     /// member, only such keys are returned.
     fn usable(&self, mut own: Vec<String>) -> Vec<String> {
         // If the others may have moved on, all of this node's keys are wrong or retired.
-        let has_moved_on = |keys: &ReportedKeys| matches!(keys, ReportedKeys::Received(keys) if !keys.sealing.is_empty() && !own.contains(&keys.sealing));
+        let has_moved_on = |keys: &ReportedKeys| {
+            matches!(keys,
+            ReportedKeys::Received(keys) if !keys.sealing.is_empty() && !own.contains(&keys.sealing))
+        };
         if self.is_majority(|keys| has_moved_on(keys) || matches!(keys, ReportedKeys::Missing)) {
             return Vec::new();
         }

@@ -55,8 +55,7 @@ pub(crate) async fn transfer_leadership(
         let Some(target) = find_successor(shared, &raft, wanted, deadline).await else {
             tracing::warn!(
                 ?wanted,
-                "cannot transfer leadership because no other voter is caught up and \
-                 reachable"
+                "cannot transfer leadership because no other voter is caught up and reachable"
             );
             return false;
         };

@@ -144,8 +144,8 @@ async fn change_for(
             match change {
                 MemberChange::Lead(_) if moved => Ok(seen.log_id().map_or(0, |id| id.index)),
                 MemberChange::Lead(id) => Err(MemberError::Conflict(format!(
-                    "leadership was not transferred to node {id} because that node is \
-                     behind or is not responding"
+                    "leadership was not transferred to node {id} because that node is behind or \
+                     is not responding"
                 ))),
                 _ if moved => Err(MemberError::not_applied(
                     NotAppliedKind::NoLeader,
@@ -293,7 +293,8 @@ async fn finish_joint(raft: &Raft, joint: &StoredMembership) -> Result<(), Membe
         },
     )
     .await?;
-    tracing::info!(index, before = %describe(joint), %after, "completed a membership change started by a previous leader");
+    tracing::info!(index, before = %describe(joint), %after,
+        "completed a membership change started by a previous leader");
     Ok(())
 }
 
@@ -311,8 +312,7 @@ pub(super) fn note_refusal(core: &Core, error: &CallError) {
     if is_first && !core.tiers.is_own_ephemeral {
         tracing::error!(
             reason,
-            "this node was removed from the cluster, so it no longer votes or receives \
-             changes"
+            "this node was removed from the cluster, so it no longer votes or receives changes"
         );
     }
 }

@@ -134,7 +134,8 @@ async fn verify_move(
         .is_some_and(|other| other.process != hello.process || hello.process == 0)
     {
         return Err(MemberError::Conflict(format!(
-            "node {id} still responds at {}: stop that process, and make sure that it cannot return",
+            "node {id} still responds at {}: stop that process, and make sure that it cannot \
+             return",
             old.peer_address
         )));
     }

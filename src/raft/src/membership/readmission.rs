@@ -156,7 +156,8 @@ pub(crate) fn own_excluded_trouble(core: &Core) -> Option<Trouble> {
             format!("Start the former leader, node {leader}")
         };
         trouble.detail += &format!(
-            " {action}. `raftgate recover` on any node other than {leader} loses acknowledged writes."
+            " {action}. `raftgate recover` on any node other than {leader} loses acknowledged \
+             writes."
         );
     }
     Some(trouble)

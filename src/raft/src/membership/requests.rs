@@ -155,7 +155,8 @@ async fn request_change_once(
 }
 
 /// Waits until this node has applied the membership at `index` and its status shows
-/// the `leader`, if the change names one. Reaching the deadline is not an error, because the change is already committed.
+/// the `leader`, if the change names one. Reaching the deadline is not an error, because the change
+/// is already committed.
 async fn wait_visible(shared: &Shared, leader: Option<NodeId>, index: u64, deadline: Instant) {
     let core = &shared.core;
     let mut applied = core.applied.clone();

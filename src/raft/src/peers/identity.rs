@@ -199,7 +199,8 @@ impl Identity {
             (Some(claimed), Some(ANY_EPHEMERAL)) if EPHEMERAL_IDS.contains(&claimed) => Ok(()),
             (Some(claimed), Some(ANY_EPHEMERAL)) => {
                 let detail = format!(
-                    "the message is from node {claimed}, but the certificate is for ephemeral nodes"
+                    "the message is from node {claimed}, but the certificate is for ephemeral \
+                     nodes"
                 );
                 Err(self.refuse("certificate", detail, Some(claimed)))
             }
@@ -243,9 +244,12 @@ impl Identity {
             .0
             .filter(|&id| self.applied.borrow().state.removed_member(id).is_some());
         removed.map_or(Ok(()), |id| {
-  let detail = format!("node {id} was removed, and its id cannot be reused: issue a certificate for a new id");
-  Err(self.refuse("certificate", detail, removed))
- })
+            let detail = format!(
+                "node {id} was removed, and its id cannot be reused: issue a certificate for a \
+                 new id"
+            );
+            Err(self.refuse("certificate", detail, removed))
+        })
     }
 
     fn refuse(&self, reason: &'static str, detail: String, sender: Option<NodeId>) -> Status {
@@ -312,8 +316,8 @@ impl Identity {
             || header.receiver_incarnation == self.incarnation_bytes;
         if !is_for_this_incarnation && !KnownBug::IdReuse.is_on() {
             let detail = format!(
-                "node {} is a member with a different data directory: remove that member and \
-                 add this node under a new id",
+                "node {} is a member with a different data directory: remove that member and add \
+                 this node under a new id",
                 self.node_id()
             );
             return Some(("incarnation", detail));
@@ -336,8 +340,8 @@ impl Identity {
             }
             Some(_) if !KnownBug::IdReuse.is_on() => {
                 let detail = format!(
-                    "node {} was removed, and its id cannot be reused: add this node under a \
-                     new id",
+                    "node {} was removed, and its id cannot be reused: add this node under a new \
+                     id",
                     header.sender
                 );
                 return Some(("incarnation", detail));

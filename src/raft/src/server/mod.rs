@@ -72,7 +72,8 @@ pub(super) async fn run(transport: Transport, shared: Arc<Shared>) {
         tokio::time::sleep(STOP_GRACE).await;
     };
     tokio::select! {
-        served = serve(transport.incoming(&core.metrics, enrolment::start(&shared)), &shared) => if let Err(error) = served {
+        served = serve(transport.incoming(&core.metrics, enrolment::start(&shared)), &shared) =>
+            if let Err(error) = served {
             tracing::error!(address = core.identity.peer_address, %error, "the peer server has stopped");
         },
         () = grace => {}

@@ -32,8 +32,8 @@ pub enum BackupError {
     },
     /// The backup was written by a newer version.
     #[error(
-        "backup {path}: it is at feature level {found}, but this version supports up to \
-         {known}: restore it with a newer version"
+        "backup {path}: it is at feature level {found}, but this version supports up to {known}: \
+         restore it with a newer version"
     )]
     FeatureLevel {
         /// The path of the backup.

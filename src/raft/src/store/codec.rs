@@ -203,7 +203,11 @@ mod tests {
             ..Transaction::default()
         });
         let bytes = encode_command(&Command { body, ..command() }).unwrap();
-        assert_eq!(&bytes[..], b"\x01\x07\x03ops\x00\x00\x03\x00\x01\x01a\x02{}\x01\x01\x01b\x02\x01\x01c\x02{}\x09\x00");
+        assert_eq!(
+            &bytes[..],
+            b"\x01\x07\x03ops\x00\x00\x03\x00\x01\x01a\x02{}\
+              \x01\x01\x01b\x02\x01\x01c\x02{}\x09\x00"
+        );
     }
 
     #[test]

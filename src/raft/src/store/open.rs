@@ -262,7 +262,8 @@ fn examine_with(
             .unwrap_or(Path::new(".")),
     )
     .map_err(file_error("parent directory"))?;
-    info!(path = %dir.display(), first = ?log.tail.first_index(), last = ?log.tail.last(), snapshot = ?current.log_id, "store opened");
+    info!(path = %dir.display(), first = ?log.tail.first_index(), last = ?log.tail.last(), snapshot =
+        ?current.log_id, "store opened");
     log.tail.floor = floor;
     let files = Files {
         floor: floor_file,

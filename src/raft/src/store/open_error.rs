@@ -100,11 +100,12 @@ pub enum OpenError {
 pub(crate) fn replace(node_id: Option<NodeId>) -> String {
     let id = node_id.map_or_else(|| "with its node_id".to_owned(), |id| id.to_string());
     format!(
-        "this node must not vote again under this id: remove the member (raftgate cluster remove {id}), start a node with an empty data \
-         directory under a new id (serve --join ADDRESS, without cluster.initial_members and the old node_id), and promote it (raftgate \
-         cluster promote with the new id). For a node from `cluster create` or `join`, run `raftgate cluster \
-         invite --replace {id}` instead. Keep the old directory until then, because it may have the only \
-         encryption key"
+        "this node must not vote again under this id: remove the member (raftgate cluster remove \
+         {id}), start a node with an empty data directory under a new id (serve --join ADDRESS, \
+         without cluster.initial_members and the old node_id), and promote it (raftgate cluster \
+         promote with the new id). For a node from `cluster create` or `join`, run `raftgate \
+         cluster invite --replace {id}` instead. Keep the old directory until then, because it \
+         may have the only encryption key"
     )
 }
 

@@ -121,7 +121,8 @@ async fn run(seed: u64, is_distant: bool) {
                     )
                 });
                 panic!(
-                    "no write at {majority:?} within {limit:?}: {error}\n{story}leader, term, applied, last: {:?}",
+                    "no write at {majority:?} within {limit:?}: {error}\n{story}leader, term, \
+                     applied, last: {:?}",
                     views.collect_vec()
                 );
             }

@@ -174,9 +174,12 @@ impl ClusterCa {
         let signer = self.signer()?;
         let detail = match signer.problem() {
             Some(problem) => format!("The {problem}."),
-            None if signer.key().is_none() && self.started_at.elapsed() > core.timing.for_commit(5 * CALL_TIMEOUT) => {
-                "The file `cluster.tls.ca_key` is missing, and no member has delivered it. Copy it there, and check \
-                 that the node can write to that directory.".to_owned()
+            None if signer.key().is_none()
+                && self.started_at.elapsed() > core.timing.for_commit(5 * CALL_TIMEOUT) =>
+            {
+                "The file `cluster.tls.ca_key` is missing, and no member has delivered it. Copy it \
+                 there, and check that the node can write to that directory."
+                    .to_owned()
             }
             None => return None,
         };

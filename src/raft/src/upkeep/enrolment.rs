@@ -166,7 +166,8 @@ async fn call_back(address: &str, key: Digest) -> Result<(), MemberError> {
         return Ok(());
     }
     Err(MemberError::Refused(format!(
-        "the leader cannot reach this machine at {address}; open that port to the other nodes, or name another address with --host"
+        "the leader cannot reach this machine at {address}; open that port to the other nodes, or \
+         name another address with --host"
     )))
 }
 
@@ -202,14 +203,16 @@ async fn enrol(
     usable(&state, &invitation, application.key())?;
     if application.feature_level_max < state.feature_level() {
         return Err(MemberError::Refused(format!(
-            "this program is too old for the cluster's feature level {}; install the version of the other nodes",
+            "this program is too old for the cluster's feature level {}; install the version of \
+             the other nodes",
             state.feature_level()
         )));
     }
     let skew = application.time.0.abs_diff(clock::now().0);
     if skew > CLOCK_MILLIS_MAX {
         return Err(MemberError::Refused(format!(
-            "this machine's clock differs from the cluster's by {} seconds; set the clocks, for example with NTP",
+            "this machine's clock differs from the cluster's by {} seconds; set the clocks, for \
+             example with NTP",
             skew / 1000
         )));
     }
@@ -292,7 +295,8 @@ pub(crate) async fn enrol_here(
         }
         Some(old) => {
             return Err(MemberError::Refused(format!(
-                "{address} is the address of node {old}; use an invitation from `raftgate cluster invite --replace {old}`"
+                "{address} is the address of node {old}; use an invitation from `raftgate cluster \
+                 invite --replace {old}`"
             )));
         }
     }

@@ -167,16 +167,13 @@ pub(crate) fn rotation_trouble(shared: &Shared) -> Option<Trouble> {
     shared.ca.signer()?;
     let RotationProgress { step, waiting } = progress(shared)?;
     let detail = match step {
-        RotationStep::Ready(_) => {
-            "The old CA is still trusted. Give clients and ephemeral nodes the new \
-            one, and run `raftgate cluster rotate --finish`."
-                .to_owned()
-        }
-        _ if waiting.is_empty() => {
-            "The cluster is replacing its keys, and encrypting all secrets again. \
-            `raftgate cluster rotate --finish` names those that remain."
-                .to_owned()
-        }
+        RotationStep::Ready(_) => "The old CA is still trusted. Give clients and ephemeral nodes \
+                                   the new one, and run `raftgate cluster rotate --finish`."
+            .to_owned(),
+        _ if waiting.is_empty() => "The cluster is replacing its keys, and encrypting all secrets \
+                                    again. `raftgate cluster rotate --finish` names those that \
+                                    remain."
+            .to_owned(),
         _ => format!(
             "It waits for {}. If that lasts, start, upgrade or remove each, and run `raftgate \
              cluster rotate` again.",

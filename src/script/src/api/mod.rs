@@ -134,7 +134,8 @@ pub(crate) fn install(lua: &Lua, current: &Current, script: &Script) -> Result<T
     let secrets = script.secrets.iter().map(|(name, secret)| match secret {
         Secret::Plain(text) => Ok((name.as_str(), text.as_str())),
         _ => Err(Error::runtime(format!(
-            "the secret {name:?} cannot be decrypted here; use a file that has its text or `fromEnv`"
+            "the secret {name:?} cannot be decrypted here; use a file that has its text or \
+             `fromEnv`"
         ))),
     });
     globals.raw_set(

@@ -114,7 +114,8 @@ fn query_of(job: &Job) -> Result<&str> {
     match &job.message.start {
         Start::Request(_, target) => Ok(target.query().unwrap_or_default()),
         Start::Response(_) => Err(Error::runtime(
-            "query() and cookie() work only in envoy_on_request; keep the value in dynamicMetadata()",
+            "query() and cookie() work only in envoy_on_request; keep the value in \
+             dynamicMetadata()",
         )),
     }
 }

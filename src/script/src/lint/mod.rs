@@ -53,11 +53,13 @@ pub(crate) fn mistakes(engine: &Engine) -> Vec<Failure> {
         }
         Access::ReadGlobal if !has(&globals, name) && !own_globals.contains(&**name) => {
             Some(format!(
-                "the global `{name}` does not exist; see docs/reference/scripts.md for the interface"
+                "the global `{name}` does not exist; see docs/reference/scripts.md for the \
+                 interface"
             ))
         }
         Access::WriteGlobal if *is_in_function => Some(format!(
-            "a function assigns the global `{name}`, which other requests share; put `local` before it, or declare it as `local` outside the functions if it is a cache"
+            "a function assigns the global `{name}`, which other requests share; put `local` \
+             before it, or declare it as `local` outside the functions if it is a cache"
         )),
         Access::ReadMember => {
             let library = previous
@@ -67,7 +69,8 @@ pub(crate) fn mistakes(engine: &Engine) -> Vec<Failure> {
         }
         Access::CallMethod if !METHODS.contains(&&**name) && !is_member("string", name) => {
             Some(format!(
-                "no object has the method `{name}`; see docs/reference/scripts.md for the interface"
+                "no object has the method `{name}`; see docs/reference/scripts.md for the \
+                 interface"
             ))
         }
         _ => None,

@@ -82,7 +82,8 @@ fn the_list_of_methods_is_that_of_the_objects() {
     let source = format!(
         "function envoy_on_request(h)
             local listed, found, info = {{{listed}}}, {{}}, h:streamInfo()
-            for _, object in {{h, h:body(true), h:connection(), h:connection():ssl(), info, info:dynamicMetadata(), h:headers()}} do
+            for _, object in {{h, h:body(true), h:connection(), h:connection():ssl(), info, \
+                info:dynamicMetadata(), h:headers()}} do
                 for name in next, object do assert(listed[name], name) found[name] = true end
             end
             for name in listed do assert(found[name], name) end

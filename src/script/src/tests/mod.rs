@@ -176,9 +176,11 @@ fn deeply_nested_source_is_refused_without_a_crash() {
 
 #[test]
 fn the_sandbox_has_only_the_listed_globals() {
-    let absent = "{'io', 'debug', 'package', 'loadstring', 'load', 'dofile', 'getfenv', 'coroutine', 'buffer'}";
+    let absent = "{'io', 'debug', 'package', 'loadstring', 'load', 'dofile', 'getfenv', \
+                  'coroutine', 'buffer'}";
     let statements = format!(
-        "for _, name in {absent} do assert(_G[name] == nil, name) end assert(not os.getenv and not os.execute)"
+        "for _, name in {absent} do assert(_G[name] == nil, name) end assert(not os.getenv and \
+         not os.execute)"
     );
     assert_eq!(on_request(&statements, "{}"), "");
 }
@@ -209,7 +211,8 @@ fn json_keeps_what_luau_cannot_represent() {
 #[test]
 fn crypto_matches_published_vectors() {
     // RFC 4231, test case 2, and FIPS 180-4.
-    let statements = "assert(crypto.hmac('sha256', 'Jefe', 'what do ya want for nothing?'):sub(1, 16) == '5bdcc146bf60754e')
+    let statements = "assert(crypto.hmac('sha256', 'Jefe', 'what do ya want for nothing?'):sub(1, \
+        16) == '5bdcc146bf60754e')
         assert(crypto.hash('sha1', 'abc', 'base64') == 'qZk+NkcGgWq6PiVxeFDCbJzQ2J0=')
         assert(crypto.base64Decode('_w') == '\\255' and not crypto.base64Decode('!'))
         assert(crypto.equal('a', 'a') and not crypto.equal('a', 'ab') and config.sizes[2] == 2)";

@@ -124,8 +124,12 @@ impl IssuedCertificates {
 }
 
 fn compile(id: &str, issued: &Issued, keyring: &Keyring) -> Result<Certificate, String> {
-    let key = open_copies(keyring, &Issued::key(id), &issued.private_key)
-        .map_err(|error| format!("the private key cannot be decrypted: {error}; or replace it with `raftgate certificate renew`"))?;
+    let key = open_copies(keyring, &Issued::key(id), &issued.private_key).map_err(|error| {
+        format!(
+            "the private key cannot be decrypted: {error}; or replace it with `raftgate \
+             certificate renew`"
+        )
+    })?;
     let (chain, key) = Chain::read_stored(&issued.chain, &key).map_err(|it| it.to_string())?;
     Ok(Certificate {
         name: Name::generated(

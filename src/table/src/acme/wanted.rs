@@ -228,7 +228,8 @@ impl Snapshot {
             };
             listed.push(Wanted {
                 source: Err(format!(
-                    "this host is {position} of {excess} beyond {part}`routes.maxCertificates` ({maximum})"
+                    "this host is {position} of {excess} beyond {part}`routes.maxCertificates` \
+                     ({maximum})"
                 )),
                 ..wanted(host)
             });

@@ -308,7 +308,8 @@ impl Snapshot {
         own.chain(self.policies.templates.get(policy).into_iter().flatten())
     }
 
-    /// Returns true if some requests for `service` pass `policy` before or after it, although the service does not name it.
+    /// Returns true if some requests for `service` pass `policy` before or after it, although the
+    /// service does not name it.
     fn precedes(&self, policy: &Name, service: &Service) -> bool {
         self.with_fallbacks(service)
             .skip(1)

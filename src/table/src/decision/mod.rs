@@ -437,7 +437,8 @@ impl Matched {
         let matched = &self.route_match().path;
         let is_root = rewrite.restore_prefix
             && request.path == matched.value.trim_end_matches('/')
-            && matches!(&rewrite.path, Some(PathModifier::ReplacePrefixMatch(new)) if new.trim_end_matches('/').is_empty());
+            && matches!(&rewrite.path,
+                Some(PathModifier::ReplacePrefixMatch(new)) if new.trim_end_matches('/').is_empty());
         if is_root && request.method == Method::GET && prefers_html(request.headers.get(ACCEPT)) {
             return Some(Ending::AddsSlash);
         }

@@ -26,17 +26,20 @@ pub enum Obstacle<'t> {
     Slash(SlashRefusal),
     /// The rule has `literalPath`, but the path is not safe.
     #[error(
-        "a reading of the path leaves the rule or its policies, or the rule has a script, `externalAuth` or files"
+        "a reading of the path leaves the rule or its policies, or the rule has a script, \
+         `externalAuth` or files"
     )]
     Literal,
     /// A backend could read the path as one that has a guard.
     #[error("{0}")]
     Ambiguous(Bypass),
     /// The request calls a method that this gRPC rule guards with this policy, in another protocol.
-    #[error("GRPCRoute \"{}\" guards this method with Policy \"{}\"; attach that policy to this rule too", .0.route, .1)]
+    #[error("GRPCRoute \"{}\" guards this method with Policy \"{}\"; attach that policy to this \
+        rule too", .0.route, .1)]
     GuardedCall(&'t CompiledRule, Name),
     /// The request belongs to this rule with this policy, whose route has lost its listener.
-    #[error("the request belongs to Route \"{}\", which has Policy \"{}\" but has lost its listener; see the status of its Kubernetes object", .0.route, .1)]
+    #[error("the request belongs to Route \"{}\", which has Policy \"{}\" but has lost its \
+        listener; see the status of its Kubernetes object", .0.route, .1)]
     Detached(&'t CompiledRule, Name),
     /// The declared body exceeds a limit.
     #[error("the request body exceeds the size limit")]

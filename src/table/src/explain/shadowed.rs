@@ -113,7 +113,8 @@ fn may_be_wider(path: &PathMatch) -> bool {
     path.pattern.is_some() || path.match_type == PathMatchType::PathTemplate
 }
 
-/// Returns a route with an expression such as `/.*`, or a template such as `/{*rest}`, that matches all requests of a prefix.
+/// Returns a route with an expression such as `/.*`, or a template such as `/{*rest}`, that matches
+/// all requests of a prefix.
 fn wider_expression(
     index: &Index,
     candidate: &Candidate,

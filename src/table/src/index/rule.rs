@@ -145,7 +145,8 @@ impl CompiledRule {
         match self.is_unservable.then(|| self.scope.unusual.as_deref())? {
             Some(Unusual::Unservable(reason)) => Some(reason),
             _ => Some(
-                "the rule cannot be served; the status or the Events of its Kubernetes object say why",
+                "the rule cannot be served; the status or the Events of its Kubernetes object say \
+                 why",
             ),
         }
     }

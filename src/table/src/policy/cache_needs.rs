@@ -49,7 +49,10 @@ pub fn is_keyed_by_caller(key: &KeySettings, chain: &[AttachedPolicy]) -> bool {
             .iter()
             .any(|keyed| keyed.matches(name.as_bytes()))
     };
-    let has_parameter = |name: &str| matches!(&key.query, Some(only @ NameFilter::Only(_)) if only.keeps(name.as_bytes()));
+    let has_parameter = |name: &str| {
+        matches!(&key.query,
+        Some(only @ NameFilter::Only(_)) if only.keeps(name.as_bytes()))
+    };
     sources(chain).any(|source| {
         key.keyed_headers.contains(source.header)
             || source.cookie.is_some_and(has_cookie)

@@ -67,9 +67,10 @@ pub fn identity_by_rule<'a>(
         Some("the caller is authenticated")
     } else if specs.any(|spec| spec.external_auth.is_some()) {
         Some("a service has authorized it")
-    } else if filters
-        .any(|it| matches!(it, Filter::RequestHeaderModifier(it) if it.templates.iter().any(|it| !key.covers(&it.name))))
-    {
+    } else if filters.any(|it| {
+        matches!(it, Filter::RequestHeaderModifier(it) if it.templates.iter()
+            .any(|it| !key.covers(&it.name)))
+    }) {
         Some("a template sets a header")
     } else {
         None

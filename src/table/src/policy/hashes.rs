@@ -78,11 +78,13 @@ mod tests {
             ),
             (
                 long,
-                "$6$/SQpxwgOYsOrgTtw$P6lTE1HopbNk4keOUeNqBod.xTSlADiRMf5RFo/whf3pfo.p3bjEOlLfBPpYbVkt6HAwXBh09VB7pkGFnwf4e0",
+                "$6$/SQpxwgOYsOrgTtw$P6lTE1HopbNk4keOUeNqBod.xTSlADiRMf5RFo/\
+                 whf3pfo.p3bjEOlLfBPpYbVkt6HAwXBh09VB7pkGFnwf4e0",
             ),
             (
                 "pw",
-                "$6$rounds=1000$short$Uc3IlbBEPPoEOusGE9MtL30TIeJTQI3UQplFz1Wo9aVBm3ARPHGtAOxyvhmkUnxygF9UN.fpY687G96gIeS86.",
+                "$6$rounds=1000$short$Uc3IlbBEPPoEOusGE9MtL30TIeJTQI3UQplFz1Wo9aVBm3ARPHGtAOxyvhmk\
+                 UnxygF9UN.fpY687G96gIeS86.",
             ),
         ] {
             assert!(verify(password.as_bytes(), hash), "{hash}");

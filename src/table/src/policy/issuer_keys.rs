@@ -97,7 +97,8 @@ impl KeySet {
             .collect();
         match keys.is_empty() {
             true => Err(format!(
-                "none of the {} keys in the JWKS can verify a token; supported are RSA, P-256, P-384 and Ed25519",
+                "none of the {} keys in the JWKS can verify a token; supported are RSA, P-256, \
+                 P-384 and Ed25519",
                 listed.len()
             )),
             false => Ok(KeySet {

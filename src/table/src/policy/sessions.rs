@@ -44,7 +44,8 @@ const HOME_BYTES_MAX: usize = 200;
 pub enum SessionError {
     /// The claims exceed a cookie.
     #[error(
-        "the user's groups and claims exceed a cookie; name fewer of them in the policy's `groups` and `claims`"
+        "the user's groups and claims exceed a cookie; name fewer of them in the policy's \
+         `groups` and `claims`"
     )]
     TooLarge,
     /// The tokens exceed their cookies.
@@ -58,7 +59,8 @@ pub enum SessionError {
     UnconfirmedEmail,
     /// The policy relies on an address that anyone may have entered.
     #[error(
-        "the provider has not verified the user's email address; verify it, or set `allowUnverifiedEmail`"
+        "the provider has not verified the user's email address; verify it, or set \
+         `allowUnverifiedEmail`"
     )]
     UnverifiedEmail,
     /// The cookie cannot be encrypted.

@@ -100,7 +100,8 @@ mod tests {
 
     /// Lets `count` callers take three turns, and returns the share of misses in the last one.
     fn misses(cache: &mut TokenCache, count: usize, now: u64) -> f64 {
-        let policy = json!({"authentication": {"jwt": [{"issuer": "https://login.example.com", "audiences": ["orders"]}]}});
+        let policy = json!({"authentication": {"jwt": [{"issuer": "https://login.example.com",
+            "audiences": ["orders"]}]}});
         let method = parse_policy(&policy)
             .unwrap()
             .spec

@@ -210,7 +210,8 @@ fn header_error(token: &str) -> TokenError {
     let header: Option<Value> = header.and_then(|it| serde_json::from_slice(&it).ok());
     TokenError::Refused(match header.as_ref().and_then(|it| it["alg"].as_str()) {
         Some("ES512") => {
-            "the token's algorithm ES512 is not supported; let the issuer sign with ES256, ES384 or RS256"
+            "the token's algorithm ES512 is not supported; let the issuer sign with ES256, ES384 \
+             or RS256"
         }
         _ if header.as_ref().is_some_and(|it| it["enc"].is_string()) => {
             "the token is encrypted, which is not supported; let the issuer only sign it"

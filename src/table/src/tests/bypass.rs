@@ -77,7 +77,8 @@ fn other_spellings_of_a_guarded_path_are_refused() {
     let cases = [
         (
             "/ +/admin",
-            "//admin/x /admin;v=1/x /ADMIN/x /;/admin /x/..;/admin /x/..%2Fadmin /admin%3Bv /Admin;v//x /admin%5Cx",
+            "//admin/x /admin;v=1/x /ADMIN/x /;/admin /x/..;/admin /x/..%2Fadmin /admin%3Bv \
+             /Admin;v//x /admin%5Cx",
             "/admin/X //x /X;y /administrator /admin//x /admin/..;/admin /x//admin /",
         ),
         ("/ +/Admin", "/admin /ADMIN/x //Admin", "/Admin/x /other"),

@@ -277,7 +277,9 @@ fn parse_errors_name_the_field() {
         Chain::admit(&format!("text before\n{}{}", leaf.chain, other.chain)).as_ref(),
         Ok(&chain)
     );
-    let p521 = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VuBCIEIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n-----END PRIVATE KEY-----\n";
+    let p521 = "-----BEGIN PRIVATE KEY-----\n\
+        MC4CAQAwBQYDK2VuBCIEIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n\
+        -----END PRIVATE KEY-----\n";
     for (key, words, field) in [
         ("", "no PEM private key", "privateKey"),
         (leaf.chain.as_str(), "no PEM private key", "privateKey"),

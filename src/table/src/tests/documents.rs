@@ -70,7 +70,8 @@ pub(super) fn grpc(host: &str, path: &str) -> TestRequest {
 
 /// Builds a `GRPCRoute` document for one method.
 pub(super) fn call(backend: &str, service: &str, method: &str) -> Value {
-    json!({"rules": [{"matches": [{"method": {"service": service, "method": method}}], "backendRefs": [{"name": backend}]}]})
+    json!({"rules": [{"matches": [{"method": {"service": service, "method": method}}],
+        "backendRefs": [{"name": backend}]}]})
 }
 
 pub(super) fn to(service: &str, path_type: &str, path: &str) -> Value {
@@ -455,7 +456,8 @@ fn unreadable_listeners_policies_and_stream_routes_keep_their_places() {
         put(
             Kind::LISTENER,
             "admin",
-            &json!({"port": 443, "hostname": "a.com", "tls": {"later": 1}, "trustedProxies": ["10.0.0.0/8"], "proxyProtocol": true}),
+            &json!({"port": 443, "hostname": "a.com", "tls": {"later": 1},
+                "trustedProxies": ["10.0.0.0/8"], "proxyProtocol": true}),
         ),
         put(
             Kind::Policy,

@@ -20,7 +20,8 @@ pub(super) const FILLER: &str = "any";
 /// The endings that take a path past more specific rules.
 const ENDINGS: [&str; 5] = ["", "/any", "/", "/any/any", "/any/any/any/any"];
 /// The visible characters, with the most readable first.
-const ALPHABET: &[u8] = br##"xabcdefghijklmnopqrstuvwyz/1023456789ABCDEFGHIJKLMNOPQRSTUVWXYZ-_.~:@,=+!$&'()*;% "#<>?[\]^`{|}"##;
+const ALPHABET: &[u8] =
+    br##"xabcdefghijklmnopqrstuvwyz/1023456789ABCDEFGHIJKLMNOPQRSTUVWXYZ-_.~:@,=+!$&'()*;% "#<>?[\]^`{|}"##;
 /// The normalised paths that every backend reads alike.
 const PLAIN_PATH: &str = r"/|(/\.*([\w~:@,=+!$&'()*-]|%20|%[89A-F][0-9A-F])([\w.~:@,=+!$&'()*-]|%20|%[89A-F][0-9A-F])*)+/?";
 /// The number of states that one search visits.

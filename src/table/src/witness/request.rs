@@ -110,7 +110,8 @@ impl<'t> Site<'t> {
         Site { table, entrances }
     }
 
-    /// Returns the site with one of each set of entrances that treat all requests alike. Those of `other` are preferred.
+    /// Returns the site with one of each set of entrances that treat all requests alike. Those of
+    /// `other` are preferred.
     pub(super) fn distinct(&self, other: &Site<'_>) -> Site<'t> {
         let table = self.table;
         let traits = |FileListener {

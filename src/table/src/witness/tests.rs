@@ -34,7 +34,8 @@ fn route(text: &str) -> Value {
                     json!([{"type": "Policy", "policy": {"name": policy, "enabled": false}}])
             }
             ("^", start) => {
-                rule["filters"] = json!([{"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": start}}}])
+                rule["filters"] = json!([{"type": "URLRewrite",
+                    "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": start}}}])
             }
             ("&", mirror) => {
                 rule["filters"] = json!([{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": mirror}}}])
@@ -62,7 +63,8 @@ fn basics() -> State {
         "Policy/keys": {"authentication": keys}, "Policy/basic": {"authentication": {"basic": {}}},
         "Policy/staff": {"authentication": keys, "appliesTo": {"hostnames": ["a.test"], "paths": ["/staff"]}},
         "Policy/limit": {"rateLimit": {"requests": 1, "per": "1s"}},
-        "Policy/closed": {"respond": {"statusCode": 403}}, "Service/front": {"endpoints": at(5), "fallback": {"service": "s"}},
+        "Policy/closed": {"respond": {"statusCode": 403}},
+            "Service/front": {"endpoints": at(5), "fallback": {"service": "s"}},
         "Service/www": {"files": {"root": "www"}},
         "Service/private": {"files": {"root": "www", "path": "private"}},
         "Policy/keys2": {"authentication": {"apiKey": {"header": "x-key"}}},
@@ -182,7 +184,10 @@ fn each_write_has_its_findings() {
 
 #[test]
 fn a_connection_can_lose_its_guard() {
-    let route = |policies: &[&str]| json!({"listeners": ["db"], "policies": policies, "rules": [{"backendRefs": [{"name": "s"}]}]});
+    let route = |policies: &[&str]| {
+        json!({"listeners": ["db"], "policies": policies,
+        "rules": [{"backendRefs": [{"name": "s"}]}]})
+    };
     let listener = json!({"port": 5432, "protocol": "TCP"});
     let old = changed(
         &basics(),

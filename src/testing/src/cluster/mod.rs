@@ -72,9 +72,9 @@ impl Testbed {
         let mut node = Node::new(self.program.clone(), number, host.clone(), dir);
         node.is_under_test = self.is_under_test;
         let config = format!(
-            "{id}data_dir = {:?}\n[cluster]\nname = \"{name}\"\npeer_address = \"{host}:7081\"\n\
-             {origin}\n[admin]\naddress = \"{host}:9081\"\n\
-             [[listener]]\naddress = \"{host}:8081\"\n{rest}",
+            "{id}data_dir = {:?}\n[cluster]\nname = \"{name}\"\npeer_address = \
+             \"{host}:7081\"\n{origin}\n[admin]\naddress = \"{host}:9081\"\n[[listener]]\naddress \
+             = \"{host}:8081\"\n{rest}",
             node.data_dir(),
         );
         fs::write(node.config_file(), config).unwrap();

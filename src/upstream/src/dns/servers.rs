@@ -144,7 +144,8 @@ pub(super) async fn query_in_turn<T, F: Future<Output = Result<Records<T>, Query
             biased;
             next = running.next() => match next {
                 Some((_, Ok(records))) if !records.found.is_empty() => return Ok(records),
-                Some((index, Ok(records))) => empty = empty.filter(|(first, _)| *first < index).or(Some((index, records))),
+                Some((index, Ok(records))) => empty = empty.filter(|(first, _)| *first < index)
+                    .or(Some((index, records))),
                 Some((index, Err(error))) => errors[index] = Some(error),
                 None => break,
             },

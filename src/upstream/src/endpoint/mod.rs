@@ -465,7 +465,8 @@ impl Endpoint {
         match self.counted(&opened) {
             Ok(_) => {
                 if self.health.note_opened(time::now()) {
-                    tracing::info!(service = %self.connects.service, endpoint = %self.label, "the endpoint is accepting connections again");
+                    tracing::info!(service = %self.connects.service, endpoint = %self.label,
+                        "the endpoint is accepting connections again");
                 }
             }
             Err(failure) => {
@@ -473,8 +474,8 @@ impl Endpoint {
                 let is_of_endpoint = !matches!(failure, SendFailure::TooMany { .. });
                 if is_of_endpoint && self.health.note_failed(begun, time::now(), failure) {
                     let error = failure as &dyn std::error::Error;
-                    tracing::warn!(service = %self.connects.service, endpoint = %self.label, error, "cannot connect to the endpoint; its requests go to the other endpoints \
-                         of the service");
+                    tracing::warn!(service = %self.connects.service, endpoint = %self.label, error,
+                        "cannot connect to the endpoint; its requests go to the other endpoints of the service");
                 }
             }
         }

@@ -92,8 +92,8 @@ impl Endpoint {
     /// Stops reusing connections to this endpoint for [`NO_REUSE_PERIOD`].
     pub(super) fn distrust(&self) {
         if !self.is_distrusted() {
-            tracing::warn!(service = %self.connects.service, endpoint = %self.label, "received bytes after the end of a response; suspending connection reuse for \
-                 one minute");
+            tracing::warn!(service = %self.connects.service, endpoint = %self.label, "received \
+                bytes after the end of a response; suspending connection reuse for one minute");
         }
         self.distrusted_since.set(Some(self.budget.now()));
         let idle = std::mem::take(&mut *self.idle.borrow_mut());

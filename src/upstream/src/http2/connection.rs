@@ -198,7 +198,8 @@ where
         tokio::select! {
             biased;
             () = driver => {}
-            () = silence(pings, &outbox, &state, silence_max) => tracing::debug!("an endpoint is not responding to keepalive PINGs"),
+            () = silence(pings, &outbox, &state, silence_max) =>
+                tracing::debug!("an endpoint is not responding to keepalive PINGs"),
         }
     });
     match settings_receiver.await {

@@ -163,7 +163,8 @@ fn note(
             tracing::info!(service = %endpoint.service(), endpoint = %endpoint.label, "the endpoint is healthy")
         }
         Some(false) => {
-            tracing::warn!(service = %endpoint.service(), endpoint = %endpoint.label, reason, "the endpoint is unhealthy and will not get requests")
+            tracing::warn!(service = %endpoint.service(), endpoint = %endpoint.label, reason,
+                "the endpoint is unhealthy and will not get requests")
         }
         None => {}
     }

@@ -35,7 +35,8 @@ impl IssuerClient<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if `uri` is neither HTTPS nor on this machine, if its host is not allowed, or if there is no accepted response.
+    /// Fails if `uri` is neither HTTPS nor on this machine, if its host is not allowed, or if there
+    /// is no accepted response.
     pub async fn send(
         self,
         uri: &Uri,

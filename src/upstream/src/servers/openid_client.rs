@@ -42,7 +42,8 @@ const HINT_BYTES_MAX: usize = 2800;
 pub enum LoginError {
     /// The provider's keys or endpoints are missing.
     #[error(
-        "this node has not received the provider's endpoints and keys; check `issuer`, and see the node's log"
+        "this node has not received the provider's endpoints and keys; check `issuer`, and see \
+         the node's log"
     )]
     Unknown,
     /// The provider is unreachable, or has failed.

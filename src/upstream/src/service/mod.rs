@@ -258,7 +258,8 @@ impl Upstreams {
             .eject(policy, reason, now, fastrand::f64())
         {
             let reason = reason.to_string();
-            tracing::warn!(service = %service.id.name, endpoint = %endpoint.label, reason, ?time, "ejecting the endpoint after consecutive failed requests");
+            tracing::warn!(service = %service.id.name, endpoint = %endpoint.label, reason, ?time,
+                "ejecting the endpoint after consecutive failed requests");
         }
     }
 

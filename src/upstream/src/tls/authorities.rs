@@ -63,7 +63,8 @@ fn read(load: fn() -> CertificateResult) -> RootCertStore {
     let (count, ignored) = authorities.add_parsable_certificates(found.certs);
     match count {
         0 => tracing::warn!(
-            "this host has no CA certificates: install them, or set tls.caCertificates in each service"
+            "this host has no CA certificates: install them, or set tls.caCertificates in each \
+             service"
         ),
         _ => tracing::info!(count, ignored, "loaded this host's CA certificates"),
     }

@@ -41,8 +41,7 @@ fn hint(alert: AlertDescription) -> &'static str {
 impl TlsProblem {
     /// ALPN did not select HTTP/2.
     pub(crate) const NO_HTTP2: TlsProblem = TlsProblem::Protocol(
-        "the endpoint did not negotiate HTTP/2 (ALPN h2), which the configured protocol \
-         requires",
+        "the endpoint did not negotiate HTTP/2 (ALPN h2), which the configured protocol requires",
     );
     /// The endpoint's host is not a valid server name.
     pub(super) const NO_NAME: TlsProblem =
@@ -129,7 +128,8 @@ mod tests {
             ),
             (
                 Error::AlertReceived(AlertDescription::CertificateRequired),
-                "the endpoint sent TLS alert 116 (CertificateRequired): it requires a client certificate",
+                "the endpoint sent TLS alert 116 (CertificateRequired): it requires a client \
+                 certificate",
             ),
             (
                 Error::InvalidMessage(InvalidMessage::InvalidContentType),

@@ -115,7 +115,8 @@ impl Trusted {
 
 /// Returns true if a certificate was rejected because it is a CA certificate.
 pub(super) fn is_of_authority(error: &CertificateError) -> bool {
-    matches!(error, CertificateError::Other(OtherError(cause)) if cause.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity))
+    matches!(error, CertificateError::Other(OtherError(cause)) if cause.downcast_ref() ==
+        Some(&webpki::Error::CaUsedAsEndEntity))
 }
 
 /// Returns true if a certificate was rejected because it has no trusted issuer.

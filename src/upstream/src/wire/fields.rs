@@ -225,8 +225,10 @@ mod tests {
 
     #[test]
     fn gateway_headers_are_not_allowed_as_trailers() {
-        let ours = "x-forwarded-client-cert, x_forwarded_client_cert, X-Forwarded-For, x_forwarded_for, X-Real-IP, Forwarded, Via, Raftgate-Revision, \
-                    Keep-Alive, Proxy-Connection, X-Request-Id, Traceparent, tracestate, Connection, Upgrade, Host, X-Set, X-Stands";
+        let ours = "x-forwarded-client-cert, x_forwarded_client_cert, X-Forwarded-For, \
+                    x_forwarded_for, X-Real-IP, Forwarded, Via, Raftgate-Revision, Keep-Alive, \
+                    Proxy-Connection, X-Request-Id, Traceparent, tracestate, Connection, Upgrade, \
+                    Host, X-Set, X-Stands";
         let head = map(&[("x-stands", "1")]);
         let announced = |names: &'static str| {
             let mut head = head.clone();

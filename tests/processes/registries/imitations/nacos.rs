@@ -43,8 +43,10 @@ struct Nacos {
 
 impl Nacos {
     fn service(&self) -> Value {
-        let hosts = json!([{"ip": "127.0.0.1", "port": self.port, "weight": 1.0, "healthy": self.is_protected || !self.is_unhealthy, "enabled": true}]);
-        json!({"name": "orders", "groupName": "DEFAULT_GROUP", "allIPs": false, "hosts": hosts, "reachProtectionThreshold": self.is_protected})
+        let hosts = json!([{"ip": "127.0.0.1", "port": self.port, "weight": 1.0,
+            "healthy": self.is_protected || !self.is_unhealthy, "enabled": true}]);
+        json!({"name": "orders", "groupName": "DEFAULT_GROUP", "allIPs": false, "hosts": hosts,
+            "reachProtectionThreshold": self.is_protected})
     }
 
     fn token(&self) -> String {

@@ -83,11 +83,16 @@ pub(super) fn step(
     ) {
         _ if passed.is_none() => NotRun.with("reached"),
         (Some(reason), _) => Passes.because(format!("bypasses the cache, because {reason}")),
-        (_, Some(reason)) => Passes.because(format!("shares only responses with `public` or `s-maxage`, because {reason}{otherwise}")),
-        _ if has_unkeyed_cookie(&settings.key, headers) => Passes.because(format!("stores only responses with `public` or `s-maxage`, because the request has cookies{otherwise}")),
-        _ if settings.ttl_for(200).is_none_or(|it| it.is_zero()) => {
-            Passes.because(format!("uses the cache for responses that state a lifetime{of_scripts}"))
-        }
+        (_, Some(reason)) => Passes.because(format!(
+            "shares only responses with `public` or `s-maxage`, because {reason}{otherwise}"
+        )),
+        _ if has_unkeyed_cookie(&settings.key, headers) => Passes.because(format!(
+            "stores only responses with `public` or `s-maxage`, because the request has \
+             cookies{otherwise}"
+        )),
+        _ if settings.ttl_for(200).is_none_or(|it| it.is_zero()) => Passes.because(format!(
+            "uses the cache for responses that state a lifetime{of_scripts}"
+        )),
         _ => Passes.because(format!("uses the cache{of_scripts}")),
     };
 

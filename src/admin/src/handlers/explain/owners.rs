@@ -25,7 +25,10 @@ pub(super) fn name(state: &State, report: &mut Explanation) {
             route.as_ref().and_then(|it| object(it, &step.policy))
         {
             step.managed_by = Some(format!("RequestPolicy {namespace}/{name}"));
-            step.verdict = Refuses.with("with 500").because(format!("the object is missing or not valid; see `kubectl -n {namespace} describe requestpolicy {name}`"));
+            step.verdict = Refuses.with("with 500").because(format!(
+                "the object is missing or not valid; see `kubectl -n {namespace} describe \
+                 requestpolicy {name}`"
+            ));
         }
     }
     for backend in &mut report.backends {

@@ -62,7 +62,8 @@ pub(crate) fn obstacle(shared: &Shared) -> Option<String> {
     has_passed.fetch_or(found.is_none(), Relaxed);
     let (holder, key) = found?;
     Some(format!(
-        "wrong encryption key: {holder} needs the key {key}; give this node the `secrets.key_file` of the others"
+        "wrong encryption key: {holder} needs the key {key}; give this node the \
+         `secrets.key_file` of the others"
     ))
 }
 
@@ -130,7 +131,8 @@ pub(super) fn unused(shared: &Shared) -> Option<String> {
         && problem(shared).is_none();
     is_done.then_some(())?;
     Some(format!(
-        "no secret needs `secrets.previous_key_files` ({}); older backups, and replaced secrets in the history, may still need it",
+        "no secret needs `secrets.previous_key_files` ({}); older backups, and replaced secrets \
+         in the history, may still need it",
         previous.join(", ")
     ))
 }

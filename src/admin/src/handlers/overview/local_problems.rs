@@ -100,7 +100,8 @@ fn problem_of(
             }
         }
         [_, _, Ok(_)] => unavailable(format!(
-            "is not served, because its directory is a link that leaves {key} or its team's part of it"
+            "is not served, because its directory is a link that leaves {key} or its team's part \
+             of it"
         )),
         _ => unavailable(format!("lacks its directory in {key}")),
     }

@@ -118,7 +118,8 @@ pub(super) fn problems(shared: &Shared, id: NodeId) -> Vec<Finding> {
 
         let minutes = at.elapsed().as_secs() / 60 + 1;
         let detail = format!(
-            "This has happened {count} time(s) since its start, last within the past {minutes} min."
+            "This has happened {count} time(s) since its start, last within the past {minutes} \
+             min."
         );
         let code = loss.codes[usize::from(at.elapsed() >= PROBLEM_FOR)];
         Some(code(id, loss.subject, detail, loss.advice))

@@ -35,7 +35,8 @@ const DURATION_MAX: Duration = Duration::from_secs(600);
 /// The idle time after which an empty line is sent, so that proxies keep the connection open.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A member's new entries as JSON objects, which keep the fields of later versions, and the number of requests that it skipped.
+/// A member's new entries as JSON objects, which keep the fields of later versions, and the number
+/// of requests that it skipped.
 pub(crate) type Polled = (Vec<JsonObject>, u64);
 
 /// `GET /v1/tail`

@@ -150,7 +150,8 @@ async fn risks_of_a_prune_or_rollback_are_named_and_refused_if_strict() {
     ];
     let older = "Certificate \"site\": this brings back an older certificate";
     let deleted = "Consumer \"newer\": this deletes it";
-    let revived = "Consumer \"partner\": this brings back credentials that were revoked since: key \"leaked\"";
+    let revived = "Consumer \"partner\": this brings back credentials that were revoked since: \
+                   key \"leaked\"";
     for (call, body, expected) in [
         (
             "POST /v1/rollback?",
@@ -171,7 +172,8 @@ async fn risks_of_a_prune_or_rollback_are_named_and_refused_if_strict() {
             "PUT /v1/config?prune&",
             json!({"items": [service]}),
             vec![
-                "Certificate \"site\": this deletes it, although the HTTPS listeners of other nodes",
+                "Certificate \"site\": this deletes it, although the HTTPS listeners of other \
+                 nodes",
                 "Certificate \"site\": Service \"s\" refers",
                 deleted,
                 "Consumer \"partner\": this deletes",

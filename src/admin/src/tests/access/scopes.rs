@@ -7,7 +7,10 @@ use super::*;
 /// Returns documents that exceed the scope of `shop`, each with a part of its refusal.
 fn excesses() -> Vec<(&'static str, &'static str, Value, &'static str)> {
     let own = |rule: Value| json!({"hostnames": ["shop.example"], "rules": [rule]});
-    let on_api = |path: Value| json!({"hostnames": ["api.example"], "rules": [{"matches": [{"path": {"value": "/shop"}}, {"path": path}]}]});
+    let on_api = |path: Value| {
+        json!({"hostnames": ["api.example"],
+        "rules": [{"matches": [{"path": {"value": "/shop"}}, {"path": path}]}]})
+    };
     let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": "billing"}});
     let off = json!({"type": "Policy", "policy": {"name": "login", "enabled": false}});
     let at = |address: &str| json!({"endpoints": ["10.4.2.1:80", address]});

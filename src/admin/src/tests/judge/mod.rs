@@ -22,11 +22,13 @@ const FAILS: &str = "500 backend";
 /// Returns an edit that changes the backend's requests.
 fn edit(number: u32) -> Value {
     let modifier = json!({"remove": [format!("x-{number}")]});
-    json!({"Route/a-api": {"rule": {"filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": modifier}]}}})
+    json!({"Route/a-api": {"rule": {"filters": [{"type": "RequestHeaderModifier",
+        "requestHeaderModifier": modifier}]}}})
 }
 
 fn canary(weight: u32) -> Value {
-    json!({"Route/a-api": {"rule": {"backendRefs": [{"name": "a-api", "weight": 10 - weight}, {"name": "a-green", "weight": weight}]}}})
+    json!({"Route/a-api": {"rule": {"backendRefs": [{"name": "a-api", "weight": 10 - weight},
+        {"name": "a-green", "weight": weight}]}}})
 }
 
 async fn shop(nodes: usize, errors: f64) -> World {
@@ -445,7 +447,8 @@ async fn the_steps_of_a_canary_are_judged_together() {
 async fn an_undo_that_restores_a_replaced_secret_is_marked() {
     let mut world = World::new(&catalogue()["base"], 0).await;
     for (secret, port, is_risky) in [("old", 1, false), ("new", 1, true), ("new", 2, false)] {
-        let service = json!({"endpoints": [format!("127.0.0.1:{port}")], "credentials": {"headers": {"x-key": secret}}});
+        let service = json!({"endpoints": [format!("127.0.0.1:{port}")],
+            "credentials": {"headers": {"x-key": secret}}});
         let revision = world.change(&json!({"Service/a-api": service})).await;
         assert_eq!(
             undo_risk(&world.api.cluster.state(), revision).is_some(),

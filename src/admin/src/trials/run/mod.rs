@@ -199,7 +199,11 @@ impl Run {
     fn silence(&self, now: Instant) -> Option<String> {
         let has_no_member = self.parts.is_empty() && self.began_at.is_none();
         if has_no_member && now - self.created_at >= COMPILE_TIMEOUT {
-            return Some("no node can serve a trial, because all are starting, draining or holding a revision".to_owned());
+            return Some(
+                "no node can serve a trial, because all are starting, draining or holding a \
+                 revision"
+                    .to_owned(),
+            );
         }
         self.parts.iter().find_map(|(node, part)| {
             let is_slow = part.counted_until.is_none() && now - part.ordered_at >= COMPILE_TIMEOUT;
@@ -283,7 +287,8 @@ impl Run {
         let reason = match requests {
             0 => "no request was affected by the change, so it cannot be judged".to_owned(),
             _ => format!(
-                "{successes} of the change's {requests} requests have succeeded, but a verdict needs {SUCCESSES_MIN}"
+                "{successes} of the change's {requests} requests have succeeded, but a verdict \
+                 needs {SUCCESSES_MIN}"
             ),
         };
         // The rule needs 17 bad responses, but a quiet route may never get that many.

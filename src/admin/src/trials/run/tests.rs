@@ -213,7 +213,8 @@ fn a_member_that_fails_aborts_the_trial() {
     let unavailable = Script::new(true).play(300, |_, _| with(MemberState::Unavailable));
     assert_eq!(
         summary(unavailable),
-        "abort node: no node can serve a trial, because all are starting, draining or holding a revision"
+        "abort node: no node can serve a trial, because all are starting, draining or holding a \
+         revision"
     );
 }
 

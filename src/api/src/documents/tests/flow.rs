@@ -61,7 +61,8 @@ fn brackets_in_strings_and_sibling_collections_are_not_limited() {
         document_bytes_max: 16 * 1024 * 1024,
         ..WIDE
     };
-    let applied = "{\"spec\":{\"rules\":[{\"matches\":[{\"path\":{\"value\":\"/[\"}}],\"backendRefs\":[{\"name\":\"a\"}]}]}}";
+    let applied = "{\"spec\":{\"rules\":[{\"matches\":[{\"path\":{\"value\":\"/[\"}}],\"\
+                   backendRefs\":[{\"name\":\"a\"}]}]}}";
     let quoted = format!("'{applied}'");
     let in_double = format!("{applied:?}");
     let literal = format!("|\n        {applied}");
@@ -73,7 +74,8 @@ fn brackets_in_strings_and_sibling_collections_are_not_limited() {
         "{a: [{b: []}], c: {}} # {".to_owned(),
     ] {
         let one = format!(
-            "- kind: HTTPRoute\n  metadata:\n    annotations:\n      applied: {annotation}\n    name: a\n"
+            "- kind: HTTPRoute\n  metadata:\n    annotations:\n      applied: {annotation}\n    \
+             name: a\n"
         );
         let count = 4_000;
         let mut kept = Kept::default();
@@ -247,7 +249,8 @@ proptest! {
             let letter = |(at, letter)| if matches!(letter, '[' | '{') && is_replaced(at) { 'x' } else { letter };
             parsed(&text.char_indices().map(letter).collect::<String>())
         };
-        prop_assert_eq!(replaced(&|at| !openings.contains(&at)), Some(whole.clone()), "{:?} has {:?}", &text, &openings);
+        prop_assert_eq!(replaced(&|at| !openings.contains(&at)), Some(whole.clone()), "{:?} has {:?}",
+            &text, &openings);
         for opening in &openings {
             prop_assert_ne!(replaced(&|at| at == *opening), Some(whole.clone()), "{:?} has {:?}", &text, &openings);
         }

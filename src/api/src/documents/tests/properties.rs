@@ -63,13 +63,16 @@ proptest! {
         documents in proptest::collection::vec(values(), 0..4),
         is_pretty: bool,
     ) {
-        let text = |value: &Value| if is_pretty { serde_json::to_string_pretty(value) } else { serde_json::to_string(value) };
+        let text = |value: &Value| if is_pretty { serde_json::to_string_pretty(value) } else {
+            serde_json::to_string(value) };
         let json: String = documents.iter().map(|document| text(document).unwrap() + "\n").collect();
         let whole: Vec<Value> = serde_json::Deserializer::from_str(&json).into_iter().map(Result::unwrap).collect();
         let mut kept = Kept::default();
-        prop_assert_eq!(read_json(json.as_bytes(), &mut kept, &WIDE).unwrap(), documents.iter().filter(|d| !d.is_null()).count());
+        prop_assert_eq!(read_json(json.as_bytes(), &mut kept, &WIDE).unwrap(), documents.iter()
+            .filter(|d| !d.is_null()).count());
         prop_assert_eq!(kept, expected(&whole));
-        let yaml: String = documents.iter().map(|document| format!("---\n{}", serde_norway::to_string(document).unwrap())).collect();
+        let yaml: String = documents.iter()
+            .map(|document| format!("---\n{}", serde_norway::to_string(document).unwrap())).collect();
         let mut kept = Kept::default();
         read_yaml(yaml.as_bytes(), &mut kept, &WIDE).unwrap();
         prop_assert_eq!(kept, expected(&documents));
@@ -80,8 +83,10 @@ proptest! {
     fn splitting_does_not_change_the_result(
         lines in proptest::collection::vec(
             proptest::sample::select(vec![
-                "---", "--- ", "--- a", "--- |", "--- >-", "--- \"", "---a", "...", "... # x", "..", "", "  ", "# x", "...\n%YAML 1.2", "a: 1",
-                "b: |", "  x", "  ---", "- a", "- b: \"", "\"", "'", "items:", "[", "]", "{a: 1}", "&a x", "*a", "\u{feff}",
+                "---", "--- ", "--- a", "--- |", "--- >-", "--- \"", "---a", "...", "... # x", "..",
+                    "", "  ", "# x", "...\n%YAML 1.2", "a: 1",
+                "b: |", "  x", "  ---", "- a", "- b: \"", "\"", "'", "items:", "[", "]", "{a: 1}",
+                    "&a x", "*a", "\u{feff}",
             ]),
             0..12,
         ),
@@ -91,7 +96,8 @@ proptest! {
         let text = lines.join(ending);
         let whole: Result<Vec<Value>, _> =
             serde_norway::Deserializer::from_str(&text).map(serde_norway::Value::deserialize).map(|value| {
-                value.map_err(|error| error.to_string()).and_then(|value| serde_json::to_value(value).map_err(|error| error.to_string()))
+                value.map_err(|error| error.to_string())
+                    .and_then(|value| serde_json::to_value(value).map_err(|error| error.to_string()))
             }).collect();
         let mut kept = Kept::default();
         let read = read_yaml(text.as_bytes(), &mut kept, &WIDE);

@@ -54,7 +54,8 @@ pub(super) async fn key(
             let body = String::from_utf8_lossy(response.body());
             let reason = if status.is_success() { "" } else { body.trim() };
             format!(
-                "the agent responded with {status} and no key ({reason:.200}); check the pod identity association"
+                "the agent responded with {status} and no key ({reason:.200}); check the pod \
+                 identity association"
             )
         }),
     }
@@ -62,7 +63,8 @@ pub(super) async fn key(
 
 fn missing(variable: &str) -> String {
     format!(
-        "the leader's environment lacks {variable}; give the voters' service account a role, and restart them"
+        "the leader's environment lacks {variable}; give the voters' service account a role, and \
+         restart them"
     )
 }
 
@@ -81,7 +83,8 @@ fn request_to_sts(
     });
     let url = api_url(&url).map_err(|problem| format!("the URL of STS {problem}"))?;
     let body = format!(
-        "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={}&RoleSessionName=raftgate&WebIdentityToken={}",
+        "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={}&RoleSessionName=raftgate&\
+         WebIdentityToken={}",
         encoded(&role),
         encoded(token)
     );

@@ -98,8 +98,9 @@ pub(super) async fn named_key(
     let (text, url) = read_credentials("route53", name, config.route53.get(name).cloned()).await?;
     let key = Key::parse(&text).ok_or_else(|| {
         failure(format!(
-            "`acme.route53.{name}.file` needs `aws_access_key_id` and `aws_secret_access_key`, in its only \
-             profile or in `[default]`, or the JSON that a `credential_process` prints; no command is run"
+            "`acme.route53.{name}.file` needs `aws_access_key_id` and `aws_secret_access_key`, in \
+             its only profile or in `[default]`, or the JSON that a `credential_process` prints; \
+             no command is run"
         ))
     })?;
     Ok((key, url))

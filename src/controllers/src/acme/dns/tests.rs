@@ -40,7 +40,8 @@ fn error(status: u16, code: &str) -> (u16, String) {
     (
         status,
         format!(
-            "<ErrorResponse><Error><Code>{code}</Code><Message>No</Message></Error></ErrorResponse>"
+            "<ErrorResponse><Error><Code>{code}</Code><Message>No</Message></Error></\
+             ErrorResponse>"
         ),
     )
 }
@@ -48,12 +49,25 @@ fn error(status: u16, code: &str) -> (u16, String) {
 #[tokio::test]
 async fn an_identity_exchanges_its_current_token_for_a_key() {
     let url = serve(|request| {
-        let form = "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn=arn%3Arole&RoleSessionName=raftgate&WebIdentityToken=good";
+        let form = "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn=arn%3Arole&\
+                    RoleSessionName=raftgate&WebIdentityToken=good";
         if request.starts_with("POST / ") && request.ends_with(form) {
-            let fields = "<SessionToken>T</SessionToken><SecretAccessKey>S</SecretAccessKey><AccessKeyId>ID</AccessKeyId>";
-            (200, format!("<AssumeRoleWithWebIdentityResponse><Credentials>{fields}</Credentials></AssumeRoleWithWebIdentityResponse>"))
-        } else if request.starts_with("GET /v1/credentials ") && request.contains("authorization: good\r\n") {
-            (200, r#"{"AccessKeyId": "ID", "SecretAccessKey": "S", "Token": "T"}"#.to_owned())
+            let fields = "<SessionToken>T</SessionToken><SecretAccessKey>S</\
+                          SecretAccessKey><AccessKeyId>ID</AccessKeyId>";
+            (
+                200,
+                format!(
+                    "<AssumeRoleWithWebIdentityResponse><Credentials>{fields}</Credentials></\
+                     AssumeRoleWithWebIdentityResponse>"
+                ),
+            )
+        } else if request.starts_with("GET /v1/credentials ")
+            && request.contains("authorization: good\r\n")
+        {
+            (
+                200,
+                r#"{"AccessKeyId": "ID", "SecretAccessKey": "S", "Token": "T"}"#.to_owned(),
+            )
         } else {
             error(400, "InvalidIdentityToken")
         }
@@ -110,13 +124,23 @@ async fn either_list_of_route_53_finds_the_closest_public_zone() {
     for allowed in ["/hostedzonesbyname?", "/hostedzone "] {
         let url = serve(move |request| {
             let reversed = |name: &str| name.rsplit('.').join(".");
-            let start = request.split_once("dnsname=").map_or("", |(_, rest)| rest.split('&').next().unwrap());
-            let listed = zones.iter().filter(|(name, ..)| reversed(name) >= reversed(start));
+            let start = request
+                .split_once("dnsname=")
+                .map_or("", |(_, rest)| rest.split('&').next().unwrap());
+            let listed = zones
+                .iter()
+                .filter(|(name, ..)| reversed(name) >= reversed(start));
             let mut listed = listed.map(|(name, id, is_private)| {
-                format!("<HostedZone><Id>/hostedzone/{id}</Id><Name>{name}</Name><Config><PrivateZone>{is_private}</PrivateZone></Config></HostedZone>")
+                format!(
+                    "<HostedZone><Id>/hostedzone/{id}</Id><Name>{name}</\
+                     Name><Config><PrivateZone>{is_private}</PrivateZone></Config></HostedZone>"
+                )
             });
             match request.contains(allowed) {
-                true => (200, format!("<HostedZones>{}</HostedZones>", listed.join(""))),
+                true => (
+                    200,
+                    format!("<HostedZones>{}</HostedZones>", listed.join("")),
+                ),
                 false => error(403, "AccessDenied"),
             }
         })
@@ -149,8 +173,15 @@ async fn either_list_of_route_53_finds_the_closest_public_zone() {
 #[tokio::test]
 async fn cloudflare_finds_an_international_zone() {
     let url = serve(|request| {
-        let zone = request.contains("name=b%C3%BCcher.test&").then(|| serde_json::json!({"id": "Z", "name": "bücher.test"}));
-        (200, serde_json::json!({"success": true, "result": Vec::from_iter(zone), "result_info": {"total_pages": 1}}).to_string())
+        let zone = request
+            .contains("name=b%C3%BCcher.test&")
+            .then(|| serde_json::json!({"id": "Z", "name": "bücher.test"}));
+        (
+            200,
+            serde_json::json!({"success": true, "result": Vec::from_iter(zone),
+            "result_info": {"total_pages": 1}})
+            .to_string(),
+        )
     })
     .await;
     let client = Cloudflare {

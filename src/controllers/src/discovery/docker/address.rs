@@ -22,7 +22,8 @@ pub(super) enum Unreachable {
     #[error("the gateway is not in its network; add both to one network")]
     Isolated,
     #[error(
-        "other nodes cannot reach it; publish its port on {0}, or list its network in `sharedNetworks`"
+        "other nodes cannot reach it; publish its port on {0}, or list its network in \
+         `sharedNetworks`"
     )]
     Unpublished(String),
 }

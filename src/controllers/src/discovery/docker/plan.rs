@@ -335,7 +335,11 @@ Replicas { owner: own, service: key.name, containers: Vec::new(), is_faulty: fal
             .get(key)
             .map_or(json!([]), |stored| document(stored)["policies"].take());
         let rule = json!({"matches": route["rules"][0]["matches"]});
-        canonical(&json!({"hostnames": route["hostnames"], "managedBy": route["managedBy"], "policies": policies, "rules": [rule]})).ok()
+        canonical(
+            &json!({"hostnames": route["hostnames"], "managedBy": route["managedBy"],
+            "policies": policies, "rules": [rule]}),
+        )
+        .ok()
     }
 }
 

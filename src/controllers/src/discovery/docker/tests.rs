@@ -32,7 +32,8 @@ fn labelled(labels: Value) -> Container {
 #[test]
 fn labels_work_as_people_type_them() {
     let clean = labelled(
-        json!({"raftgate.host": "a.test,b.test", "raftgate.policies": "x,y", "raftgate.path": "/api", "raftgate.strip-prefix": "true"}),
+        json!({"raftgate.host": "a.test,b.test", "raftgate.policies": "x,y", "raftgate.path": "/api",
+            "raftgate.strip-prefix": "true"}),
     );
     assert_eq!(
         (clean.hosts.len(), clean.service.as_str(), &clean.fault),
@@ -44,7 +45,8 @@ fn labels_work_as_people_type_them() {
         "['a.test', `b.test`]",
         "a.test\nb.test,\r\n",
     ] {
-        let typed = json!({"raftgate.host": hosts, "RAFTGATE.Policies ": " X, y", "raftgate.path": "'%61pi/'", "raftgate.strip-prefix": "True"});
+        let typed = json!({"raftgate.host": hosts, "RAFTGATE.Policies ": " X, y", "raftgate.path":
+            "'%61pi/'", "raftgate.strip-prefix": "True"});
         assert_eq!(labelled(typed), clean, "{hosts}");
     }
 }
@@ -103,8 +105,12 @@ fn only_a_running_and_healthy_container_is_ready() {
 
 #[test]
 fn an_address_is_never_guessed() {
-    let networks = json!({"NetworkSettings": {"Networks": {"site_back": {"IPAddress": "172.20.0.2"}, "web": {"IPAddress": "172.21.0.2"}}}});
-    let port = |address, private, public| json!({"IP": address, "PrivatePort": private, "PublicPort": public, "Type": "tcp"});
+    let networks = json!({"NetworkSettings": {"Networks": {"site_back": {"IPAddress": "172.20.0.2"},
+        "web": {"IPAddress": "172.21.0.2"}}}});
+    let port = |address, private, public| {
+        json!({"IP": address, "PrivatePort": private,
+        "PublicPort": public, "Type": "tcp"})
+    };
     let gateway = Listed {
         networks: [("web".to_owned(), "172.21.0.9".to_owned())].into(),
         ..Listed::default()
@@ -220,7 +226,8 @@ async fn an_event_names_a_stopped_container() {
 #[test]
 fn a_container_without_an_address_yet_is_skipped() {
     for (mode, is_faulty) in [("site_default", false), ("none", true)] {
-        let fields = json!({"NetworkSettings": {"Networks": {mode: {"IPAddress": ""}}}, "HostConfig": {"NetworkMode": mode}});
+        let fields = json!({"NetworkSettings": {"Networks": {mode: {"IPAddress": ""}}},
+            "HostConfig": {"NetworkMode": mode}});
         let container = describe(&listed(json!({}), fields), &Machine::default());
         assert_eq!(
             (container.address, container.fault.is_some()),

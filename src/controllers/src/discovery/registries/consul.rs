@@ -107,8 +107,8 @@ impl Client {
                         && listing.is_denied_by_default
                         && !trusts_empty =>
                 {
-                    let error = "Consul returned an empty list and denies access by default; set a \
-                         `token` with service:read and node:read";
+                    let error = "Consul returned an empty list and denies access by default; set \
+                                 a `token` with service:read and node:read";
                     access.report(&service, Err(error.to_owned())).await;
                     index = listing.index.max(1);
                 }
@@ -279,8 +279,7 @@ fn read(headers: &HeaderMap, body: &[u8], has_names: bool) -> Result<Listing, St
     // A token that covers only some services always gets a filtered list of names.
     if !has_names && value(&FILTERED) == Some("true") {
         return Err(
-            "the token is not allowed to read all instances; grant it service:read and \
-             node:read"
+            "the token is not allowed to read all instances; grant it service:read and node:read"
                 .to_owned(),
         );
     }

@@ -176,8 +176,7 @@ async fn exchange(connection: &mut ServerConnection, request: &[u8]) -> io::Resu
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset
         | io::ErrorKind::BrokenPipe => io::Error::other(
-            "the server closed the connection; it may require TLS or a client certificate \
-             (`tls`)",
+            "the server closed the connection; it may require TLS or a client certificate (`tls`)",
         ),
         _ => TlsProblem::behind(&error)
             .map_or(error, |problem| io::Error::other(problem.to_string())),

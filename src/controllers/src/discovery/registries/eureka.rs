@@ -158,7 +158,8 @@ fn read(body: &[u8], prefers_ip: bool, uses_vip: bool) -> Option<Applications> {
                 // A service with the other name would silently have no instances.
                 if vip != name {
                     let problem = format!(
-                        "application {name} has the vipAddress {vip}; `useVipAddress` chooses which one names a service"
+                        "application {name} has the vipAddress {vip}; `useVipAddress` chooses \
+                         which one names a service"
                     );
                     all.insert(
                         if uses_vip { &name } else { vip }.to_owned(),
@@ -261,8 +262,11 @@ fn instances(entry: &Value, prefers_ip: bool) -> Option<Vec<Instance>> {
 mod tests {
     #[test]
     fn a_service_is_an_application_or_a_virtual_address() {
-        let instance = serde_json::json!({"hostName": "h", "vipAddress": "Shop, b", "status": "UP", "port": {"$": 1, "@enabled": true}});
-        let body = serde_json::json!({"applications": {"application": {"name": "ORDERS", "instance": instance}}}).to_string();
+        let instance = serde_json::json!({"hostName": "h", "vipAddress": "Shop, b", "status": "UP",
+            "port": {"$": 1, "@enabled": true}});
+        let body = serde_json::json!({"applications": {"application": {"name": "ORDERS",
+            "instance": instance}}})
+        .to_string();
         for (uses_vip, names) in [(false, ["orders", "shop"]), (true, ["shop", "orders"])] {
             let all = super::read(body.as_bytes(), false, uses_vip).unwrap();
             let found = names.map(|name| all[name].clone().unwrap());

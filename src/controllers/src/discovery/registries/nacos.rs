@@ -299,7 +299,8 @@ impl Session<'_> {
     ) -> Result<Result<Value, Refusal>, String> {
         let (group, name) = self.name(service);
         let request = json!({
-            "namespace": self.nacos.namespace, "serviceName": name, "groupName": group, "subscribe": subscribes, "clusters": "",
+            "namespace": self.nacos.namespace, "serviceName": name, "groupName": group,
+                "subscribe": subscribes, "clusters": "",
             "module": "naming",
         });
         self.request(access, "SubscribeServiceRequest", request)
@@ -350,7 +351,8 @@ impl Session<'_> {
         let mut names = Vec::new();
         for page in 1.. {
             let request = json!({
-                "namespace": self.nacos.namespace, "groupName": self.nacos.group, "pageNo": page, "pageSize": PAGE_NAMES,
+                "namespace": self.nacos.namespace, "groupName": self.nacos.group, "pageNo": page,
+                    "pageSize": PAGE_NAMES,
                 "selector": "", "module": "naming",
             });
             let response = match self.request(access, "ServiceListRequest", request).await? {

@@ -39,7 +39,8 @@ pub(super) fn read_ticket(words: &[String]) -> anyhow::Result<InvitationCode> {
         _ if text == "-" => Box::new(io::stdin()),
         Ok(file) => Box::new(file),
         Err(error) if !text.contains("rgi_") => bail!(
-            "the argument is neither an invitation, which begins with `rgi_`, nor a readable file: {error}"
+            "the argument is neither an invitation, which begins with `rgi_`, nor a readable \
+             file: {error}"
         ),
         Err(_) => Box::new(text.as_bytes()),
     };
@@ -119,8 +120,8 @@ async fn check_links(ticket: &InvitationCode, admission: &NodeSetup) {
     let check = |(id, address)| async move {
         if let Err(ConnectError::Unreachable(error)) = connect_to(ticket, address).await {
             warning(&format!(
-                "this machine cannot reach node {id} at {address} ({error}); open that port to it, \
-                 or the cluster survives fewer failures"
+                "this machine cannot reach node {id} at {address} ({error}); open that port to \
+                 it, or the cluster survives fewer failures"
             ));
         }
     };
@@ -185,7 +186,8 @@ async fn apply(
             EnrolmentResponse::Admitted(admission) => return Ok(admission),
             EnrolmentResponse::Refused(reason) => bail!(reason),
             EnrolmentResponse::Later(reason) if Instant::now() > deadline => bail!(
-                "the cluster cannot admit a node now ({reason}); check `raftgate status` on a member, and repeat this command"
+                "the cluster cannot admit a node now ({reason}); check `raftgate status` on a \
+                 member, and repeat this command"
             ),
             EnrolmentResponse::Later(reason) if attempt == 5 => {
                 crate::output::print::note(format!("waiting for the cluster: {reason}"))

@@ -62,7 +62,8 @@ impl Layout {
         };
         let other = |path: &Path| {
             format!(
-                "{} belongs to another node, so nothing was changed; move it away, or choose another --dir",
+                "{} belongs to another node, so nothing was changed; move it away, or choose \
+                 another --dir",
                 path.display()
             )
         };
@@ -103,13 +104,15 @@ impl Layout {
         let mut steps = String::new();
         if self.data.join("cluster-keys.json").exists() {
             steps += &format!(
-                "\n  raftgate secrets export --data-dir {data} KEYS   # the key may exist only here"
+                "\n  raftgate secrets export --data-dir {data} KEYS   # the key may exist only \
+                 here"
             );
         }
         if self.has_node() {
             let file = quoted(&self.config);
             steps += &format!(
-                "\n  raftgate backup --local BACKUP --node-config {file}   # start the node for this, and then stop it"
+                "\n  raftgate backup --local BACKUP --node-config {file}   # start the node for \
+                 this, and then stop it"
             );
         }
         if !self.is_unused() {

@@ -59,7 +59,8 @@ fn create(arguments: &CreateArguments, found: Found) -> anyhow::Result<()> {
     if layout.has_node() {
         ensure!(
             arguments.from.is_none(),
-            "{} already has a node, so nothing was restored. First save that node's data, and move it away:{}",
+            "{} already has a node, so nothing was restored. First save that node's data, and \
+             move it away:{}",
             layout.data.display(),
             layout.steps_to_clear()
         );
@@ -149,13 +150,13 @@ fn check_no_former_node(layout: &Layout, arguments: &CreateArguments) -> anyhow:
         let old = quoted(&layout.config.with_added_extension("old"));
         let file = quoted(&layout.config);
         format!(
-            "To start afresh with an empty cluster, repeat this command after:{clear}\n  mv {file} {old}\n\
-             To restore a backup, add --from BACKUP --key-file KEYS."
+            "To start afresh with an empty cluster, repeat this command after:{clear}\n  mv \
+             {file} {old}\nTo restore a backup, add --from BACKUP --key-file KEYS."
         )
     };
     bail!(
-        "{} describes a node that has lost its data, or a part of it, so nothing was changed.\n\
-         To rejoin its cluster:{clear}\n  raftgate cluster invite --replace ID   # on another node\n  \
+        "{} describes a node that has lost its data, or a part of it, so nothing was changed.\nTo \
+         rejoin its cluster:{clear}\n  raftgate cluster invite --replace ID   # on another node\n  \
          raftgate cluster join INVITATION {place}\n{afresh}",
         layout.config.display()
     )
@@ -171,7 +172,8 @@ fn join(
         let used = fs::read_to_string(layout.tls("invitation-id")).unwrap_or_default();
         ensure!(
             used == InvitationCode::identify(&ticket.secret).0,
-            "{} already has a node. To join again, first save that node's data, and move it away:{}",
+            "{} already has a node. To join again, first save that node's data, and move it \
+             away:{}",
             layout.data.display(),
             layout.steps_to_clear()
         );
@@ -192,7 +194,8 @@ fn start(layout: &Layout, machine: &MachineArguments) -> anyhow::Result<()> {
     }
     let file = quoted(&layout.config);
     out(format!(
-        "Start the node, and then use the command line with its file:\n  raftgate serve --config {file}\n  raftgate --node-config {file} status"
+        "Start the node, and then use the command line with its file:\n  raftgate serve --config \
+         {file}\n  raftgate --node-config {file} status"
     ));
     Ok(())
 }

@@ -79,13 +79,15 @@ impl<'a> NodeFile<'a> {
                 .flatten()
                 .all(|address| file.addresses().contains(address));
         let fix = if layout.has_node() {
-            "to change the address, edit that file, start the node again, and run `raftgate cluster move`"
+            "to change the address, edit that file, start the node again, and run `raftgate \
+             cluster move`"
         } else {
             "repeat its --host, or edit the addresses in that file"
         };
         ensure!(
             agrees,
-            "{path} describes the node at {}, whose addresses or directories differ, so nothing was changed; {fix}",
+            "{path} describes the node at {}, whose addresses or directories differ, so nothing \
+             was changed; {fix}",
             config.cluster.advertise.unwrap_or_default()
         );
         Ok(file)
@@ -95,8 +97,9 @@ impl<'a> NodeFile<'a> {
     pub(super) fn check_host(&self) {
         if !host::is_own(&self.resolved) {
             crate::output::print::warning(&format!(
-                "{} is no address of this machine; if that is a mistake, correct `cluster.advertise` in {}, \
-                 start the node again, and run `raftgate cluster move 1 HOST:{}`",
+                "{} is no address of this machine; if that is a mistake, correct \
+                 `cluster.advertise` in {}, start the node again, and run `raftgate cluster move \
+                 1 HOST:{}`",
                 self.host,
                 self.layout.config.display(),
                 self.peer.port()

@@ -52,7 +52,8 @@ pub(super) fn stop() {
 pub(super) fn start(layout: &Layout) -> anyhow::Result<()> {
     if run("getent passwd raftgate").is_err() {
         run(
-            "/usr/sbin/useradd --system --user-group --home-dir /var/lib/raftgate --shell /usr/sbin/nologin raftgate",
+            "/usr/sbin/useradd --system --user-group --home-dir /var/lib/raftgate --shell \
+             /usr/sbin/nologin raftgate",
         )?;
     }
     if run("systemctl cat raftgate.service").is_err() {

@@ -96,7 +96,8 @@ async fn invite(client: &Client, arguments: InviteArguments) -> anyhow::Result<(
             ..
         } = client.change(Method::POST, INVITATIONS, &request).await?;
         note(format!(
-            "invitation {id} works once, until {expires_at}. Keep it secret, and run this on the new machine:"
+            "invitation {id} works once, until {expires_at}. Keep it secret, and run this on the \
+             new machine:"
         ));
         out(format!("raftgate cluster join {} --service", or_dash(text)));
     }
@@ -126,7 +127,8 @@ async fn set_goal(client: &Client, request: &VoterGoal) -> anyhow::Result<()> {
         .count();
     if present > count {
         note(format!(
-            "the cluster has {present} voters, and never lowers that number itself; use `raftgate cluster demote`"
+            "the cluster has {present} voters, and never lowers that number itself; use `raftgate \
+             cluster demote`"
         ));
     }
     Ok(())

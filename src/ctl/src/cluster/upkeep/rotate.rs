@@ -27,11 +27,13 @@ pub(super) async fn begin(
     let before = current(client).await?;
     if !before.has_transition {
         warning(
-            "the old CA cannot vouch for a successor, so clients such as curl and Prometheus fail from now until they have the new CA",
+            "the old CA cannot vouch for a successor, so clients such as curl and Prometheus fail \
+             from now until they have the new CA",
         );
     }
     let question = format!(
-        "These members will get the new CA's key, and all invitations end. First remove any that you do not know.{}",
+        "These members will get the new CA's key, and all invitations end. First remove any that \
+         you do not know.{}",
         list(&permanent)
     );
     ensure!(
@@ -61,12 +63,14 @@ pub(super) async fn begin(
         rotation.authority.unwrap_or_default()
     ));
     out(
-        "Give it to all clients on other computers, and issue their certificates again. These are the tokens, if there are any:",
+        "Give it to all clients on other computers, and issue their certificates again. These are \
+         the tokens, if there are any:",
     );
     print_tokens(connection).await?;
     if !ephemeral.is_empty() {
         out(format!(
-            "These ephemeral nodes need it too, and a new certificate from `raftgate certs proxy --force --dir DIR`, with the directory of `cluster.tls.ca_key`:{}",
+            "These ephemeral nodes need it too, and a new certificate from `raftgate certs proxy \
+             --force --dir DIR`, with the directory of `cluster.tls.ca_key`:{}",
             list(&ephemeral)
         ));
     }
@@ -82,13 +86,15 @@ pub(super) async fn finish(
     let before = current(client).await?;
     if before.has_key_file {
         warning(
-            "a rotation does not replace `secrets.key_file`; change that key first, or a removed node can still decrypt new secrets",
+            "a rotation does not replace `secrets.key_file`; change that key first, or a removed \
+             node can still decrypt new secrets",
         );
     }
     if before.step == RotationStep::Ready {
         let (ephemeral, _) = members(client).await?;
         let question = format!(
-            "This ends all logins, and cuts off the clients and ephemeral nodes that still use the old CA.{}",
+            "This ends all logins, and cuts off the clients and ephemeral nodes that still use \
+             the old CA.{}",
             list(&ephemeral)
         );
         ensure!(
@@ -98,8 +104,9 @@ pub(super) async fn finish(
     }
     if before.step == RotationStep::None {
         out(
-            "No rotation is running. `raftgate cluster rotate` begins one. If one has just finished, export \
-             the new encryption key with `raftgate secrets export`, and continue below.",
+            "No rotation is running. `raftgate cluster rotate` begins one. If one has just \
+             finished, export the new encryption key with `raftgate secrets export`, and continue \
+             below.",
         );
     } else {
         client
@@ -108,20 +115,20 @@ pub(super) async fn finish(
         let after = wait(connection, |step| step != RotationStep::Finishing).await?;
         ensure!(
             after.step == RotationStep::None,
-            "a removed node or an old key may still have access, so another rotation has begun; run \
-             `raftgate cluster rotate` again"
+            "a removed node or an old key may still have access, so another rotation has begun; \
+             run `raftgate cluster rotate` again"
         );
         out("The rotation is finished.");
         if !before.has_key_file {
             out(
-                "All secrets have a new encryption key, which backups need from now on. \
-                 Export it with `raftgate secrets export`.",
+                "All secrets have a new encryption key, which backups need from now on. Export it \
+                 with `raftgate secrets export`.",
             );
         }
     }
     out(
-        "A holder of the old CA could have changed resources, which `raftgate history` shows, and created \
-         tokens and accounts. Revoke those that you do not know:",
+        "A holder of the old CA could have changed resources, which `raftgate history` shows, and \
+         created tokens and accounts. Revoke those that you do not know:",
     );
     print_tokens(connection).await?;
     let secrets = before
@@ -141,8 +148,8 @@ async fn current(client: &Client) -> anyhow::Result<Rotation> {
     let rotation: Rotation = client.get(PATH).await?;
     ensure!(
         rotation.unrotated_secrets.is_some(),
-        "this node's version would keep the members' private keys in a rotation, so nothing was changed; \
-         upgrade all members first"
+        "this node's version would keep the members' private keys in a rotation, so nothing was \
+         changed; upgrade all members first"
     );
     Ok(rotation)
 }
@@ -189,8 +196,8 @@ async fn wait(
                 unrotated_secrets: Some(secrets),
                 ..
             }) if !secrets.is_empty() => format!(
-                "some secrets still need the old key, such as {}; end a trial with `raftgate trial promote` \
-                 or `abort`, and upload any other secret again",
+                "some secrets still need the old key, such as {}; end a trial with `raftgate \
+                 trial promote` or `abort`, and upload any other secret again",
                 secrets.iter().take(5).format(", ")
             ),
             Ok(rotation) if rotation.waiting_for.is_empty() => {

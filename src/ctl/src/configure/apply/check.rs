@@ -88,8 +88,8 @@ pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<
     (listeners.len() > 1).then(|| {
         let names = listeners.join(", ");
         format!(
-            "routes of Gateway {gateway} have no sectionName, so they are served on all \
-             listeners ({names}); restrict them with --gateway {gateway}=LISTENER,..."
+            "routes of Gateway {gateway} have no sectionName, so they are served on all listeners \
+             ({names}); restrict them with --gateway {gateway}=LISTENER,..."
         )
     })
 }
@@ -149,9 +149,9 @@ fn conflict_error(Conflict { first, second }: &Conflict, gateways: &str) -> Stri
     let kind = first.kind.to_ascii_lowercase();
     format!(
         "{} and {} match the same requests: the first wins in Kubernetes, but the second would \
-         win here because both would be created at the same time and its name sorts first. \
-         Apply the first route separately before the others: `kubectl get {kind} {name} -n \
-         {namespace} -o yaml | raftgate apply -f -{gateways}`",
+         win here because both would be created at the same time and its name sorts first. Apply \
+         the first route separately before the others: `kubectl get {kind} {name} -n {namespace} \
+         -o yaml | raftgate apply -f -{gateways}`",
         describe(first),
         describe(second)
     )

@@ -233,8 +233,14 @@ mod tests {
 
     #[test]
     fn responses_of_any_size_are_printed() {
-        let result = |name, revision, created| json!({"kind": "Route", "name": name, "revision": revision, "created": created});
-        let changed = |name, change| json!({"kind": "Route", "name": name, "revision": 7, "created": false, "change": change});
+        let result = |name, revision, created| {
+            json!({"kind": "Route", "name": name,
+            "revision": revision, "created": created})
+        };
+        let changed = |name, change| {
+            json!({"kind": "Route", "name": name, "revision": 7,
+            "created": false, "change": change})
+        };
         let change = json!({"kind": "Route", "name": "a", "change": "created"});
         for (response, expected) in [
             (
@@ -242,7 +248,8 @@ mod tests {
                 "Route a created\nRoute b changed\nRoute c unchanged\nrevision 7",
             ),
             (
-                json!({"revision": 7, "results": [changed("a", "deleted"), changed("b", "updated"), changed("c", "unchanged")]}),
+                json!({"revision": 7,
+                    "results": [changed("a", "deleted"), changed("b", "updated"), changed("c", "unchanged")]}),
                 "Route a deleted\nRoute b changed\nRoute c unchanged\nrevision 7",
             ),
             (
@@ -291,7 +298,10 @@ mod tests {
 
     #[test]
     fn many_resources_are_counted() {
-        let result = |number| json!({"kind": "Route", "name": format!("r{number}"), "revision": 7 - number % 3, "created": number == 3});
+        let result = |number| {
+            json!({"kind": "Route", "name": format!("r{number}"),
+            "revision": 7 - number % 3, "created": number == 3})
+        };
         let response = |count: usize| json!({"revision": 7, "results": (0..count).map(result).collect::<Vec<_>>()});
         assert_eq!(lines(&response(LINES_MAX), LINES_MAX).len(), LINES_MAX + 1);
         let summary = "21 resources: 6 changed, 1 created, 14 unchanged";
@@ -309,7 +319,10 @@ mod tests {
             lines(&with_unchanged, LINES_MAX)[0],
             "2021 resources: 6 changed, 1 created, 2014 unchanged"
         );
-        let change = |number| json!({"kind": "Route", "name": "r", "change": if number == 0 { "deleted" } else { "created" }});
+        let change = |number| {
+            json!({"kind": "Route", "name": "r", "change": if number ==
+            0 { "deleted" } else { "created" }})
+        };
         let dry = json!({"dryRun": true, "changes": (0..30).map(change).collect::<Vec<_>>()});
         assert_eq!(
             lines(&dry, LINES_MAX),

@@ -214,7 +214,8 @@ async fn small_input_is_sent_as_one_transaction() {
         (
             prune,
             "PUT /v1/config?prune=true&dryRun=true",
-            json!({"items": [{"kind": "Service", "name": "s0", "spec": spec}, {"kind": "Service", "name": "s1", "spec": spec}]}),
+            json!({"items": [{"kind": "Service", "name": "s0", "spec": spec},
+                {"kind": "Service", "name": "s1", "spec": spec}]}),
         ),
     ] {
         let response = send(&client(&[&address]), &arguments, file(2, 0, "]}").0)
@@ -308,7 +309,8 @@ async fn a_bad_document_aborts_the_upload() {
     let ends = [
         (
             r#",{"kind":"Route"}]}"#,
-            "pipe: document 1, /items/12000: `name` is missing\n  the upload was aborted, and nothing was applied",
+            "pipe: document 1, /items/12000: `name` is missing\n  the upload was aborted, and \
+             nothing was applied",
         ),
         (
             r#"],"kind":"x"}"#,
@@ -363,7 +365,8 @@ async fn a_rejection_ends_the_upload_and_names_the_file_location() {
         body.frame().await?.ok()?;
         tokio::spawn(whole(body));
         let errors = json!([{"path": "/items/11000/spec/pad", "message": "unknown field"}]);
-        let problem = json!({"title": "The content is invalid", "detail": "d", "outcome": "notApplied", "errors": errors});
+        let problem = json!({"title": "The content is invalid", "detail": "d", "outcome": "notApplied",
+            "errors": errors});
         Some((StatusCode::UNPROCESSABLE_ENTITY, problem))
     })
     .await;
@@ -373,7 +376,8 @@ async fn a_rejection_ends_the_upload_and_names_the_file_location() {
         .unwrap()
         .unwrap_err()
         .to_string();
-    let expected = "The content is invalid (422)\n  pipe: document 1, /items/11000: /spec/pad: unknown field\n  nothing was applied";
+    let expected = "The content is invalid (422)\n  pipe: document 1, /items/11000: /spec/pad: \
+                    unknown field\n  nothing was applied";
     // The reader may not have reached that item yet.
     assert!(
         error == expected
@@ -410,7 +414,8 @@ async fn an_upload_without_a_response_may_have_been_applied() {
         .await
         .unwrap_err()
         .to_string();
-    let expected = "Timed out (504): d; it is safe to run the same command again, because unchanged resources are skipped\n  it may have";
+    let expected = "Timed out (504): d; it is safe to run the same command again, because \
+                    unchanged resources are skipped\n  it may have";
     assert!(error.starts_with(expected), "{error}");
 }
 
@@ -433,8 +438,10 @@ fn conflicting_routes(count: usize, older: &str, younger: &str) -> Reading {
     let service = |n| format!("kind: Service\nname: s{n}\nspec: {{}}\n---\n");
     let route = |name: &str, year: u16| {
         format!(
-            "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: {name}, namespace: shop, creationTimestamp: \
-             '{year}-05-01T00:00:00Z'}}\nspec: {{hostnames: [a.com], parentRefs: [{{name: edge}}], rules: [{{backendRefs: [{{name: {name}}}]}}]}}\n---\n"
+            "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: {name}, \
+             namespace: shop, creationTimestamp: '{year}-05-01T00:00:00Z'}}\nspec: {{hostnames: \
+             [a.com], parentRefs: [{{name: edge}}], rules: [{{backendRefs: [{{name: \
+             {name}}}]}}]}}\n---\n"
         )
     };
     let text = (0..count)
@@ -482,7 +489,8 @@ async fn the_route_that_is_older_in_kubernetes_must_get_the_requests() {
                 continue;
             }
             for part in [
-                "HTTPRoute shop/z-old (created 2023-05-01T00:00:00Z) and HTTPRoute shop/a-new (created 2026-05-01T00:00:00Z) match the same",
+                "HTTPRoute shop/z-old (created 2023-05-01T00:00:00Z) and HTTPRoute shop/a-new \
+                 (created 2026-05-01T00:00:00Z) match the same",
                 "`kubectl get httproute z-old -n shop -o yaml | raftgate apply -f -`",
                 "nothing was applied",
             ] {
@@ -526,7 +534,8 @@ async fn an_unreferenced_gateway_prevents_pruning() {
     })
     .await;
     let reading = || {
-        let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: a}\nspec: {parentRefs: [{name: edge}]}";
+        let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: \
+                    a}\nspec: {parentRefs: [{name: edge}]}";
         Reading::by(move |batches| {
             let gateway = |name: &str| GatewayArgument {
                 namespace: None,

@@ -199,8 +199,8 @@ fn change_path(route_match: &mut Fields, value: &str, name: &str) -> anyhow::Res
         Some("Exact") if path["type"] == "PathPrefix" => path["type"] = json!("Exact"),
         Some("RegularExpression") => {
             bail!(
-                "route {name} has a regular expression as its path; edit the route in a file \
-                 and use `raftgate apply`"
+                "route {name} has a regular expression as its path; edit the route in a file and \
+                 use `raftgate apply`"
             )
         }
         _ => {}
@@ -323,7 +323,8 @@ mod tests {
             "listeners": ["public"],
             "rules": [{
                 "name": "orders",
-                "matches": [{"path": {"type": "PathPrefix", "value": "/orders"}, "method": "GET", "headers": [{"name": "x", "value": "y"}]}],
+                "matches": [{"path": {"type": "PathPrefix", "value": "/orders"}, "method": "GET",
+                    "headers": [{"name": "x", "value": "y"}]}],
                 "filters": [{"type": "URLRewrite", "urlRewrite": {"hostname": "a.internal"}}],
                 "backendRefs": [{"name": "orders", "weight": 1, "filters": []}],
                 "timeouts": {"request": "10s"},
@@ -417,7 +418,8 @@ mod tests {
     #[test]
     fn one_service_replaces_several() {
         let mut route = stored();
-        route["rules"][0]["backendRefs"] = json!([{"name": "a", "weight": 9}, {"name": "b", "weight": 0, "filters": [{"type": "x"}]}]);
+        route["rules"][0]["backendRefs"] = json!([{"name": "a", "weight": 9},
+            {"name": "b", "weight": 0, "filters": [{"type": "x"}]}]);
         let (spec, parts) = changed(&route, &arguments(None, &[]), Some("b"));
         assert_eq!(
             spec["rules"][0]["backendRefs"],
@@ -499,7 +501,8 @@ mod tests {
 
     #[test]
     fn an_address_changes_the_endpoints_of_a_service_and_nothing_else() {
-        let stored = json!({"endpoints": [{"address": "h:1", "weight": 3}], "protocol": "h2", "tls": {"hostname": "a"}});
+        let stored = json!({"endpoints": [{"address": "h:1", "weight": 3}], "protocol": "h2",
+            "tls": {"hostname": "a"}});
         let mut parts = Vec::new();
         assert_eq!(
             change_service(Some(&stored), "shop", "h:1", &mut parts),

@@ -227,11 +227,12 @@ async fn risks_of_replacing(
     } else {
         "uses"
     };
-    risks.extend(
-        others
-            .first()
-            .map(|user| format!("this changes Service {name}, which {user} {verb} too; to keep it, give the route another name")),
-    );
+    risks.extend(others.first().map(|user| {
+        format!(
+            "this changes Service {name}, which {user} {verb} too; to keep it, give the route \
+             another name"
+        )
+    }));
     Ok(risks)
 }
 

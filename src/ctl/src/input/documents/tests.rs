@@ -16,7 +16,8 @@ fn all_formats_produce_the_same_resource() {
         "{\"kind\": \"Route\",\n\t\"name\": \"a\", \"spec\": {\"rules\": []}}",
         "\u{feff}\n{\"kind\": \"Route\",\n\t\"name\": \"a\", \"spec\": {\"rules\": []}}",
         "[{\"kind\": \"Route\", \"name\": \"a\", \"spec\": {\"rules\": []}}]",
-        "items:\n- {kind: Route, name: a, revision: 3, createdRevision: 1, updatedAt: x, spec: {rules: []}}\n",
+        "items:\n- {kind: Route, name: a, revision: 3, createdRevision: 1, updatedAt: x, spec: \
+         {rules: []}}\n",
     ];
     for form in forms {
         assert_eq!(

@@ -259,7 +259,8 @@ mod tests {
     }
 
     fn spec(hosts: &[&str], listeners: &[&str], route_match: &Value) -> Value {
-        json!({"hostnames": hosts, "listeners": listeners, "rules": [{"matches": [{"path": {"value": "/else"}}, route_match]}]})
+        json!({"hostnames": hosts, "listeners": listeners,
+            "rules": [{"matches": [{"path": {"value": "/else"}}, route_match]}]})
     }
 
     /// Returns the names in each conflict, with the Kubernetes winner first.
@@ -273,8 +274,10 @@ mod tests {
 
     #[test]
     fn equal_matches_on_the_same_host_and_listener_conflict() {
-        let orders = json!({"path": {"type": "PathPrefix", "value": "/orders"}, "headers": [{"name": "A", "value": "1"}, {"name": "b", "value": "2"}]});
-        let canonical = json!({"path": {"value": "/orders/"}, "headers": [{"name": "B", "value": "2"}, {"name": "a", "type": "Exact", "value": "1"}]});
+        let orders = json!({"path": {"type": "PathPrefix", "value": "/orders"},
+            "headers": [{"name": "A", "value": "1"}, {"name": "b", "value": "2"}]});
+        let canonical = json!({"path": {"value": "/orders/"},
+            "headers": [{"name": "B", "value": "2"}, {"name": "a", "type": "Exact", "value": "1"}]});
         let exact = json!({"path": {"type": "Exact", "value": "/orders"}});
         let old = year(2023);
         let young = year(2026);

@@ -125,9 +125,9 @@ impl Gateways {
             if *only != gateway {
                 return Err(format!(
                     "Gateway {gateway} conflicts with Gateway {only} at {first}: the routes of \
-                     both would be served on the same listeners. Assign listeners with \
-                     `--gateway {only}=LISTENER,... --gateway {gateway}=LISTENER,...`; routes \
-                     of other Gateways are then skipped"
+                     both would be served on the same listeners. Assign listeners with `--gateway \
+                     {only}=LISTENER,... --gateway {gateway}=LISTENER,...`; routes of other \
+                     Gateways are then skipped"
                 ));
             }
             return Ok(match section {
@@ -198,8 +198,8 @@ impl Gateways {
             .or_insert_with(|| gateway.clone());
         match other.or_else(|| (*owner != gateway).then(|| owner.to_string())) {
             Some(other) => Err(format!(
-                "listener {section:?} of Gateway {gateway} is ambiguous, because Gateway \
-                 {other} also has a listener with that name; choose listeners with `--gateway \
+                "listener {section:?} of Gateway {gateway} is ambiguous, because Gateway {other} \
+                 also has a listener with that name; choose listeners with `--gateway \
                  {gateway}=LISTENER,...`"
             )),
             None => Ok(Binding::Listeners(vec![section])),

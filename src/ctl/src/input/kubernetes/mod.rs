@@ -145,7 +145,8 @@ impl Kubernetes {
             }
             return Err(format!(
                 "/kind: {kind} of {version} is not supported; supported Kubernetes kinds are \
-                 HTTPRoute of {GROUP}/v1 and v1beta1, and GRPCRoute, TCPRoute and TLSRoute of {GROUP}/v1"
+                 HTTPRoute of {GROUP}/v1 and v1beta1, and GRPCRoute, TCPRoute and TLSRoute of \
+                 {GROUP}/v1"
             ));
         };
         let mut metadata = object(&mut fields, "", "metadata")?.ok_or("/metadata is missing")?;
@@ -343,8 +344,8 @@ impl RuleConverter for Reading<'_> {
             match text(backend, path, field)? {
                 Some(other) if other != served => {
                     return Err(format!(
-                        "{path}/{field}: {other:?} is not supported; a backend must be a \
-                         Service in the core group"
+                        "{path}/{field}: {other:?} is not supported; a backend must be a Service \
+                         in the core group"
                     ));
                 }
                 Some(_) if self.state.converts_objects => {}

@@ -11,10 +11,9 @@ impl Reading<'_> {
     /// Returns false if the route belongs only to Gateways that were not selected.
     pub(super) fn parents(&mut self, spec: &mut Fields) -> Result<bool, String> {
         if spec.contains_key("listeners") {
-            return Err(
-                "/spec/listeners: unknown field; listeners are named by parentRefs[].sectionName"
-                    .to_owned(),
-            );
+            return Err("/spec/listeners: unknown field; listeners are named by \
+                        parentRefs[].sectionName"
+                .to_owned());
         }
         let mut parents = spec.remove("parentRefs");
         let is_list = parents.as_ref().is_none_or(|parents| {
@@ -51,16 +50,14 @@ impl Reading<'_> {
             spec.insert("listeners".to_owned(), json!(listeners));
         } else if self.state.gateways.are_named() {
             let text = format!(
-                "/spec/parentRefs: --gateway selects none of [{names}], so the route was \
-                 skipped"
+                "/spec/parentRefs: --gateway selects none of [{names}], so the route was skipped"
             );
             self.note("/spec/parentRefs", &text);
             return Ok(false);
         } else {
             self.note(
                 "/spec/parentRefs",
-                "/spec/parentRefs: no parents are listed, so the route is served on all \
-                 listeners",
+                "/spec/parentRefs: no parents are listed, so the route is served on all listeners",
             );
         }
         Ok(true)
@@ -122,8 +119,8 @@ impl Reading<'_> {
             }
             (Binding::All, _) if self.state.gateways.are_several() => {
                 let text = "there is no sectionName, so the route is served on all listeners, \
-                     including those of other Gateways; restrict it with --gateway \
-                     NAME=LISTENER,...";
+                            including those of other Gateways; restrict it with --gateway \
+                            NAME=LISTENER,...";
                 self.note(path, &format!("{path}: {text}"));
             }
             (Binding::Listeners(names), Some(section))

@@ -15,7 +15,8 @@ fn read(text: &str) -> Result<(Vec<Value>, Vec<String>), String> {
 /// Wraps `rules` in an HTTPRoute and returns the converted spec.
 fn spec(rules: &str) -> Result<Value, String> {
     let text = format!(
-        "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: r, namespace: shop}}\nspec: {{rules: {rules}}}"
+        "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: r, \
+         namespace: shop}}\nspec: {{rules: {rules}}}"
     );
     read(&text).map(|(operations, _)| operations[0]["spec"].clone())
 }
@@ -68,9 +69,11 @@ fn a_printed_list_becomes_routes() {
         "listeners": ["public", "internal"],
         "rules": [{
             "matches": [{"path": {"type": "PathPrefix", "value": "/orders"}}],
-            "filters": [{"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "x", "value": "y"}]}}],
+            "filters": [{"type": "ResponseHeaderModifier",
+                "responseHeaderModifier": {"add": [{"name": "x", "value": "y"}]}}],
             "backendRefs": [
-                {"name": "shop_orders", "weight": 9}, {"name": "orders", "weight": 1}, {"name": "shop_old.orders", "weight": 0}],
+                {"name": "shop_orders", "weight": 9}, {"name": "orders", "weight": 1},
+                    {"name": "shop_old.orders", "weight": 0}],
         }],
     });
     let put = |name: &str, spec: &Value| json!({"kind": "Route", "name": name, "spec": spec});
@@ -97,9 +100,12 @@ fn each_ignored_field_is_reported_once_with_its_location() {
         "/metadata/uid is not used here: it is not stored",
         "/status is not used here: it is not stored",
         "/spec/parentRefs/2/port is not used here: the named listener has its own port",
-        "/spec/rules/0/backendRefs/0/group is not used here: a backend is always a Service (and in one more place)",
-        "/spec/rules/0/backendRefs/0/kind is not used here: a backend is always a Service (and in one more place)",
-        "/spec/rules/0/backendRefs/0/port is not used here: each endpoint of a Service has its own port (and in 2 more places)",
+        "/spec/rules/0/backendRefs/0/group is not used here: a backend is always a Service (and \
+         in one more place)",
+        "/spec/rules/0/backendRefs/0/kind is not used here: a backend is always a Service (and in \
+         one more place)",
+        "/spec/rules/0/backendRefs/0/port is not used here: each endpoint of a Service has its \
+         own port (and in 2 more places)",
         "/spec/rules/0/backendRefs/1/namespace: raftgate does not enforce ReferenceGrant",
     ];
     let expected = expected
@@ -111,10 +117,12 @@ fn each_ignored_field_is_reported_once_with_its_location() {
     assert_eq!(
         rest,
         [
-            "f.yaml: document 1, /items/1 (HTTPRoute default/old.orders): /metadata/labels is not used here: it is not stored"
+            "f.yaml: document 1, /items/1 (HTTPRoute default/old.orders): /metadata/labels is not \
+             used here: it is not stored"
         ]
     );
-    let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: a}\nspec: {rules: []}";
+    let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: \
+                a}\nspec: {rules: []}";
     let (_, warnings) = read(text).unwrap();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(
@@ -313,7 +321,8 @@ fn other_kinds_are_skipped_with_a_warning() {
     for expected in [
         "f.yaml: document 1: Kubernetes kind GatewayClass is not used here",
         "document 2: Kubernetes kind Gateway is",
-        "document 3: Kubernetes kind Service is not used here and was skipped: define its endpoints in a raftgate Service (and in one more place)",
+        "document 3: Kubernetes kind Service is not used here and was skipped: define its \
+         endpoints in a raftgate Service (and in one more place)",
         "document 5: Kubernetes kind Deployment is",
     ] {
         assert!(
@@ -377,8 +386,8 @@ fn bound(
     kept.files.select_gateways(apply.gateways);
     for (namespace, name, parents) in routes {
         let text = format!(
-            "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: \
-             {{parentRefs: [{parents}]}}"
+            "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: {name}, \
+             namespace: {namespace}}}\nspec: {{parentRefs: [{parents}]}}"
         );
         // Use one file per route, because state is shared across the files of a command.
         read_file(&format!("{name}.yaml"), text.as_bytes(), &mut kept)
@@ -412,7 +421,8 @@ const INTERNAL_AND_EXTERNAL: [(&str, &str, &str); 2] = [
 fn routes_of_several_gateways_need_a_listener_each() {
     let error = bound(&[], &INTERNAL_AND_EXTERNAL).unwrap_err();
     for part in [
-        "shop.yaml: document 1: HTTPRoute default/shop: /spec/parentRefs/0: Gateway default/external conflicts with Gateway default/internal at",
+        "shop.yaml: document 1: HTTPRoute default/shop: /spec/parentRefs/0: Gateway \
+         default/external conflicts with Gateway default/internal at",
         "admin.yaml: document 1 (HTTPRoute default/admin): /spec/parentRefs/0",
         "`--gateway default/internal=LISTENER,... --gateway default/external=LISTENER,...`",
     ] {

@@ -14,7 +14,8 @@ use super::response::{Part, Severity};
 use crate::observe::printable;
 
 const BYTES_MAX: u64 = 64 << 20;
-const HEADING: &str = "# Intended differences for `raftgate compare`. To accept one that is OPENED, remove its `#`.\n";
+const HEADING: &str = "# Intended differences for `raftgate compare`. To accept one that is \
+                       OPENED, remove its `#`.\n";
 
 #[derive(Default)]
 pub(super) struct Accepted {

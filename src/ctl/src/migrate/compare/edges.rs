@@ -19,13 +19,16 @@ impl Edge {
         match self {
             Edge::UnknownHost => "Only routes without `hostnames` serve unknown hosts.",
             Edge::DoubleSlash => {
-                "The gateways treat `//` differently. See the listener's `mergeSlashes` (`merge_slashes` in a node's file)."
+                "The gateways treat `//` differently. See the listener's `mergeSlashes` \
+                 (`merge_slashes` in a node's file)."
             }
             Edge::FinalSlash => {
-                "A `PathPrefix` matches with and without the final slash. An `Exact` rule can treat one of them differently."
+                "A `PathPrefix` matches with and without the final slash. An `Exact` rule can \
+                 treat one of them differently."
             }
             Edge::LongerSegment => {
-                "A `PathPrefix` matches whole segments. For a part of one, use a `RegularExpression`."
+                "A `PathPrefix` matches whole segments. For a part of one, use a \
+                 `RegularExpression`."
             }
             Edge::UpperCase => {
                 "Paths are case-sensitive, unless a `RegularExpression` starts with `(?i)`."

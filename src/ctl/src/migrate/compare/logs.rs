@@ -210,7 +210,8 @@ fn read_line(line: &str, plan: &mut Plan<'_>) -> Option<()> {
 
 /// Returns the host of a line that is split before its request.
 fn host_in<'l>(start: &'l str, rest: &'l str) -> Option<&'l str> {
-    // Envoy and Istio write only the time before the request. Their last two quoted fields are the host and the backend.
+    // Envoy and Istio write only the time before the request. Their last two quoted fields are the
+    // host and the backend.
     if start.ends_with("Z]") && !start.contains(" - ") {
         return rest.rsplit('"').nth(3);
     }

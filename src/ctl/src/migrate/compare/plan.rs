@@ -390,7 +390,8 @@ impl<'a> Plan<'a> {
         let all = [
             (
                 true,
-                "the headers that backends get; request bodies; timeouts; rate limits; WebSockets; other clients' addresses",
+                "the headers that backends get; request bodies; timeouts; rate limits; \
+                 WebSockets; other clients' addresses",
             ),
             (
                 !self.report.tried_hosts.is_empty(),

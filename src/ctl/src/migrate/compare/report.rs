@@ -137,7 +137,8 @@ impl Report {
             ));
         }
         out(format!(
-            "{} requests: {} from the log, {} from the routes; {} with unstable parts, {} with accepted differences",
+            "{} requests: {} from the log, {} from the routes; {} with unstable parts, {} with \
+             accepted differences",
             self.from_logs + self.from_routes,
             self.from_logs,
             self.from_routes,

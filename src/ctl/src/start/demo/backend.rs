@@ -90,7 +90,8 @@ async fn echo(
         .headers()
         .get(header::HOST)
         .and_then(|host| host.to_str().ok());
-    let body = json!({"backend": "echo", "method": request.method().as_str(), "path": request.uri().path(), "host": host});
+    let body = json!({"backend": "echo", "method": request.method().as_str(), "path": request.uri()
+        .path(), "host": host});
     let mut response = Response::new(Full::new(Bytes::from(format!("{body}\n"))));
     response.headers_mut().insert(
         header::CONTENT_TYPE,

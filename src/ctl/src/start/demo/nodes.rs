@@ -329,10 +329,13 @@ fn configuration(node: &Node, dir: &Path, members: &str) -> String {
     let data = json!(dir.join(format!("node{id}")).to_string_lossy());
     let site = json!(dir.join("site").to_string_lossy());
     format!(
-        "node_id = {id}\ndata_dir = {data}\n\n[cluster]\nname = \"demo\"\npeer_address = \"{peer}\"\ninitial_members = {{ {members} }}\n\n\
-         [admin]\naddress = \"{admin}\"\n\n[[listener]]\naddress = \"{proxy}\"\ndebug_headers = true\ndrain_timeout = \"2s\"\n\n\
-         [[listener]]\nname = \"https\"\naddress = \"{https}\"\ntls = true\nhttp3 = true\ndebug_headers = true\ndrain_timeout = \"2s\"\n\n\
-         [[listener]]\nname = \"streams\"\naddress = \"{stream}\"\nprotocol = \"tcp\"\ndrain_timeout = \"2s\"\n\n[files]\nroots = {{ site = {site} }}\n"
+        "node_id = {id}\ndata_dir = {data}\n\n[cluster]\nname = \"demo\"\npeer_address = \
+         \"{peer}\"\ninitial_members = {{ {members} }}\n\n[admin]\naddress = \
+         \"{admin}\"\n\n[[listener]]\naddress = \"{proxy}\"\ndebug_headers = true\ndrain_timeout \
+         = \"2s\"\n\n[[listener]]\nname = \"https\"\naddress = \"{https}\"\ntls = true\nhttp3 = \
+         true\ndebug_headers = true\ndrain_timeout = \"2s\"\n\n[[listener]]\nname = \
+         \"streams\"\naddress = \"{stream}\"\nprotocol = \"tcp\"\ndrain_timeout = \
+         \"2s\"\n\n[files]\nroots = {{ site = {site} }}\n"
     )
 }
 

@@ -88,7 +88,8 @@ fn a_file_that_cannot_be_used_is_named_with_its_key_and_the_fix() {
         (
             pki.caller("alice"),
             "cert",
-            "does not identify a node: its subject alternative names must include the URI raftgate://test/node/N",
+            "does not identify a node: its subject alternative names must include the URI \
+             raftgate://test/node/N",
         ),
         (
             pki.node("blue", 2, &["127.0.0.1"]),

@@ -115,11 +115,10 @@ fn files(dir: &Path) -> PeerFiles {
 
 fn node_file(dir: &Path, admin_cert: &str) -> NodeConfig {
     let text = format!(
-        "data_dir = 'DIR/data'\nlistener = [{{ address = '[::]:80' }}]\n\
-         [cluster]\npeer_address = '0.0.0.0:7081'\nadvertise = '[fd00::7]:7081'\n\
-         tls = {{ ca = 'DIR/ca', cert = 'DIR/node', key = 'DIR/key' }}\n\
-         [admin]\naddress = '10.0.0.7:9081'\nadvertise = 'b.test:9081'\n\
-         tls = {{ client_ca = 'DIR/ca', cert = 'DIR/{admin_cert}', key = 'DIR/key' }}"
+        "data_dir = 'DIR/data'\nlistener = [{{ address = '[::]:80' }}]\n[cluster]\npeer_address = \
+         '0.0.0.0:7081'\nadvertise = '[fd00::7]:7081'\ntls = {{ ca = 'DIR/ca', cert = 'DIR/node', \
+         key = 'DIR/key' }}\n[admin]\naddress = '10.0.0.7:9081'\nadvertise = 'b.test:9081'\ntls = \
+         {{ client_ca = 'DIR/ca', cert = 'DIR/{admin_cert}', key = 'DIR/key' }}"
     );
     NodeConfig::parse(
         &text.replace("DIR", dir.to_str().unwrap()),

@@ -29,9 +29,8 @@ pub(super) fn class(view: &View<'_>, id: &Id, stored: &Value) -> Option<Value> {
     let features = FEATURES
         .lines()
         .filter(|it| !is_shared || !OF_SERVICES.contains(it));
-    Some(
-        json!({"conditions": conditions.finish(), "supportedFeatures": features.map(|name| json!({"name": name})).collect::<Value>()}),
-    )
+    Some(json!({"conditions": conditions.finish(),
+            "supportedFeatures": features.map(|name| json!({"name": name})).collect::<Value>()}))
 }
 
 pub(super) fn parent(
@@ -110,7 +109,10 @@ pub(super) fn parent(
             )
         });
         conditions.flag("InsecureFrontendValidationMode", insecure.as_ref());
-        let address = |text: &String| json!({"type": if text.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" }, "value": text});
+        let address = |text: &String| {
+            json!({"type": if text.parse::<IpAddr>()
+            .is_ok() { "IPAddress" } else { "Hostname" }, "value": text})
+        };
         status["addresses"] =
             non_empty(addresses.iter().take(ADDRESSES_MAX).map(address).collect());
         status["attachedListenerSets"] = parent.sets.into();
@@ -191,7 +193,8 @@ fn listener(
     }
     json!({
         "name": listener.name,
-        "supportedKinds": listener.kinds.iter().map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.to_string()})).collect::<Value>(),
+        "supportedKinds": listener.kinds.iter().map(|kind| json!({"group": GATEWAY_GROUP,
+            "kind": kind.to_string()})).collect::<Value>(),
         "attachedRoutes": view.translation.attached(&parent.id, &listener.name),
         "conditions": conditions.finish(),
     })
@@ -231,7 +234,8 @@ fn addresses(view: &View<'_>, parent: &Parent) -> (Vec<String>, Checked) {
             Err(Fault::new(
                 "AddressNotUsable",
                 format!(
-                    "{address} has not been assigned; a Gateway can request one address of its load balancer"
+                    "{address} has not been assigned; a Gateway can request one address of its \
+                     load balancer"
                 ),
             )),
         ),

@@ -182,7 +182,8 @@ fn obstacle(view: &View<'_>, id: &Id, report: &ObjectReport) -> Checked {
     if report.has_empty_addresses {
         return Err(Fault::new(
             "Ineffective",
-            "`addresses` lists no network, so all clients pass; fill in `allow` or `deny`, or remove it",
+            "`addresses` lists no network, so all clients pass; fill in `allow` or `deny`, or \
+             remove it",
         ));
     }
     let mut faults = view
@@ -320,7 +321,8 @@ pub(super) fn status(
         .iter()
         .map(|(target, _)| format!("{}/{}", target.kind, target.name));
     Some(
-        json!({"observedGeneration": report.generation, "ancestors": ancestors, "conditions": conditions.finish(), "targets": shown.unique().join(",")}),
+        json!({"observedGeneration": report.generation, "ancestors": ancestors,
+            "conditions": conditions.finish(), "targets": shown.unique().join(",")}),
     )
 }
 

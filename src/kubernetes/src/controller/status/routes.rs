@@ -44,7 +44,10 @@ impl<'a> Entries<'a> {
             generation,
         );
         fill(&mut conditions);
-        self.own.push(json!({self.field: reference, "controllerName": self.controller, "conditions": conditions.finish()}));
+        self.own.push(
+            json!({self.field: reference, "controllerName": self.controller,
+            "conditions": conditions.finish()}),
+        );
     }
 
     /// Returns the list in its stored order, so that two controllers do not reorder it in turn.
@@ -141,7 +144,8 @@ pub(super) fn policy(view: &View<'_>, id: &Id, stored: &Value) -> Option<Value> 
         .into_iter()
         .take(ANCESTORS_MAX.saturating_sub(others))
     {
-        let reference = json!({"group": GATEWAY_GROUP, "kind": "Gateway", "namespace": gateway.namespace, "name": gateway.name});
+        let reference = json!({"group": GATEWAY_GROUP, "kind": "Gateway",
+            "namespace": gateway.namespace, "name": gateway.name});
         entries.add(reference, report.generation, |conditions| {
             conditions.check("Accepted", &report.accepted);
             conditions.check("ResolvedRefs", &report.resolved);

@@ -33,9 +33,11 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
         "BackendPolicy",
     ]);
     let created = format!("2026-01-0{}T00:00:00Z", pick(&["1", "2"]));
-    let mut metadata = json!({"name": pick(&["x", "x", "y"]), "namespace": pick(&places), "creationTimestamp": created, "uid": created});
+    let mut metadata = json!({"name": pick(&["x", "x", "y"]), "namespace": pick(&places),
+        "creationTimestamp": created, "uid": created});
     let namespaces = json!({"from": pick(&["All", "Same", "Selector"]), "selector": {"matchLabels": {"team": "yes"}}});
-    let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP", "hostname": pick(&["one.test", "two.test", "*.test"]), "allowedRoutes": {"namespaces": namespaces}}]);
+    let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP",
+        "hostname": pick(&["one.test", "two.test", "*.test"]), "allowedRoutes": {"namespaces": namespaces}}]);
     let target = json!({"name": pick(&["x", "y"]), "namespace": pick(&places), "port": 80});
     let spec = match kind {
         "GatewayClass" => {
@@ -43,7 +45,8 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
             json!({"controllerName": pick(&["test/ours", "test/ours", "test/other"])})
         }
         "IngressClass" => {
-            metadata = json!({"name": "x", "annotations": {"ingressclass.kubernetes.io/is-default-class": pick(&["true", "false"])}});
+            metadata = json!({"name": "x",
+                "annotations": {"ingressclass.kubernetes.io/is-default-class": pick(&["true", "false"])}});
             json!({})
         }
         "Ingress" => {
@@ -56,8 +59,10 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
             .split_once('=')
             .unwrap();
             metadata["annotations"] = json!({format!("nginx.ingress.kubernetes.io/{name}"): value});
-            let path = json!({"path": pick(&["/", "/a"]), "pathType": "Prefix", "backend": {"service": {"name": "x", "port": {"number": 80}}}});
-            json!({"ingressClassName": pick(&["x", "y", ""]), "rules": [{"host": pick(&["one.test", ""]), "http": {"paths": [path]}}]})
+            let path = json!({"path": pick(&["/", "/a"]), "pathType": "Prefix",
+                "backend": {"service": {"name": "x", "port": {"number": 80}}}});
+            json!({"ingressClassName": pick(&["x", "y", ""]),
+                "rules": [{"host": pick(&["one.test", ""]), "http": {"paths": [path]}}]})
         }
         "Namespace" => {
             metadata = json!({"name": pick(&places), "labels": {"team": pick(&["yes", "no"])}});
@@ -71,21 +76,27 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
             json!({"ports": [{"port": 80, "appProtocol": pick(&["", "kubernetes.io/h2c"])}]})
         }
         "ReferenceGrant" => {
-            json!({"from": [{"group": GATEWAY_GROUP, "kind": "HTTPRoute", "namespace": pick(&places)}], "to": [{"kind": "Service"}]})
+            json!({"from": [{"group": GATEWAY_GROUP, "kind": "HTTPRoute", "namespace": pick(&places)}],
+                "to": [{"kind": "Service"}]})
         }
         "RequestPolicy" => {
-            let target = json!({"kind": pick(&["Gateway", "ListenerSet", "HTTPRoute", "Service", "Ingress"]), "name": pick(&["x", "y"])});
-            json!({"targetRefs": [target], "externalAuth": {"backendRef": {"name": pick(&["x:80", "b/x:80", "wrong"])}}})
+            let target = json!({"kind": pick(&["Gateway", "ListenerSet", "HTTPRoute", "Service",
+                "Ingress"]), "name": pick(&["x", "y"])});
+            json!({"targetRefs": [target],
+                "externalAuth": {"backendRef": {"name": pick(&["x:80", "b/x:80", "wrong"])}}})
         }
         "BackendPolicy" => {
             json!({"targetRefs": [{"kind": "Service", "name": "x"}], "protocol": pick(&["h2c", "wrong"])})
         }
         "BackendTLSPolicy" => {
-            json!({"targetRefs": [{"name": "x"}], "validation": {"hostname": "web.test", "wellKnownCACertificates": pick(&["System", ""])}})
+            json!({"targetRefs": [{"name": "x"}],
+                "validation": {"hostname": "web.test", "wellKnownCACertificates": pick(&["System", ""])}})
         }
         _ => {
-            let parent = json!({"kind": pick(&["Gateway", "Gateway", "ListenerSet"]), "name": "x", "namespace": pick(&places)});
-            json!({"parentRefs": [parent], "hostnames": [pick(&["one.test", "two.test"])], "rules": [{"backendRefs": [target]}]})
+            let parent = json!({"kind": pick(&["Gateway", "Gateway", "ListenerSet"]), "name": "x",
+                "namespace": pick(&places)});
+            json!({"parentRefs": [parent], "hostnames": [pick(&["one.test", "two.test"])],
+                "rules": [{"backendRefs": [target]}]})
         }
     };
     if pick(&["", "", "", "named"]) == "named" {

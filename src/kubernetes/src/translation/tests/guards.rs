@@ -99,10 +99,12 @@ fn route(random: &mut Rng, source: Source, index: usize) -> Value {
                 false => (&[][..], "web"),
             };
             rule["backendRefs"] = json!([{"name": service}]);
-            json!({"kind": "Route", "name": name, "spec": {"hostnames": hostnames, "policies": policies, "rules": [rule]}})
+            json!({"kind": "Route", "name": name,
+                "spec": {"hostnames": hostnames, "policies": policies, "rules": [rule]}})
         }
         Source::Gateway => {
-            let filter = json!({"type": "ExtensionRef", "extensionRef": {"group": "raftgate.internal", "kind": "Policy", "name": "login"}});
+            let filter = json!({"type": "ExtensionRef",
+                "extensionRef": {"group": "raftgate.internal", "kind": "Policy", "name": "login"}});
             rule["filters"] = Vec::from_iter(is_guarded.then_some(filter)).into();
             rule["backendRefs"] = json!([{"name": "web", "port": 80}]);
             let mut parent = json!({"name": "edge"});
@@ -123,7 +125,8 @@ fn route(random: &mut Rng, source: Source, index: usize) -> Value {
             } else {
                 path_type.trim_start_matches("Path")
             };
-            let path = json!({"path": path, "pathType": path_type, "backend": {"service": {"name": "web", "port": {"number": 80}}}});
+            let path = json!({"path": path, "pathType": path_type,
+                "backend": {"service": {"name": "web", "port": {"number": 80}}}});
             let mut ingress = object(
                 "Ingress",
                 &name,
@@ -151,25 +154,35 @@ fn configuration(random: &mut Rng, source: Source) -> Vec<Value> {
         Source::Resources => all.extend([
             json!({"kind": "Service", "name": "web", "spec": {}}),
             json!({"kind": "Service", "name": "admin", "spec": {"policies": ["login"]}}),
-            json!({"kind": "Policy", "name": "office", "spec": {"listeners": ["admin"], "authentication": {"apiKey": {}}}}),
+            json!({"kind": "Policy", "name": "office",
+                "spec": {"listeners": ["admin"], "authentication": {"apiKey": {}}}}),
             json!({"kind": "Listener", "name": "plain", "spec": {"port": 80}}),
             json!({"kind": "Listener", "name": "any", "spec": {"port": 443, "protocol": "HTTPS"}}),
-            json!({"kind": "Listener", "name": "admin", "spec": {"port": 443, "protocol": "HTTPS", "hostname": HOSTS[0]}}),
+            json!({"kind": "Listener", "name": "admin",
+                "spec": {"port": 443, "protocol": "HTTPS", "hostname": HOSTS[0]}}),
         ]),
         Source::Gateway => {
             let listeners = iproduct!([80, 443], ["any", "admin"]).map(|(port, name)| {
-                let mut listener = json!({"name": format!("{name}-{port}"), "port": port, "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}});
+                let mut listener = json!({"name": format!("{name}-{port}"), "port": port, "protocol":
+                    "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}});
                 if name == "admin" {
                     listener["hostname"] = HOSTS[0].into();
                 }
                 if port == 443 {
                     listener["protocol"] = "HTTPS".into();
-                    listener["tls"] = json!({"certificateRefs": [{"name": if name == "admin" { "users" } else { "tls" }}]});
+                    listener["tls"] = json!({"certificateRefs": [{"name": if name ==
+                        "admin" { "users" } else { "tls" }}]});
                 }
                 listener
             });
             all.push(object("Secret", "users", 0, super::world::certificate()));
-            all.push(object("Gateway", "edge", 0, json!({"gatewayClassName": "ours", "listeners": Vec::from_iter(listeners)})));
+            all.push(object(
+                "Gateway",
+                "edge",
+                0,
+                json!({"gatewayClassName": "ours",
+                "listeners": Vec::from_iter(listeners)}),
+            ));
         }
         Source::Ingress => all.push(object("Secret", "users", 0, json!({"auth": USERS}))),
     }
@@ -182,17 +195,35 @@ fn fillers(source: Source, age: usize) -> impl Iterator<Item = Value> {
     (0..80).map(move |index| {
         let name = format!("{}/filler{index}", ["dev", "lab"][index % 2]);
         let host = format!("filler{index}.test");
-        let matches = vec![json!({"path": {"type": "RegularExpression", "value": FILLER}}); if index < 78 { 64 } else { 4 }];
+        let matches = vec![
+            json!({"path": {"type": "RegularExpression",
+            "value": FILLER}});
+            if index < 78 { 64 } else { 4 }
+        ];
         if source == Source::Resources {
-            return json!({"kind": "Route", "name": format!("filler{index}"), "spec": {"hostnames": [host], "rules": [{"matches": matches}]}});
+            return json!({"kind": "Route", "name": format!("filler{index}"),
+                "spec": {"hostnames": [host], "rules": [{"matches": matches}]}});
         }
         if source == Source::Gateway {
             let parents = json!([{"name": "edge", "namespace": "shop"}]);
-            return object("HTTPRoute", &name, age, json!({"parentRefs": parents, "hostnames": [host], "rules": [{"matches": matches}]}));
+            return object(
+                "HTTPRoute",
+                &name,
+                age,
+                json!({"parentRefs": parents, "hostnames": [host],
+                "rules": [{"matches": matches}]}),
+            );
         }
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
-        let paths = (0..if index < 78 { 64 } else { 4 }).map(|number| json!({"path": format!("/{number}+"), "backend": backend}));
-        let mut ingress = object("Ingress", &name, age, json!({"ingressClassName": "x", "rules": [{"host": host, "http": {"paths": Vec::from_iter(paths)}}]}));
+        let paths = (0..if index < 78 { 64 } else { 4 })
+            .map(|number| json!({"path": format!("/{number}+"), "backend": backend}));
+        let mut ingress = object(
+            "Ingress",
+            &name,
+            age,
+            json!({"ingressClassName": "x",
+            "rules": [{"host": host, "http": {"paths": Vec::from_iter(paths)}}]}),
+        );
         annotate(&mut ingress, "use-regex", "true");
         ingress
     })
@@ -328,7 +359,8 @@ fn check(source: Source, fault: Fault, count: u64) {
             let is_lost = !old.starts_with("to ") && new.starts_with("to ");
             assert!(
                 !(is_lost || (is_restart && old != new)),
-                "{source:?}, {fault:?}: {request} was {old}, and is {new}; replay with RAFTGATE_GUARD_SEEDS={seed}..{}\n{:#}",
+                "{source:?}, {fault:?}: {request} was {old}, and is {new}; replay with \
+                 RAFTGATE_GUARD_SEEDS={seed}..{}\n{:#}",
                 seed + 1,
                 Value::from_iter(
                     all.iter()
@@ -403,7 +435,8 @@ fn one_namespace_cannot_take_all_expressions() {
         filler["metadata"]["namespace"] = "dev".into();
         all.push(filler);
     }
-    let rule = json!({"matches": [{"path": {"type": "RegularExpression", "value": "/[a-z]+"}}], "backendRefs": [{"name": "web", "port": 80}]});
+    let rule = json!({"matches": [{"path": {"type": "RegularExpression", "value": "/[a-z]+"}}],
+        "backendRefs": [{"name": "web", "port": 80}]});
     all.push(object(
         "HTTPRoute",
         "young",

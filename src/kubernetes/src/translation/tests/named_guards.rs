@@ -10,7 +10,8 @@ use crate::server::{Event, Object};
 /// Returns the objects through which `/admin` of a host is served, with the guard named in one place.
 fn guarded_objects(random: &mut Rng) -> Vec<Value> {
     let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP"}]);
-    let rule = json!({"name": "admin", "matches": [{"path": {"value": "/admin"}}], "backendRefs": [{"name": "web", "port": 80}]});
+    let rule = json!({"name": "admin", "matches": [{"path": {"value": "/admin"}}],
+        "backendRefs": [{"name": "web", "port": 80}]});
     let mut all = vec![
         object(
             "Gateway",
@@ -63,7 +64,8 @@ fn guard(random: &mut Rng) -> Value {
         0 => place["misspelt"] = true.into(),
         1 => *place = "text".into(),
         2 => {
-            spec["targetRefs"] = json!([{"kind": "HTTPRoute", "name": "app", "sectionName": random.choice(["admin", "gone"])}])
+            spec["targetRefs"] = json!([{"kind": "HTTPRoute", "name": "app",
+                "sectionName": random.choice(["admin", "gone"])}])
         }
         3 => {
             spec["targetRefs"] =

@@ -34,10 +34,14 @@ fn version(random: &mut Rng, slot: usize) -> Value {
                 json!([{"from": "All"}, {"from": "Selector", "selector": {"matchLabels": {"in": "yes"}}}]),
             );
             let mut listeners = vec![
-                json!({"name": pick(random, json!(["http", "http", "renamed"])), "port": 80, "protocol": "HTTP", "allowedRoutes": {"namespaces": namespaces}}),
+                json!({"name": pick(random, json!(["http", "http", "renamed"])), "port": 80,
+                    "protocol": "HTTP", "allowedRoutes": {"namespaces": namespaces}}),
             ];
             if random.u8(..4) == 0 {
-                listeners.push(json!({"name": "host", "hostname": "a.test", "port": 80, "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}}));
+                listeners.push(
+                    json!({"name": "host", "hostname": "a.test", "port": 80, "protocol":
+                    "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}}),
+                );
             }
             return object(
                 "Gateway",
@@ -55,7 +59,8 @@ fn version(random: &mut Rng, slot: usize) -> Value {
         POLICY => {
             let target = pick(
                 random,
-                json!([{"kind": "Service", "name": "admin"}, {"kind": "HTTPRoute", "name": "r5"}, {"kind": "HTTPRoute", "name": "r6", "sectionName": "one"}]),
+                json!([{"kind": "Service", "name": "admin"}, {"kind": "HTTPRoute", "name": "r5"},
+                    {"kind": "HTTPRoute", "name": "r6", "sectionName": "one"}]),
             );
             let mut spec = json!({"targetRefs": [target], "authentication": {"apiKey": {}}});
             if random.u8(..3) == 0 {
@@ -78,10 +83,14 @@ fn version(random: &mut Rng, slot: usize) -> Value {
         _ => {
             let found = pick(
                 random,
-                json!([{"path": {"value": "/a"}}, {"path": {"value": "/a/b"}}, {"path": {"type": "RegularExpression", "value": "/[ab]/b"}}, {"path": {"value": "/a"}, "headers": [{"name": "x", "value": "1"}]}]),
+                json!([{"path": {"value": "/a"}}, {"path": {"value": "/a/b"}},
+                    {"path": {"type": "RegularExpression", "value": "/[ab]/b"}},
+                        {"path": {"value": "/a"}, "headers": [{"name": "x", "value": "1"}]}]),
             );
-            let rule = json!({"name": pick(random, json!(["one", "two"])), "matches": [found], "backendRefs": [{"name": pick(random, json!(["web", "admin"])), "port": 80}]});
-            let mut spec = json!({"parentRefs": [parent], "hostnames": pick(random, json!([[], [], ["a.test"]])), "rules": [rule]});
+            let rule = json!({"name": pick(random, json!(["one", "two"])), "matches": [found],
+                "backendRefs": [{"name": pick(random, json!(["web", "admin"])), "port": 80}]});
+            let mut spec = json!({"parentRefs": [parent],
+                "hostnames": pick(random, json!([[], [], ["a.test"]])), "rules": [rule]});
             if random.bool() {
                 spec["parentRefs"][0]["sectionName"] = "http".into();
             }

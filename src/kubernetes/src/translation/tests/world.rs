@@ -83,7 +83,8 @@ pub(super) fn object(kind: &str, name: &str, age: usize, spec: Value) -> Value {
         age / 60 % 60,
         age % 60
     );
-    let mut object = json!({"kind": kind, "metadata": {"name": name, "namespace": namespace, "creationTimestamp": created}});
+    let mut object = json!({"kind": kind,
+        "metadata": {"name": name, "namespace": namespace, "creationTimestamp": created}});
     match spec.as_object() {
         Some(entries) if kind.ends_with("Secret") => {
             let encoded = entries

@@ -60,8 +60,9 @@ pub(super) fn spec() -> Type {
         Field::new(
             "challenges",
             Type::choice(&CHALLENGES).list(CHALLENGES.len()),
-            "The challenges to use. A new host starts with the one that worked last, and tries the \
-             next after a failure. Defaults to `[TLS-ALPN-01, HTTP-01]`, or with `dns` to `[DNS-01]`.",
+            "The challenges to use. A new host starts with the one that worked last, and tries \
+             the next after a failure. Defaults to `[TLS-ALPN-01, HTTP-01]`, or with `dns` to \
+             `[DNS-01]`.",
         ),
         Field::new(
             "dns",
@@ -71,8 +72,7 @@ pub(super) fn spec() -> Type {
         Field::new(
             "routes",
             routes(),
-            "If set, each host of a route gets its own certificate, unless a valid one covers \
-             it.",
+            "If set, each host of a route gets its own certificate, unless a valid one covers it.",
         ),
         Field::new(
             "maxOrdersPerHour",
@@ -157,8 +157,8 @@ fn dns() -> Type {
         Field::new(
             "propagationTimeout",
             Type::duration("0s", "1h"),
-            "The time within which all name servers of the zone must have a new record. `0s` skips \
-             the check.",
+            "The time within which all name servers of the zone must have a new record. `0s` \
+             skips the check.",
         )
         .or("5m"),
     ])

@@ -100,8 +100,8 @@ fn directory(text: &str) -> Result<String, String> {
         text => match url(text) {
             Some(server) if server.is_private() => Ok(text.to_owned()),
             _ => Err(
-                "must be `letsencrypt`, `letsencrypt-staging`, or the https:// URL of an \
-                      ACME directory"
+                "must be `letsencrypt`, `letsencrypt-staging`, or the https:// URL of an ACME \
+                 directory"
                     .to_owned(),
             ),
         },

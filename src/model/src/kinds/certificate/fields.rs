@@ -13,8 +13,8 @@ pub(super) fn spec() -> Type {
         Field::new(
             "certificate",
             Type::text(CHAIN_BYTES_MAX),
-            "The certificate chain in PEM format, starting with the server's certificate. With `acme`, \
-             it is optional, and serves until the first certificate is issued.",
+            "The certificate chain in PEM format, starting with the server's certificate. With \
+             `acme`, it is optional, and serves until the first certificate is issued.",
         ),
         Field::new(
             "privateKey",

@@ -19,7 +19,11 @@ pub fn parse(text: &str) -> Result<Timestamp, &'static str> {
     let text = text.trim();
     let time = OffsetDateTime::parse(text, &Rfc3339)
         .or_else(|_| OffsetDateTime::parse(&format!("{text}T00:00:00Z"), &Rfc3339));
-    time.map(|time| Timestamp::of_seconds(time.unix_timestamp().max(0))).map_err(|_| "must be a date such as 2030-01-31, or a time with its seconds and zone, such as 2030-01-31T12:00:00Z")
+    time.map(|time| Timestamp::of_seconds(time.unix_timestamp().max(0)))
+        .map_err(|_| {
+            "must be a date such as 2030-01-31, or a time with its seconds and zone, such as \
+             2030-01-31T12:00:00Z"
+        })
 }
 
 /// Returns a valid time for one whose offset lacks its colon, which older members need.

@@ -47,7 +47,13 @@ pub(super) fn spec() -> Type {
 }
 
 fn expires_at() -> Field {
-    Field::new("expiresAt", Type::text(64), "The time from which it is rejected, such as `2030-01-31T12:00:00Z`. A date means its start in UTC.").since(crate::limits::EXPIRY_LEVEL)
+    Field::new(
+        "expiresAt",
+        Type::text(64),
+        "The time from which it is rejected, such as `2030-01-31T12:00:00Z`. A date means its \
+         start in UTC.",
+    )
+    .since(crate::limits::EXPIRY_LEVEL)
 }
 
 fn api_key() -> Type {

@@ -42,16 +42,25 @@ pub(super) fn spec() -> Type {
     let types = TYPES.map(|(name, _)| (name, level_of(name)));
     let fields = [
         Field::required("type", Type::choice_since(types), "The kind of registry."),
-        Field::new("guard", guard(), "The protection against a registry that has lost its data.")
-            .or(json!({}))
-            .only_for(&["Consul", "Etcd", "Nacos", "DNS", "Eureka"]),
+        Field::new(
+            "guard",
+            guard(),
+            "The protection against a registry that has lost its data.",
+        )
+        .or(json!({}))
+        .only_for(&["Consul", "Etcd", "Nacos", "DNS", "Eureka"]),
         Field::new(
             "tls",
             service::fields::tls("the registry cannot be reached until it does"),
             "The TLS settings for `https://` addresses. For DNS, this field enables TLS.",
         )
         .since_for("DNS", SECURED_DNS_LEVEL),
-        Field::new("routes", routes(), "Settings for generating a route for each service.").only_for(WITH_NAMES),
+        Field::new(
+            "routes",
+            routes(),
+            "Settings for generating a route for each service.",
+        )
+        .only_for(WITH_NAMES),
         Field::new(
             "addresses",
             TEXT.list(16),
@@ -63,13 +72,18 @@ pub(super) fn spec() -> Type {
         Field::new(
             "token",
             SEALED,
-            "A bearer token for Kubernetes, or an ACL token with `service:read` and `node:read`. If it covers only some services, so \
-             does `routes`. If Consul hides instances from the token, the gateway keeps the \
-             current endpoints and reports the problem (before Consul 1.11, the service appears \
-             empty instead).",
+            "A bearer token for Kubernetes, or an ACL token with `service:read` and `node:read`. \
+             If it covers only some services, so does `routes`. If Consul hides instances from \
+             the token, the gateway keeps the current endpoints and reports the problem (before \
+             Consul 1.11, the service appears empty instead).",
         )
         .only_for(&["Consul", "Kubernetes"]),
-        Field::new("datacenter", TEXT, "The datacenter. Defaults to the agent's.").only_for(CONSUL),
+        Field::new(
+            "datacenter",
+            TEXT,
+            "The datacenter. Defaults to the agent's.",
+        )
+        .only_for(CONSUL),
         Field::new("partition", TEXT, "The partition, in Consul Enterprise.").only_for(CONSUL),
         Field::new(
             "consistency",
@@ -102,9 +116,13 @@ pub(super) fn spec() -> Type {
         )
         .or("")
         .only_for(ETCD),
-        Field::new("format", Type::choice(&FORMATS), "The layout of keys and values.")
-            .or("Auto")
-            .only_for(ETCD),
+        Field::new(
+            "format",
+            Type::choice(&FORMATS),
+            "The layout of keys and values.",
+        )
+        .or("Auto")
+        .only_for(ETCD),
         Field::new(
             "servers",
             TEXT.list(8),
@@ -123,8 +141,8 @@ pub(super) fn spec() -> Type {
         Field::new(
             "records",
             Type::choice(&RECORDS),
-            "`Auto` looks up SRV records for names that start with `_`, and A and AAAA records for \
-             other names. `SRV` looks up SRV records for all names.",
+            "`Auto` looks up SRV records for names that start with `_`, and A and AAAA records \
+             for other names. `SRV` looks up SRV records for all names.",
         )
         .or("Auto")
         .since(DEPLOY_OPTIONS_LEVEL)
@@ -138,7 +156,14 @@ pub(super) fn spec() -> Type {
             "Whether instances are reached at their `ipAddr` instead of their `hostName`.",
         )
         .or(false)
-        .only_for(&["Eureka"]), Field::new("useVipAddress", Type::Bool, "Whether services are named by `vipAddress`, as in Spring's `lb://NAME`.").since(crate::limits::MODELS_LEVEL).only_for(&["Eureka"]),
+        .only_for(&["Eureka"]),
+        Field::new(
+            "useVipAddress",
+            Type::Bool,
+            "Whether services are named by `vipAddress`, as in Spring's `lb://NAME`.",
+        )
+        .since(crate::limits::MODELS_LEVEL)
+        .only_for(&["Eureka"]),
     ];
     let of_kubernetes = super::kubernetes::fields().map(|it| it.only_for(KUBERNETES));
     let of_docker = super::docker::fields().map(|field| field.only_for(&["Docker"]));
@@ -250,11 +275,16 @@ fn routes() -> Type {
 pub(crate) fn selector() -> Type {
     let if_missing = "it will provide no endpoints until it is created";
     Type::object([
-        Field::required("source", Type::reference(Kind::Discovery, if_missing), "The registry."),
+        Field::required(
+            "source",
+            Type::reference(Kind::Discovery, if_missing),
+            "The registry.",
+        ),
         Field::new(
             "service",
             TEXT,
-            "The service's name in the registry, or `NAMESPACE/NAME:PORT` in Kubernetes. Defaults to the name of the `Service`.",
+            "The service's name in the registry, or `NAMESPACE/NAME:PORT` in Kubernetes. Defaults \
+             to the name of the `Service`.",
         )
         .harmless(),
         Field::new(

@@ -69,17 +69,74 @@ impl IngressSettings {
 
 pub(super) fn field() -> Field {
     let fields = [
-        Field::new("class", TEXT, "The IngressClass. If it is the default class, Ingresses without a class are served too.").or("raftgate"),
-        Field::new("status", Type::choice(&WRITES), "Whether Ingresses get the address in their status. With `Auto`, the `controller` of the class must start with `raftgate.internal/`.").or("Auto"),
-        Field::new("service", TEXT, "The Service whose address that is, as `NAMESPACE/NAME`."),
-        Field::new("addresses", TEXT.list(16), "The IP addresses or hostnames for the status, instead of the Service's."),
-        Field::new("defaultCertificate", TEXT, "The Secret for all hosts without a certificate, as `NAMESPACE/NAME`."),
-        Field::new("hostnames", TEXT.list(1024), "The hosts and wildcards that Ingresses may take. Defaults to all, including rules without a host."),
-        Field::new("ignoreAnnotations", Type::text(317).list(256), "The annotations that count as absent, even if they may restrict access. `NAMESPACE/INGRESS:ANNOTATION` applies to one Ingress."),
-        Field::new("sslPassthrough", Type::Bool, "Whether `ssl-passthrough` applies. Set it to `false` if ingress-nginx runs without `--enable-ssl-passthrough`.").or(true).since(NGINX_LEVEL),
-        Field::new("keepGuardedPrefixes", Type::Bool, "Whether a guarded `ImplementationSpecific` path such as `/admin` also covers `/admin.php`, unlike in ingress-nginx.").or(true).since(NGINX_LEVEL),
-        Field::new("authHosts", TEXT.list(256), "The hosts that `auth-url` may name, besides Services and the Ingress's own host."),
-        Field::new("listeners", Type::Name.list(64), "Existing listeners that serve the Ingresses. Without them, the controller creates its own, with the next four fields."),
+        Field::new(
+            "class",
+            TEXT,
+            "The IngressClass. If it is the default class, Ingresses without a class are served \
+             too.",
+        )
+        .or("raftgate"),
+        Field::new(
+            "status",
+            Type::choice(&WRITES),
+            "Whether Ingresses get the address in their status. With `Auto`, the `controller` of \
+             the class must start with `raftgate.internal/`.",
+        )
+        .or("Auto"),
+        Field::new(
+            "service",
+            TEXT,
+            "The Service whose address that is, as `NAMESPACE/NAME`.",
+        ),
+        Field::new(
+            "addresses",
+            TEXT.list(16),
+            "The IP addresses or hostnames for the status, instead of the Service's.",
+        ),
+        Field::new(
+            "defaultCertificate",
+            TEXT,
+            "The Secret for all hosts without a certificate, as `NAMESPACE/NAME`.",
+        ),
+        Field::new(
+            "hostnames",
+            TEXT.list(1024),
+            "The hosts and wildcards that Ingresses may take. Defaults to all, including rules \
+             without a host.",
+        ),
+        Field::new(
+            "ignoreAnnotations",
+            Type::text(317).list(256),
+            "The annotations that count as absent, even if they may restrict access. \
+             `NAMESPACE/INGRESS:ANNOTATION` applies to one Ingress.",
+        ),
+        Field::new(
+            "sslPassthrough",
+            Type::Bool,
+            "Whether `ssl-passthrough` applies. Set it to `false` if ingress-nginx runs without \
+             `--enable-ssl-passthrough`.",
+        )
+        .or(true)
+        .since(NGINX_LEVEL),
+        Field::new(
+            "keepGuardedPrefixes",
+            Type::Bool,
+            "Whether a guarded `ImplementationSpecific` path such as `/admin` also covers \
+             `/admin.php`, unlike in ingress-nginx.",
+        )
+        .or(true)
+        .since(NGINX_LEVEL),
+        Field::new(
+            "authHosts",
+            TEXT.list(256),
+            "The hosts that `auth-url` may name, besides Services and the Ingress's own host.",
+        ),
+        Field::new(
+            "listeners",
+            Type::Name.list(64),
+            "Existing listeners that serve the Ingresses. Without them, the controller creates \
+             its own, with the next four fields.",
+        ),
         Field::new("httpPort", PORT, "The port that nodes bind for port 80.").or(80),
         Field::new("httpsPort", PORT, "The port that nodes bind for port 443.").or(443),
     ];

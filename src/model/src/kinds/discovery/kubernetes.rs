@@ -184,7 +184,8 @@ pub(super) fn fields() -> [Field; 10] {
         Field::new(
             "controllerName",
             TEXT,
-            "The name that selects GatewayClasses. Defaults to `raftgate.internal/` and the cluster's name.",
+            "The name that selects GatewayClasses. Defaults to `raftgate.internal/` and the \
+             cluster's name.",
         ),
         Field::new(
             "pods",
@@ -194,7 +195,8 @@ pub(super) fn fields() -> [Field; 10] {
         Field::new(
             "mode",
             Type::choice(&MODES),
-            "Whether each Gateway gets a Service, or all share the nodes' addresses. Defaults to `Service` with `pods`.",
+            "Whether each Gateway gets a Service, or all share the nodes' addresses. Defaults to \
+             `Service` with `pods`.",
         ),
         Field::new(
             "addresses",
@@ -230,15 +232,45 @@ pub(super) fn fields() -> [Field; 10] {
         http3,
     ]);
     [
-        Field::new("connection", TEXT, "The name of a table `[kubernetes.NAME]` in the nodes' files, instead of `addresses`."),
-        Field::new("namespaces", TEXT.list(64), "The namespaces to read. Defaults to all."),
-        Field::new("via", Type::choice(&VIAS), "The addresses that become endpoints.").or("Pod"),
-        Field::new("allowedNetworks", TEXT.list(64), "The networks that may contain endpoints. Defaults to all but loopback and link-local addresses."),
+        Field::new(
+            "connection",
+            TEXT,
+            "The name of a table `[kubernetes.NAME]` in the nodes' files, instead of `addresses`.",
+        ),
+        Field::new(
+            "namespaces",
+            TEXT.list(64),
+            "The namespaces to read. Defaults to all.",
+        ),
+        Field::new(
+            "via",
+            Type::choice(&VIAS),
+            "The addresses that become endpoints.",
+        )
+        .or("Pod"),
+        Field::new(
+            "allowedNetworks",
+            TEXT.list(64),
+            "The networks that may contain endpoints. Defaults to all but loopback and link-local \
+             addresses.",
+        ),
         Field::new("gateway", gateway, "Runs the Gateway API controller."),
         ingress::field(),
         Grants::field(),
-        Field::new("ignoreFields", TEXT.list(256), "The unsupported fields of objects that count as absent, even if they may restrict access, such as `Gateway.spec.defaultScope`.").since(IGNORED_FIELDS_LEVEL),
-        Field::new("paused", Type::Bool, "Stops the controllers, so that their resources can be edited. Endpoints are still followed.").or(false),
+        Field::new(
+            "ignoreFields",
+            TEXT.list(256),
+            "The unsupported fields of objects that count as absent, even if they may restrict \
+             access, such as `Gateway.spec.defaultScope`.",
+        )
+        .since(IGNORED_FIELDS_LEVEL),
+        Field::new(
+            "paused",
+            Type::Bool,
+            "Stops the controllers, so that their resources can be edited. Endpoints are still \
+             followed.",
+        )
+        .or(false),
         managed::field(),
     ]
 }
@@ -304,7 +336,8 @@ fn field_name(text: &str) -> Result<String, &'static str> {
     {
         true => Ok(text.to_owned()),
         false => Err(
-            "must be a kind and the path of a field, without indexes, such as \"Gateway.spec.listeners.filters\"",
+            "must be a kind and the path of a field, without indexes, such as \
+             \"Gateway.spec.listeners.filters\"",
         ),
     }
 }

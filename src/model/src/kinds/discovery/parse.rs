@@ -224,7 +224,9 @@ pub(crate) fn dns_server(text: &str, default_port: u16) -> Result<SocketAddr, &'
     let with_port = text
         .parse()
         .or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, default_port)));
-    with_port.map_err(|_| "must be the IP address of a DNS server, with or without a port, such as \"10.0.0.2:53\"")
+    with_port.map_err(|_| {
+        "must be the IP address of a DNS server, with or without a port, such as \"10.0.0.2:53\""
+    })
 }
 
 pub(super) fn drop_guard(cursor: &Cursor<'_>, report: &mut Report) -> Option<DropGuard> {
@@ -252,8 +254,8 @@ pub(super) fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option
     if !path.contains(SERVICE) && !hostnames.iter().any(|hostname| hostname.contains(SERVICE)) {
         cursor.fail(
             report,
-            "needs {service} in `path` or `hostnames`, because otherwise all routes would be \
-             the same",
+            "needs {service} in `path` or `hostnames`, because otherwise all routes would be the \
+             same",
         );
     }
     // Validate the path with a harmless example name.
@@ -275,7 +277,8 @@ pub(super) fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option
     {
         report.warn(
             field.path(),
-            "looks like a pattern, but is a literal prefix apart from {service}; write it like \"/api/{service}\"",
+            "looks like a pattern, but is a literal prefix apart from {service}; write it like \
+             \"/api/{service}\"",
         );
     }
     let hostname_error = hostnames
@@ -296,7 +299,8 @@ pub(super) fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option
         if let Some(field) = spec.peek("credentials") {
             field.fail(
                 report,
-                "would go to every service that registers; write a Service with `discovery` and `credentials`",
+                "would go to every service that registers; write a Service with `discovery` and \
+                 `credentials`",
             );
         }
         let parsed = service(&spec, report);

@@ -169,8 +169,8 @@ fn service_name(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err(
-        "a service name must consist of identifiers (letters, digits and `_`, not starting with \
-         a digit) joined by `.`, as in \"shop.v1.Orders\""
+        "a service name must consist of identifiers (letters, digits and `_`, not starting with a \
+         digit) joined by `.`, as in \"shop.v1.Orders\""
             .to_owned(),
     )
 }
@@ -266,8 +266,10 @@ mod tests {
         let filter = |name: &str, field: &str| json!({"type": name, field: {"set": [{"name": "x", "value": "1"}]}});
         let rule = json!({
             "name": "read",
-            "filters": [filter("RequestHeaderModifier", "requestHeaderModifier"), filter("ResponseHeaderModifier", "responseHeaderModifier")],
-            "backendRefs": [{"name": "s", "weight": 0, "filters": [filter("RequestHeaderModifier", "requestHeaderModifier")]}],
+            "filters": [filter("RequestHeaderModifier", "requestHeaderModifier"),
+                filter("ResponseHeaderModifier", "responseHeaderModifier")],
+            "backendRefs": [{"name": "s", "weight": 0,
+                "filters": [filter("RequestHeaderModifier", "requestHeaderModifier")]}],
         });
         let parsed = parse_grpc_route(&with_rule(rule)).unwrap();
         let spec = parsed.spec;
@@ -387,7 +389,8 @@ mod tests {
                 "not supported yet",
             ),
             (
-                json!({"rules": [{"backendRefs": [{"name": "s", "filters": [{"type": "URLRewrite", "urlRewrite": {}}]}]}]}),
+                json!({"rules": [{"backendRefs": [{"name": "s",
+                    "filters": [{"type": "URLRewrite", "urlRewrite": {}}]}]}]}),
                 "/rules/0/backendRefs/0/filters/0/type",
                 "unknown value \"URLRewrite\"",
             ),

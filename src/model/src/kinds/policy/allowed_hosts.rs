@@ -119,8 +119,8 @@ pub fn is_public_address(address: IpAddr) -> bool {
 }
 
 pub(super) fn field() -> Field {
-    let doc = "The only hosts from which keys and tokens are fetched, including those that an issuer names. \
-               `*` and wildcards allow only public addresses. Defaults to all hosts.";
+    let doc = "The only hosts from which keys and tokens are fetched, including those that an \
+               issuer names. `*` and wildcards allow only public addresses. Defaults to all hosts.";
     Field::new("allowedHosts", Type::text(253).list(1024), doc)
         .reach(Reach::Cluster("it concerns only token issuers"))
         .since(NAMESPACE_LEVEL)

@@ -63,11 +63,12 @@ fn has_later_placeholder(url: &Document<'_>) -> bool {
 }
 
 pub(super) fn style_field() -> Field {
-    let doc = "With `Nginx`, the service also gets `X-Original-URL`, `-URI`, `-Method` and `X-Auth-Request-Redirect`, \
-               and only the client's verified address in `X-Real-IP` and `X-Forwarded-For`. \
-               Only 401 and 403 are passed on, without their body. \
-               With `GatewayAPI`, the service gets only `Host`, `Authorization` and `allowedHeaders`, and only 200 allows a request. \
-               Without `allowedResponseHeaders`, all its headers are then copied, except those that describe its body or connection.";
+    let doc = "With `Nginx`, the service also gets `X-Original-URL`, `-URI`, `-Method` and \
+               `X-Auth-Request-Redirect`, and only the client's verified address in `X-Real-IP` \
+               and `X-Forwarded-For`. Only 401 and 403 are passed on, without their body. With \
+               `GatewayAPI`, the service gets only `Host`, `Authorization` and `allowedHeaders`, \
+               and only 200 allows a request. Without `allowedResponseHeaders`, all its headers \
+               are then copied, except those that describe its body or connection.";
     let level = |style| {
         if style == AuthStyle::GatewayApi {
             NAMESPACE_LEVEL
@@ -86,7 +87,8 @@ pub(super) fn style_field() -> Field {
 }
 
 pub(super) fn sign_in_field() -> Field {
-    let doc = "The URL to which a 401 is redirected. It may have the placeholders of a redirect's `url`, such as `{host}` and `{escapedUri}`.";
+    let doc = "The URL to which a 401 is redirected. It may have the placeholders of a redirect's \
+               `url`, such as `{host}` and `{escapedUri}`.";
     Field::new("signInUrl", Type::text(2048), doc)
         .harmless()
         .since(INGRESS_LEVEL)
@@ -94,7 +96,9 @@ pub(super) fn sign_in_field() -> Field {
 }
 
 pub(super) fn headers_field() -> Field {
-    let doc = "Headers for the service, such as `{X-Method: \"{method}\"}`. They may have `{address}` and the placeholders of a redirect's `url`. An empty value removes a header.";
+    let doc = "Headers for the service, such as `{X-Method: \"{method}\"}`. They may have \
+               `{address}` and the placeholders of a redirect's `url`. An empty value removes a \
+               header.";
     Field::new("setHeaders", Type::Text(0..=2048).map(16), doc)
         .reach(Reach::Cluster(
             "an authorization service trusts these headers; refer to a shared policy",
@@ -114,7 +118,8 @@ fn header((name, text): (String, String)) -> Result<(HeaderName, String), String
     match example.fill(&text).map(HeaderValue::try_from) {
         Some(Ok(_)) => Ok((header, text)),
         _ => Err(format!(
-            "{name:?} must have no control characters, and only the placeholders {{address}}, {PLACEHOLDERS}"
+            "{name:?} must have no control characters, and only the placeholders {{address}}, \
+             {PLACEHOLDERS}"
         )),
     }
 }

@@ -9,7 +9,14 @@ use crate::schema::report::Report;
 use crate::schema::{Field, Type};
 
 pub(super) fn headers_field() -> Field {
-    Field::new("headers", Type::text(256).list(8), "Several headers that may carry the key, instead of `header`. They may be shared with `jwt`.").harmless().since(FAILOVER_LEVEL)
+    Field::new(
+        "headers",
+        Type::text(256).list(8),
+        "Several headers that may carry the key, instead of `header`. They may be shared with \
+         `jwt`.",
+    )
+    .harmless()
+    .since(FAILOVER_LEVEL)
 }
 
 pub(super) fn metadata_field() -> Field {
@@ -19,7 +26,14 @@ pub(super) fn metadata_field() -> Field {
         "The scopes that clients should request.",
     )
     .harmless();
-    Field::new("resourceMetadata", Type::object([scopes]), "Publishes the issuers of `jwt` (RFC 9728), so that MCP clients can log in. Write at least `{}`.").harmless().since(FAILOVER_LEVEL)
+    Field::new(
+        "resourceMetadata",
+        Type::object([scopes]),
+        "Publishes the issuers of `jwt` (RFC 9728), so that MCP clients can log in. Write at \
+         least `{}`.",
+    )
+    .harmless()
+    .since(FAILOVER_LEVEL)
 }
 
 /// Parses `headers` in the field `apiKey`.

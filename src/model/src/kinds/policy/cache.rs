@@ -59,7 +59,8 @@ fn later_fields() -> impl Iterator<Item = Field> {
         Field::new(
             "ttlByStatus",
             Type::duration("0s", "8760h").map(32),
-            "The lifetimes for statuses, as in `{404: 10s}`. They take the place of `defaultTtl` and `forceTtl`.",
+            "The lifetimes for statuses, as in `{404: 10s}`. They take the place of `defaultTtl` \
+             and `forceTtl`.",
         ),
         Field::new(
             "forceTtl",
@@ -83,7 +84,8 @@ pub(super) fn field() -> Field {
     let fields = [
         duration(
             "defaultTtl",
-            "The lifetime of a response that states none. With `0s`, such a response is not stored.",
+            "The lifetime of a response that states none. With `0s`, such a response is not \
+             stored.",
         ),
         Field::new(
             "maxObjectSize",
@@ -93,7 +95,8 @@ pub(super) fn field() -> Field {
         .or("1MiB"),
         duration(
             "staleWhileRevalidate",
-            "The time after its lifetime for which a response is served while the node fetches a new one.",
+            "The time after its lifetime for which a response is served while the node fetches a \
+             new one.",
         ),
         duration(
             "staleIfError",

@@ -170,12 +170,14 @@ pub(super) fn fields() -> [Field; 4] {
         Field::new(
             "query",
             Type::object(query),
-            "The query parameters that matter. The others are removed from requests that may use the cache.",
+            "The query parameters that matter. The others are removed from requests that may use \
+             the cache.",
         )
         .reach(Reach::PastGuards),
         names(
             "ignoreHeaders",
-            "The headers to remove from requests that may use the cache, such as `X-Real-IP` from a template.",
+            "The headers to remove from requests that may use the cache, such as `X-Real-IP` from \
+             a template.",
         )
         .reach(Reach::PastGuards),
         Field::new(

@@ -52,8 +52,10 @@ pub(super) fn field() -> Field {
     Field::new(
         "errorPages",
         page.list(16),
-        "The bodies of error responses. Of the pages for a status, the client gets the first one with the type that it prefers.",
-    ).harmless()
+        "The bodies of error responses. Of the pages for a status, the client gets the first one \
+         with the type that it prefers.",
+    )
+    .harmless()
     .since(EDGE_LEVEL)
 }
 

@@ -121,7 +121,8 @@ fn addresses() -> Type {
 }
 
 fn respond() -> Type {
-    let doc = "If `true`, other spellings of the rule's path may reach a backend, instead of getting 400.";
+    let doc = "If `true`, other spellings of the rule's path may reach a backend, instead of \
+               getting 400.";
     Type::object([
         Field::new("hidesNothing", Type::Bool, doc)
             .harmless()
@@ -286,8 +287,19 @@ fn issuer() -> Type {
         "The keys, as in RFC 7517.",
     );
     Type::object([
-        Field::new("issuer", LONG_TEXT, "The value of `iss`. Required without `withoutIssuer`."),
-        Field::new("withoutIssuer", Type::Bool, "If `true`, the entry is for tokens without `iss`. Needs `jwksUrl`, `keys` or `secret`.").or(false).since(MIGRATION_LEVEL),
+        Field::new(
+            "issuer",
+            LONG_TEXT,
+            "The value of `iss`. Required without `withoutIssuer`.",
+        ),
+        Field::new(
+            "withoutIssuer",
+            Type::Bool,
+            "If `true`, the entry is for tokens without `iss`. Needs `jwksUrl`, `keys` or \
+             `secret`.",
+        )
+        .or(false)
+        .since(MIGRATION_LEVEL),
         Field::new(
             "audiences",
             LONG_TEXT.list(ENTRIES_MAX),
@@ -393,8 +405,8 @@ fn external_auth() -> Type {
         Field::new(
             "pathOverride",
             Type::Text(0..=256),
-            "A fixed path, which the gateway requests with GET exactly as written. Without it, the \
-             client's method and path are used.",
+            "A fixed path, which the gateway requests with GET exactly as written. Without it, \
+             the client's method and path are used.",
         )
         .harmless(),
         Field::new(

@@ -132,7 +132,8 @@ fn later_fields() -> impl Iterator<Item = Field> {
         Field::new(
             "renewal",
             renewal_type(),
-            "Renews sessions with a refresh token, so that changes at the provider apply. `{}` has the defaults.",
+            "Renews sessions with a refresh token, so that changes at the provider apply. `{}` \
+             has the defaults.",
         ),
         Field::new(
             "forwardAccessToken",
@@ -157,7 +158,8 @@ fn later_fields() -> impl Iterator<Item = Field> {
         Field::new(
             "tenants",
             Type::text(64).list(256),
-            "The IDs of the allowed tenants, for an issuer of Entra ID with `/organizations/` or `/common/`.",
+            "The IDs of the allowed tenants, for an issuer of Entra ID with `/organizations/` or \
+             `/common/`.",
         ),
         Field::new(
             "parameters",
@@ -173,7 +175,8 @@ fn later_fields() -> impl Iterator<Item = Field> {
     let revoke = Field::new(
         "revokeRefreshToken",
         Type::Bool,
-        "Whether `providerLogout` revokes the refresh token. At some providers, that ends the user's other sessions too. Defaults to `true` if the provider has a logout page.",
+        "Whether `providerLogout` revokes the refresh token. At some providers, that ends the \
+         user's other sessions too. Defaults to `true` if the provider has a logout page.",
     );
     fields
         .into_iter()
@@ -184,19 +187,77 @@ fn later_fields() -> impl Iterator<Item = Field> {
 pub(super) fn field() -> Field {
     let text = || Type::text(1024);
     let fields = [
-        Field::required("issuer", text(), "The provider's URL, exactly as in the `iss` of its tokens."),
-        Field::required("clientId", text(), "The gateway's client at the provider. Its redirect URI is `https://HOST/.raftgate/callback`."),
-        Field::new("clientSecret", Type::Secret(Protection::Sealed), "The client's secret. Omit it for a public client."),
-        Field::new("scopes", Type::text(256).list(32), "The scopes to request in addition to `openid`.").or(["email", "profile"]),
-        Field::new("sessionLifetime", Type::duration("1s", "720h"), "The time after which a user is sent to the provider again.").or("8h"),
-        Field::new("claimHeaders", Type::Text(0..=1024).map(64), "Headers that pass claims to the backend, such as `{X-User: email}`. Values that the client sends in these headers are removed.").or(json!({})),
-        Field::new("groupsClaim", text(), "The claim that lists the user's groups.").or("groups"),
-        Field::new("groups", Type::text(256).list(64), "The only groups that a session keeps. Defaults to all, or to those that policies name if all would exceed a cookie.").since_if((has_spaced_group, "groups"), RENEWAL_LEVEL),
-        Field::new("claims", text().list(64), "Further claims that a session keeps, for other policies, templates and scripts. It always keeps `sub`, `email`, and those that this policy's `claimHeaders` and `access` name."),
-        Field::new("allowUnverifiedEmail", Type::Bool, "Whether `email` is used although the provider sends `email_verified: false`.").or(false),
-        Field::new("tls", tls("no login succeeds until it does"), "The TLS settings for the provider, such as `caCertificates` for a private CA."),
+        Field::required(
+            "issuer",
+            text(),
+            "The provider's URL, exactly as in the `iss` of its tokens.",
+        ),
+        Field::required(
+            "clientId",
+            text(),
+            "The gateway's client at the provider. Its redirect \
+            URI is `https://HOST/.raftgate/callback`.",
+        ),
+        Field::new(
+            "clientSecret",
+            Type::Secret(Protection::Sealed),
+            "The client's secret. Omit it for a public client.",
+        ),
+        Field::new(
+            "scopes",
+            Type::text(256).list(32),
+            "The scopes to request in addition to `openid`.",
+        )
+        .or(["email", "profile"]),
+        Field::new(
+            "sessionLifetime",
+            Type::duration("1s", "720h"),
+            "The time after which a user is sent to the provider again.",
+        )
+        .or("8h"),
+        Field::new(
+            "claimHeaders",
+            Type::Text(0..=1024).map(64),
+            "Headers that pass claims to the \
+            backend, such as `{X-User: email}`. Values that the client sends in these headers are \
+            removed.",
+        )
+        .or(json!({})),
+        Field::new(
+            "groupsClaim",
+            text(),
+            "The claim that lists the user's groups.",
+        )
+        .or("groups"),
+        Field::new(
+            "groups",
+            Type::text(256).list(64),
+            "The only groups that a session keeps. \
+            Defaults to all, or to those that policies name if all would exceed a \
+            cookie.",
+        )
+        .since_if((has_spaced_group, "groups"), RENEWAL_LEVEL),
+        Field::new(
+            "claims",
+            text().list(64),
+            "Further claims that a session keeps, for other \
+            policies, templates and scripts. It always keeps `sub`, `email`, and those that this \
+            policy's `claimHeaders` and `access` name.",
+        ),
+        Field::new(
+            "allowUnverifiedEmail",
+            Type::Bool,
+            "Whether `email` is used although the provider sends `email_verified: false`.",
+        )
+        .or(false),
+        Field::new(
+            "tls",
+            tls("no login succeeds until it does"),
+            "The TLS settings for the provider, such as `caCertificates` for a private CA.",
+        ),
     ];
-    let doc = "Sends browsers to an OpenID provider, and accepts the session cookie that they get afterwards.";
+    let doc = "Sends browsers to an OpenID provider, and accepts the session cookie that they get \
+               afterwards.";
     Field::new(
         "oidc",
         Type::object(fields.into_iter().chain(later_fields())),
@@ -383,7 +444,8 @@ fn tenant_methods(
         if tokens.issuer.contains("login.microsoftonline.")
             && issuer_of_tenant(&tokens.issuer, "").is_some()
         {
-            let message = "stands for all tenants, so no login succeeds until `tenants` lists the allowed ones";
+            let message = "stands for all tenants, so no login succeeds until `tenants` lists the \
+                           allowed ones";
             report.warn(format!("{}/issuer", login.path()), message);
         }
         return Some(BTreeMap::new());

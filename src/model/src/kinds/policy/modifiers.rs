@@ -56,7 +56,8 @@ pub struct PolicyOptions {
 }
 
 pub(super) fn limits_field() -> Field {
-    let doc = "The maximum size of a request's body. It can only lower the limit of the rule or the listener.";
+    let doc = "The maximum size of a request's body. It can only lower the limit of the rule or \
+               the listener.";
     let size = Field::required("maxRequestBody", Type::Size, doc).harmless();
     Field::new("limits", Type::object([size]), "Limits for each request.")
         .harmless()

@@ -8,7 +8,11 @@ pub(super) fn check(policy: &Object<'_>, report: &mut Report) {
         return;
     }
     if let Some(field) = policy.get("respond") {
-        field.fail(report, "cannot be combined with `offeredTo`, because it would replace the `respond` of other policies");
+        field.fail(
+            report,
+            "cannot be combined with `offeredTo`, because it would replace the `respond` of other \
+             policies",
+        );
     }
     let at = |names: [&'static str; 3]| {
         let mut steps = names[1..].iter().filter(|it| !it.is_empty());

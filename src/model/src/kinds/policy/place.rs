@@ -91,7 +91,11 @@ pub(super) fn field() -> Field {
 pub(crate) fn prefix(text: &str) -> Result<String, String> {
     if text.contains(['*', '{', '^', '|', '[', '\\']) || text.contains("/:") || text.ends_with('$')
     {
-        return Err("must be a plain path such as /admin, which includes all paths below it; `*` and other patterns are not supported".to_owned());
+        return Err(
+            "must be a plain path such as /admin, which includes all paths below it; `*` and \
+             other patterns are not supported"
+                .to_owned(),
+        );
     }
     if text.trim() != text || text.contains(",/") || text.contains(" /") {
         return Err(

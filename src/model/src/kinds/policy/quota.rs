@@ -150,7 +150,8 @@ pub(super) fn field() -> Field {
         field(
             "maxInFlight",
             Type::Integer(1..=1_000_000),
-            "The requests that a caller may have in flight at one node. With `cost`, the default depends on the rest of its limit.",
+            "The requests that a caller may have in flight at one node. With `cost`, the default \
+             depends on the rest of its limit.",
         ),
     ]);
     field(

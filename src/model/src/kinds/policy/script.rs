@@ -190,14 +190,57 @@ pub(super) fn field() -> Field {
         "calls to it get a 503 response until it does",
     );
     let fields = [
-        Field::required("source", Type::text(TEXT_BYTES_MAX), "The program, up to 64 KiB. In a file for `raftgate apply`, `{fromFile: PATH}` inserts it.").or_file().reach(Reach::PastGuards),
-        harmless("maxBody", Type::Size, "The size of the largest body that the script can read, up to 8 MiB. With 0, it cannot read any.").or(0),
-        Field::new("cpuLimit", Type::duration("1ms", "1s"), "The CPU time for one request and its response. Defaults to 10 ms. Only an account without a scope can set it.").reach(Reach::Cluster("the script would take CPU time from all teams; ask an admin for a shared policy")).since(RENEWAL_LEVEL),
-        harmless("config", Type::Json.map(64), "The values of the global `config`."),
-        harmless("secrets", Type::Secret(Protection::Sealed).map(64), "The values of the global `secrets`."),
-        Field::new("services", service.clone().list(16), "The services that `httpCall` may name."),
-        Field::new("serviceNames", service.map(32), "Further services, each under the name that `httpCall` uses for it.").since(NAMESPACE_LEVEL),
-        harmless("examples", example_type().list(32), "Exchanges that must have the stated result, or the write is refused."),
+        Field::required(
+            "source",
+            Type::text(TEXT_BYTES_MAX),
+            "The program, up to 64 KiB. In a file for `raftgate apply`, `{fromFile: PATH}` \
+             inserts it.",
+        )
+        .or_file()
+        .reach(Reach::PastGuards),
+        harmless(
+            "maxBody",
+            Type::Size,
+            "The size of the largest body that the script can read, up to 8 MiB. With 0, it \
+             cannot read any.",
+        )
+        .or(0),
+        Field::new(
+            "cpuLimit",
+            Type::duration("1ms", "1s"),
+            "The CPU time for one request and its response. Defaults to 10 ms. Only an account \
+             without a scope can set it.",
+        )
+        .reach(Reach::Cluster(
+            "the script would take CPU time from all teams; ask an admin for a shared policy",
+        ))
+        .since(RENEWAL_LEVEL),
+        harmless(
+            "config",
+            Type::Json.map(64),
+            "The values of the global `config`.",
+        ),
+        harmless(
+            "secrets",
+            Type::Secret(Protection::Sealed).map(64),
+            "The values of the global `secrets`.",
+        ),
+        Field::new(
+            "services",
+            service.clone().list(16),
+            "The services that `httpCall` may name.",
+        ),
+        Field::new(
+            "serviceNames",
+            service.map(32),
+            "Further services, each under the name that `httpCall` uses for it.",
+        )
+        .since(NAMESPACE_LEVEL),
+        harmless(
+            "examples",
+            example_type().list(32),
+            "Exchanges that must have the stated result, or the write is refused.",
+        ),
     ];
     Field::new(
         "script",

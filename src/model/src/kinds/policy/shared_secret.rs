@@ -38,8 +38,8 @@ impl SharedSecret {
         // Anyone who knows a public key could use it to sign tokens (RFC 8725 §2.1).
         if is_key_file(text.as_bytes()) || decoded(text).is_some_and(|bytes| is_key_file(&bytes)) {
             return Err(
-                "is a key file or a certificate, not a shared secret: put public keys in \
-                        `keys`, or use `jwksUrl`"
+                "is a key file or a certificate, not a shared secret: put public keys in `keys`, \
+                 or use `jwksUrl`"
                     .to_owned(),
             );
         }

@@ -65,7 +65,8 @@ pub(super) fn spec() -> Type {
         Field::new(
             "preservePath",
             Type::Bool,
-            "If `true`, the backend gets the path as the client sent it, and a dot segment gets 400.",
+            "If `true`, the backend gets the path as the client sent it, and a dot segment gets \
+             400.",
         )
         .or(false)
         .reach(Reach::PastGuards)
@@ -73,7 +74,9 @@ pub(super) fn spec() -> Type {
         Field::new(
             "literalPath",
             Type::Bool,
-            "If `true`, `preservePath` also passes dot segments and backslashes, as in the keys of an object store. Every reading of the path must stay within this rule and its policies.",
+            "If `true`, `preservePath` also passes dot segments and backslashes, as in the keys \
+             of an object store. Every reading of the path must stay within this rule and its \
+             policies.",
         )
         .or(false)
         .reach(Reach::PastGuards)
@@ -110,8 +113,7 @@ pub(crate) fn route(rules: Field) -> Type {
             "hostnames",
             Type::Host.list(ENTRIES_MAX),
             "The hosts to match, each either exact or a wildcard that starts with `*.`. A name \
-             such as `bücher.example` is stored as `xn--bcher-kva.example`. Defaults to all \
-             hosts.",
+             such as `bücher.example` is stored as `xn--bcher-kva.example`. Defaults to all hosts.",
         )
         .reach(Reach::MatchedHost),
         listeners("The listeners that serve the route. Defaults to all that have `routes: All`."),
@@ -435,13 +437,22 @@ fn rewrite() -> Type {
 /// Returns the fields for an application whose prefix is replaced.
 pub(crate) fn prefix_options() -> [Field; 2] {
     [
-        ("sendPrefix", "If `true`, the backend gets the matched prefix in `X-Forwarded-Prefix`."),
+        (
+            "sendPrefix",
+            "If `true`, the backend gets the matched prefix in `X-Forwarded-Prefix`.",
+        ),
         (
             "restorePrefix",
-            "If `true`, the matched prefix is restored in the response's `Location` and cookie paths.",
+            "If `true`, the matched prefix is restored in the response's `Location` and cookie \
+             paths.",
         ),
     ]
-    .map(|(name, doc)| Field::new(name, Type::Bool, doc).harmless().or(false).since(EDGE_LEVEL))
+    .map(|(name, doc)| {
+        Field::new(name, Type::Bool, doc)
+            .harmless()
+            .or(false)
+            .since(EDGE_LEVEL)
+    })
 }
 
 pub(crate) fn cors() -> Type {
@@ -547,8 +558,8 @@ fn timeouts() -> Type {
         Field::new(
             "idle",
             Type::duration("100ms", "168h"),
-            "The time without a byte after which a request or tunnel ends. Defaults to the longest \
-             of the other two and the listener's `stream_idle_timeout`.",
+            "The time without a byte after which a request or tunnel ends. Defaults to the \
+             longest of the other two and the listener's `stream_idle_timeout`.",
         )
         .harmless()
         .since(APPLICATIONS_LEVEL),

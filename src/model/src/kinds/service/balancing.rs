@@ -98,7 +98,11 @@ pub(super) fn parse(
         && field.boolean(report)?
         && policy == BalancingPolicy::ConsistentHash
     {
-        field.fail(report, "cannot be combined with ConsistentHash, which gives a key the same endpoint in all zones");
+        field.fail(
+            report,
+            "cannot be combined with ConsistentHash, which gives a key the same endpoint in all \
+             zones",
+        );
     }
     if policy == BalancingPolicy::ConsistentHash {
         hash_on = object.read("hashOn", key, report);
@@ -133,9 +137,9 @@ pub(super) fn prefers_zone(service: &Object<'_>) -> bool {
 
 fn key(text: &str) -> Result<Variable, String> {
     match text.parse()? {
-        Variable::RequestId | Variable::UnixMillis => Err(
-            "differs for every request: choose a key such as `address` or `header:NAME`".to_owned(),
-        ),
+        Variable::RequestId | Variable::UnixMillis => Err("differs for every request: choose a \
+                                                           key such as `address` or `header:NAME`"
+            .to_owned()),
         variable => Ok(variable),
     }
 }

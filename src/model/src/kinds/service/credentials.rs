@@ -105,17 +105,21 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<BackendC
     let all = object.require("headers", report)?;
     let mut headers: Vec<(HeaderName, Secret)> = Vec::new();
     for (name, field) in all.members(report)? {
-        report.in_member(all.path(), name, |report| { let name = field.check(report, header_name(name))?;
-        let value = secret(&field, report)?;
-        if name == HOST || RESERVED_HEADERS.contains(&name.as_str()) {
-            field.fail(report, "the gateway manages this header; use another one");
-        } else if headers.iter().any(|(other, _)| *other == name) {
-            field.fail(report, "is listed twice; remove one spelling");
-        } else if matches!(&value, Secret::Plain(text) if !text.is_ascii() || HeaderValue::from_str(text.trim()).is_err())
-        {
-            field.fail(report, "must be one line of ASCII text");
-        }
-        headers.push((name, value)); Some(()) })?;
+        report.in_member(all.path(), name, |report| {
+            let name = field.check(report, header_name(name))?;
+            let value = secret(&field, report)?;
+            if name == HOST || RESERVED_HEADERS.contains(&name.as_str()) {
+                field.fail(report, "the gateway manages this header; use another one");
+            } else if headers.iter().any(|(other, _)| *other == name) {
+                field.fail(report, "is listed twice; remove one spelling");
+            } else if matches!(&value, Secret::Plain(text) if !text.is_ascii()
+            || HeaderValue::from_str(text.trim()).is_err())
+            {
+                field.fail(report, "must be one line of ASCII text");
+            }
+            headers.push((name, value));
+            Some(())
+        })?;
     }
     if headers.is_empty() {
         all.fail(report, "must have at least one header");

@@ -78,7 +78,14 @@ pub(super) fn field() -> Field {
 }
 
 pub(super) fn buffer_field() -> Field {
-    Field::new("retryBuffer", Type::Size, "The size up to which a body is kept for retries and the fallback. Defaults to 1 MiB, and is at most 32 MiB.").harmless().since(FAILOVER_LEVEL)
+    Field::new(
+        "retryBuffer",
+        Type::Size,
+        "The size up to which a body is kept for retries and the fallback. Defaults to 1 MiB, and \
+         is at most 32 MiB.",
+    )
+    .harmless()
+    .since(FAILOVER_LEVEL)
 }
 
 pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Failover> {

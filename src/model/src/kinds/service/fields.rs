@@ -187,8 +187,8 @@ fn tls_with(if_missing: &'static str, more: impl IntoIterator<Item = Field>) -> 
         Field::new(
             "caCertificates",
             Type::text(BUNDLE_BYTES_MAX),
-            "The trusted CA certificates in PEM format, or a server's own self-signed certificate. \
-             Defaults to the system CAs on the node's host.",
+            "The trusted CA certificates in PEM format, or a server's own self-signed \
+             certificate. Defaults to the system CAs on the node's host.",
         )
         .harmless(),
         Field::new(
@@ -245,8 +245,8 @@ fn active_check() -> Type {
         Field::new(
             "type",
             Type::choice(&TYPES),
-            "`GRPC` calls `grpc.health.v1` and needs the protocol `h2c` or `h2`. `TCP` passes if a \
-             connection can be opened.",
+            "`GRPC` calls `grpc.health.v1` and needs the protocol `h2c` or `h2`. `TCP` passes if \
+             a connection can be opened.",
         )
         .harmless()
         .or("HTTP"),
@@ -383,8 +383,8 @@ fn limits() -> Type {
         Field::new(
             "retryBudgetPercent",
             PERCENT,
-            "The maximum number of retries within 10 s, as a percentage of requests. The first 100 \
-             retries are always allowed. Retries of requests that no backend processed do not \
+            "The maximum number of retries within 10 s, as a percentage of requests. The first \
+             100 retries are always allowed. Retries of requests that no backend processed do not \
              count.",
         )
         .harmless(),
@@ -396,9 +396,9 @@ fn breaker() -> Type {
         Field::new(
             "errorPercent",
             Type::Integer(1..=100),
-            "If at least this percentage of requests fails, the breaker opens and all requests get \
-             503. A failure is a 5xx status, gRPC UNAVAILABLE or no response, unless the client \
-             caused it.",
+            "If at least this percentage of requests fails, the breaker opens and all requests \
+             get 503. A failure is a 5xx status, gRPC UNAVAILABLE or no response, unless the \
+             client caused it.",
         )
         .harmless()
         .or(50),

@@ -177,7 +177,8 @@ pub(super) fn proxy_protocol_field() -> Field {
 }
 
 pub(super) fn close_when_down_field() -> Field {
-    let doc = "For `tcp`. Whether open connections are reset if their endpoint is removed or stops being healthy.";
+    let doc = "For `tcp`. Whether open connections are reset if their endpoint is removed or \
+               stops being healthy.";
     Field::new("closeWhenDown", Type::Bool, doc)
         .harmless()
         .since(SITES_LEVEL)
@@ -187,7 +188,8 @@ pub(super) fn alt_names_field() -> Field {
     Field::new(
         "subjectAltNames",
         Type::text(253).list(16),
-        "Hostnames or URIs, of which the server's certificate must have one. `hostname` is then only sent.",
+        "Hostnames or URIs, of which the server's certificate must have one. `hostname` is then \
+         only sent.",
     )
     .harmless()
     .since(KUBERNETES_LEVEL)
@@ -217,7 +219,8 @@ pub(super) fn host_header_field() -> Field {
     Field::new(
         "hostHeader",
         Type::choice(&HOST_HEADERS),
-        "The `Host` that an endpoint gets: the client's, or its own address. A filter's host wins, except with `credentials` and in a `fallback`.",
+        "The `Host` that an endpoint gets: the client's, or its own address. A filter's host \
+         wins, except with `credentials` and in a `fallback`.",
     )
     .harmless()
     .or("Client")
@@ -233,13 +236,18 @@ pub(super) fn files_field() -> Field {
     let fallback = Type::object([
         path("file", "The file to serve, such as `/index.html`."),
         Field::new("service", service, "The service that gets the request."),
-        Field::new("status", Type::Integer(200..=404), "The file's status, 200 or 404. Defaults to 200.")
-            .harmless()
-            .since(SITES_LEVEL),
+        Field::new(
+            "status",
+            Type::Integer(200..=404),
+            "The file's status, 200 or 404. Defaults to 200.",
+        )
+        .harmless()
+        .since(SITES_LEVEL),
         Field::new(
             "skipAssets",
             Type::Bool,
-            "Whether a missing name with an extension gets 404 instead of the file, unless the client accepts HTML.",
+            "Whether a missing name with an extension gets 404 instead of the file, unless the \
+             client accepts HTML.",
         )
         .harmless()
         .since(SITES_LEVEL),
@@ -248,20 +256,28 @@ pub(super) fn files_field() -> Field {
     .respelled_by(name_service);
     let files = Type::object([
         Field::required("root", Type::Name, "A name in the nodes' `files.roots`.").harmless(),
-        path("path", "The directory below the root. Defaults to the root itself."),
-        path("index", "The file that stands for its directory. An empty string means none.").or("index.html"),
+        path(
+            "path",
+            "The directory below the root. Defaults to the root itself.",
+        ),
+        path(
+            "index",
+            "The file that stands for its directory. An empty string means none.",
+        )
+        .or("index.html"),
         Field::new(
             "extensions",
             Type::text(16).list(4),
-            "The extensions to try for a path that names no file. With `[html]`, `/about` serves `about.html`.",
+            "The extensions to try for a path that names no file. With `[html]`, `/about` serves \
+             `about.html`.",
         )
         .harmless()
         .since(SITES_LEVEL),
         Field::new(
             "fallback",
             fallback,
-            "The response for a missing file, instead of 404. A string is a file if it starts with \
-             `/`, and otherwise a service.",
+            "The response for a missing file, instead of 404. A string is a file if it starts \
+             with `/`, and otherwise a service.",
         )
         .harmless(),
     ]);
@@ -328,7 +344,8 @@ pub(crate) fn parse(
     if let Some(check) = active.filter(|it| is_tcp && it.peek("type").is_none()) {
         report.warn(
             check.path(),
-            "sends HTTP requests to the endpoints; set `type: TCP`, or `type: HTTP` if that is intended",
+            "sends HTTP requests to the endpoints; set `type: TCP`, or `type: HTTP` if that is \
+             intended",
         );
     }
     for field in OF_REQUESTS
@@ -347,7 +364,8 @@ pub(crate) fn parse(
     {
         field.fail(
             report,
-            "must be Endpoint with `credentials`, because a client could otherwise send them to another site",
+            "must be Endpoint with `credentials`, because a client could otherwise send them to \
+             another site",
         );
     }
     let spec = spec?;

@@ -18,8 +18,10 @@ fn replace_prefix() -> Value {
 
 #[test]
 fn a_backend_has_filters_of_its_own() {
-    let set = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-A", "value": "1"}]}});
-    let add = json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "X-B", "value": "2"}]}});
+    let set = json!({"type": "RequestHeaderModifier",
+        "requestHeaderModifier": {"set": [{"name": "X-A", "value": "1"}]}});
+    let add = json!({"type": "ResponseHeaderModifier",
+        "responseHeaderModifier": {"add": [{"name": "X-B", "value": "2"}]}});
     let document = with_filters(
         json!({"filters": [set]}),
         json!([add, replace_prefix(), set]),
@@ -110,7 +112,8 @@ fn invalid_backend_filters_are_reported() {
         ),
         (
             json!({}),
-            json!([{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "Host ", "value": "a"}]}}]),
+            json!([{"type": "RequestHeaderModifier",
+                "requestHeaderModifier": {"set": [{"name": "Host ", "value": "a"}]}}]),
             "/0/requestHeaderModifier/set/0/name".to_owned(),
             "RFC 9110",
         ),

@@ -238,7 +238,8 @@ fn invalid_cors_filters_are_reported() {
             "move it to the rule's `filters`",
         )],
     );
-    let modifier = json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["Access-Control-Allow-Origin"]}});
+    let modifier = json!({"type": "ResponseHeaderModifier",
+        "responseHeaderModifier": {"remove": ["Access-Control-Allow-Origin"]}});
     let both = with_rule(json!({"filters": [cors, modifier]}));
     assert_bad_route(
         &both,

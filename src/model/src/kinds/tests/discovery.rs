@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn every_type_is_read_with_its_defaults() {
-    let consul = json!({"type": "Consul", "addresses": ["HTTP://Consul.Internal/", "https://10.0.0.1:8501"], "token": "t"});
+    let consul = json!({"type": "Consul",
+        "addresses": ["HTTP://Consul.Internal/", "https://10.0.0.1:8501"], "token": "t"});
     let spec = parse_discovery(&consul).unwrap().spec;
     let shown: Vec<_> = spec
         .registry
@@ -42,7 +43,8 @@ fn every_type_is_read_with_its_defaults() {
     .unwrap()
     .spec;
     assert!(
-        matches!(dns.registry, Registry::Dns(dns) if dns.servers[0].port() == 53 && dns.keep == Duration::from_secs(300))
+        matches!(dns.registry, Registry::Dns(dns) if dns.servers[0].port() == 53 && dns.keep ==
+            Duration::from_secs(300))
     );
 }
 

@@ -37,7 +37,8 @@ fn defaults_and_values_are_read() {
         expected_statuses: [200..=299].into(),
     };
     assert_eq!((&active.request, active.port), (&expected, None));
-    let active = json!({"path": "/up?a=b", "host": "orders.example", "port": 9000, "expectedStatuses": [204, "301 - 302", "400"]});
+    let active = json!({"path": "/up?a=b", "host": "orders.example", "port": 9000,
+        "expectedStatuses": [204, "301 - 302", "400"]});
     let active = parse(json!({"active": active})).active.unwrap();
     let expected_statuses = [204..=204, 301..=302, 400..=400].into();
     let expected = CheckRequest::Http {

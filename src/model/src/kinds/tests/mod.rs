@@ -248,7 +248,8 @@ fn duplicates_are_ignored_with_a_warning() {
     let expected = [
         "/hostnames/2: \"a.b\" occurs twice in the list",
         "/listeners/2: \"a\" occurs twice in the list",
-        "/rules/0/matches/1: matches exactly the same requests as /rules/0/matches/0, so it is never used",
+        "/rules/0/matches/1: matches exactly the same requests as /rules/0/matches/0, so it is \
+         never used",
         "/rules/0/retry/codes/2: 503 occurs twice in the list",
     ];
     assert_eq!(parsed.warnings, expected);
@@ -270,7 +271,8 @@ fn duplicates_are_ignored_with_a_warning() {
     assert_eq!(
         parsed.warnings,
         [
-            "/rules/0/matches/1: matches exactly the same requests as /rules/0/matches/0, so it is never used"
+            "/rules/0/matches/1: matches exactly the same requests as /rules/0/matches/0, so it \
+             is never used"
         ]
     );
 }
@@ -368,7 +370,8 @@ fn a_good_route_is_resolved() {
                 "queryParams": [{"name": "debug", "value": "1"}]
             }],
             "filters": [
-                {"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "A", "value": "b c"}], "remove": ["X-B"]}},
+                {"type": "RequestHeaderModifier",
+                    "requestHeaderModifier": {"set": [{"name": "A", "value": "b c"}], "remove": ["X-B"]}},
                 {"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "c", "value": "d"}]}},
                 {"type": "URLRewrite", "urlRewrite": {"hostname": "in.ternal", "path":
                     {"type": "ReplaceFullPath", "replaceFullPath": "/v%32/{id}.x/{rest}"}}}
@@ -465,7 +468,10 @@ fn redirects_are_resolved_and_useless_rules_get_a_warning() {
 
 #[test]
 fn expressions_are_counted_and_compiled() {
-    let header = |index: usize| json!({"headers": [{"type": "RegularExpression", "name": "x", "value": format!("v{index}.*")}]});
+    let header = |index: usize| {
+        json!({"headers": [{"type": "RegularExpression", "name": "x",
+        "value": format!("v{index}.*")}]})
+    };
     let matches: Vec<Value> = (0..64).map(header).collect();
     let mut document = with_rule(json!({"matches": matches}));
     let found = good_route(&document).spec.rules.remove(0).matches[7].clone();
@@ -499,7 +505,8 @@ fn expressions_are_counted_and_compiled() {
 
 #[test]
 fn all_errors_are_collected_up_to_a_limit() {
-    let document = json!({"hostnames": ["a b"], "rules": [{"matches": [{"method": "X"}], "timeouts": {"request": "x"}, "backendRefs": [{}]}]});
+    let document = json!({"hostnames": ["a b"],
+        "rules": [{"matches": [{"method": "X"}], "timeouts": {"request": "x"}, "backendRefs": [{}]}]});
     let paths: Vec<_> = parse_route(&document)
         .expect_err("four errors")
         .into_iter()
@@ -589,7 +596,8 @@ proptest! {
 
     #[test]
     fn canonical_documents_parse_to_the_same_spec(value in "/[a-c%2eE.]{0,6}", weight in 0u32..=1_000_000) {
-        let document = json!({"rules": [{"matches": [{"path": {"value": value}}], "backendRefs": [{"name": "a", "weight": weight}]}]});
+        let document = json!({"rules": [{"matches": [{"path": {"value": value}}],
+            "backendRefs": [{"name": "a", "weight": weight}]}]});
         let again: Value = serde_json::from_slice(&canonical(&document).expect("canonical")).expect("JSON");
         prop_assert_eq!(parse_route(&again), parse_route(&document));
     }

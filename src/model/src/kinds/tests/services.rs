@@ -127,7 +127,8 @@ fn good_services_are_resolved() {
     );
     let document = json!({
         "endpoints": [
-            {"address": "127.0.0.1:9001"}, {"address": "Backend.Local:080", "weight": 0}, {"address": "[0:0::1]:80", "weight": 5}
+            {"address": "127.0.0.1:9001"}, {"address": "Backend.Local:080", "weight": 0},
+                {"address": "[0:0::1]:80", "weight": 5}
         ],
         "protocol": "http1", "loadBalancing": {"policy": "RoundRobin"}, "connectTimeout": "250ms",
     });

@@ -23,38 +23,50 @@ fn values_with_one_meaning_are_converted() {
     let table = [
         (
             Kind::Consumer,
-            "apiKeys: [{name: a, key: abcdefghijklmnopqrstuvwx, expiresAt: '2030-01-31T12:00:00+0100'}]",
-            "apiKeys: [{name: a, key: abcdefghijklmnopqrstuvwx, expiresAt: '2030-01-31T12:00:00+01:00'}]",
+            "apiKeys: [{name: a, key: abcdefghijklmnopqrstuvwx, expiresAt: \
+             '2030-01-31T12:00:00+0100'}]",
+            "apiKeys: [{name: a, key: abcdefghijklmnopqrstuvwx, expiresAt: \
+             '2030-01-31T12:00:00+01:00'}]",
         ),
         (
             Kind::Route,
-            "{hostnames: Shop.Example., rules: {matches: {path: /api, method: get}, backendRefs: web}}",
-            "{hostnames: [shop.example], rules: [{matches: [{path: {value: /api}, method: GET}], backendRefs: [{name: web}]}]}",
+            "{hostnames: Shop.Example., rules: {matches: {path: /api, method: get}, backendRefs: \
+             web}}",
+            "{hostnames: [shop.example], rules: [{matches: [{path: {value: /api}, method: GET}], \
+             backendRefs: [{name: web}]}]}",
         ),
         (
             Kind::Route,
-            "rules: [{timeouts: {request: 1d, backendRequest: 1.5s}, retry: {backoff: 1min, codes: '503'}}]",
-            "rules: [{timeouts: {request: 24h, backendRequest: 1s500ms}, retry: {backoff: 1m, codes: [503]}}]",
+            "rules: [{timeouts: {request: 1d, backendRequest: 1.5s}, retry: {backoff: 1min, \
+             codes: '503'}}]",
+            "rules: [{timeouts: {request: 24h, backendRequest: 1s500ms}, retry: {backoff: 1m, \
+             codes: [503]}}]",
         ),
         (
             Kind::Route,
-            "rules: [{timeouts: {request: 0, backendRequest: 90s}, limits: {maxRequestBody: 10Mi}}]",
-            "rules: [{timeouts: {request: 0s, backendRequest: 90s}, limits: {maxRequestBody: 10MiB}}]",
+            "rules: [{timeouts: {request: 0, backendRequest: 90s}, limits: {maxRequestBody: \
+             10Mi}}]",
+            "rules: [{timeouts: {request: 0s, backendRequest: 90s}, limits: {maxRequestBody: \
+             10MiB}}]",
         ),
         (
             Kind::Route,
-            "rules: [{filters: [{type: policy, policy: login}, {type: requestredirect, requestRedirect: {scheme: HTTPS, port: 443.0}}]}]",
-            "rules: [{filters: [{type: Policy, policy: {name: login}}, {type: RequestRedirect, requestRedirect: {scheme: https, port: 443}}]}]",
+            "rules: [{filters: [{type: policy, policy: login}, {type: requestredirect, \
+             requestRedirect: {scheme: HTTPS, port: 443.0}}]}]",
+            "rules: [{filters: [{type: Policy, policy: {name: login}}, {type: RequestRedirect, \
+             requestRedirect: {scheme: https, port: 443}}]}]",
         ),
         (
             Kind::Service,
             "{endpoints: ['a:80', 'http://b:81/', 'HTTP://[::1]', {address: 'c:1', weight: '5'}]}",
-            "{endpoints: [{address: 'a:80'}, {address: 'b:81'}, {address: '[::1]:80'}, {address: 'c:1', weight: 5}]}",
+            "{endpoints: [{address: 'a:80'}, {address: 'b:81'}, {address: '[::1]:80'}, {address: \
+             'c:1', weight: 5}]}",
         ),
         (
             Kind::Service,
             "{endpoints: ['https://a'], tls: {minVersion: 1.3, hostname: bücher.example}}",
-            "{endpoints: [{address: 'a:443'}], protocol: https, tls: {minVersion: '1.3', hostname: xn--bcher-kva.example}}",
+            "{endpoints: [{address: 'a:443'}], protocol: https, tls: {minVersion: '1.3', \
+             hostname: xn--bcher-kva.example}}",
         ),
         (
             Kind::Service,
@@ -63,13 +75,17 @@ fn values_with_one_meaning_are_converted() {
         ),
         (
             Kind::Discovery,
-            "{type: consul, addresses: 'http://c', routes: {keepPrefix: 'yes', service: {connectTimeout: 2 sec}}}",
-            "{type: Consul, addresses: ['http://c'], routes: {keepPrefix: true, service: {connectTimeout: 2s}}}",
+            "{type: consul, addresses: 'http://c', routes: {keepPrefix: 'yes', service: \
+             {connectTimeout: 2 sec}}}",
+            "{type: Consul, addresses: ['http://c'], routes: {keepPrefix: true, service: \
+             {connectTimeout: 2s}}}",
         ),
         (
             Kind::Policy,
-            "{rateLimit: {requests: 1, per: 1day, groups: {gold: {requests: '9'}}}, cors: {allowMethods: [get], maxAge: 1h}}",
-            "{rateLimit: {requests: 1, per: 24h, groups: {gold: {requests: 9}}}, cors: {allowMethods: [GET], maxAge: 3600}}",
+            "{rateLimit: {requests: 1, per: 1day, groups: {gold: {requests: '9'}}}, cors: \
+             {allowMethods: [get], maxAge: 1h}}",
+            "{rateLimit: {requests: 1, per: 24h, groups: {gold: {requests: 9}}}, cors: \
+             {allowMethods: [GET], maxAge: 3600}}",
         ),
         (
             Kind::Route,

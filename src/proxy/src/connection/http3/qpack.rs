@@ -144,7 +144,8 @@ mod tests {
     proptest! {
         #[test]
         fn fields_are_decoded_as_they_were_encoded(
-            fields in prop::collection::vec((0..130_usize, "[a-z-]{0,20}", prop::option::of(".{0,200}"), any::<bool>()), 0..20)
+            fields in prop::collection::vec((0..130_usize, "[a-z-]{0,20}",
+                prop::option::of(".{0,200}"), any::<bool>()), 0..20)
         ) {
             let fields = Vec::from_iter(fields.iter().map(|(index, name, value, is_sensitive)| {
                 let (name, of_table) = STATIC.get(*index).copied().unwrap_or((name, ""));

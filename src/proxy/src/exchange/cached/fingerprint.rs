@@ -10,7 +10,8 @@ use raftgate_table::CompiledRule;
 const KNOWN_MAX: usize = 16_384;
 
 thread_local! {
-    /// The results by each rule's address, which the weak reference keeps from being reused. A rule has no room for its own.
+    /// The results by each rule's address, which the weak reference keeps from being reused. A rule
+    /// has no room for its own.
     static KNOWN: RefCell<HashMap<usize, (Weak<CompiledRule>, u64)>> = RefCell::default();
 }
 

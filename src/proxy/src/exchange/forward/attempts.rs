@@ -421,7 +421,8 @@ impl<'a> Attempts<'a> {
         if let Some(error) = body_error(progress) {
             return Err(error);
         }
-        tracing::debug!(service = %self.backend.service.id.name, error = failure as &dyn std::error::Error, "attempt failed");
+        tracing::debug!(service = %self.backend.service.id.name, error =
+            failure as &dyn std::error::Error, "attempt failed");
         self.connect_timeouts += u32::from(matches!(
             failure,
             SendFailure::ConnectTimeout { .. } | SendFailure::ResolveTimeout { .. }

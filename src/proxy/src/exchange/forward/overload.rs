@@ -80,7 +80,7 @@ pub(crate) async fn admit(
 
 pub(crate) fn note_outcome(admission: &mut Admission, service: &Service, is_failure: bool) {
     if let Some(time) = admission.note_outcome(is_failure) {
-        tracing::warn!(service = %service.id.name, ?time, "too many requests failed: the breaker is open, and requests to the service are \
-             rejected");
+        tracing::warn!(service = %service.id.name, ?time, "too many requests failed: the breaker \
+            is open, and requests to the service are rejected");
     }
 }

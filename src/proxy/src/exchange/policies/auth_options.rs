@@ -78,7 +78,8 @@ impl AuthServices<'_> {
         HeaderValue::try_from(request.fill(text)?).ok()
     }
 
-    /// Adds nginx's headers if the policy has that style, and then the policy's own. Returns `None` if a value is not valid.
+    /// Adds nginx's headers if the policy has that style, and then the policy's own. Returns `None`
+    /// if a value is not valid.
     pub(super) fn set_headers(
         &self,
         settings: &ExternalAuth,

@@ -234,7 +234,8 @@ impl MirroredRequest {
                 "sent"
             }
             Err(error) => {
-                tracing::debug!(service = %self.service.id.name, error = &error.failure as &dyn std::error::Error, "mirrored request failed");
+                tracing::debug!(service = %self.service.id.name, error =
+                    &error.failure as &dyn std::error::Error, "mirrored request failed");
                 "failed"
             }
         }

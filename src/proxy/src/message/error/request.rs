@@ -119,8 +119,8 @@ impl ProxyError {
     /// handshake (RFC 9110 §15.5.20). A client that shares a connection between hosts then retries
     /// on a new connection.
     pub(crate) fn misdirected() -> ProxyError {
-        let detail = "this host belongs to a different listener than the TLS connection; open a new \
-             connection";
+        let detail = "this host belongs to a different listener than the TLS connection; open a \
+                      new connection";
         ProxyError {
             is_http_only: true,
             ..ProxyError::new(

@@ -25,8 +25,10 @@ fn the_usage_is_found_in_any_parts_and_next_to_any_text() {
         ];
         let text = String::from_iter((0..8).map(|_| random.choice(words).unwrap()));
         let content = json!([{"text": text, "input": {"usage": {"output_tokens": 999}}}]);
-        let usage = json!({"prompt_tokens": 11, "completion_tokens": 7, "total_tokens": 18, "prompt_tokens_details": {"cached_tokens": 4}});
-        let start = json!({"message": {"usage": {"input_tokens": 8, "cache_read_input_tokens": 3, "output_tokens": 1}}});
+        let usage = json!({"prompt_tokens": 11, "completion_tokens": 7, "total_tokens": 18,
+            "prompt_tokens_details": {"cached_tokens": 4}});
+        let start = json!({"message": {"usage": {"input_tokens": 8, "cache_read_input_tokens": 3,
+            "output_tokens": 1}}});
         for body in [
             format!("{:#}", json!({"content": content, "usage": usage})),
             format!(

@@ -23,7 +23,10 @@ fn grpc_trailers_reach_an_http1_client_that_accepts_them() {
     })]));
     let ask = |more: &str, end: &str| {
         let mut client = gateway.connect();
-        client.send(&format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n{more}\r\n"));
+        client.send(&format!(
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: \
+             0\r\n{more}\r\n"
+        ));
         client.until("\r\n0\r\n") + &client.until(end)
     };
     let response = ask("TE: trailers\r\nConnection: TE\r\n", "\r\n\r\n");
@@ -124,7 +127,8 @@ fn a_grpc_call_is_always_forwarded_with_te_trailers() {
         ("", "application/json", None),
     ] {
         let request = format!(
-            "POST /t.S/M HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\nContent-Length: 0\r\n{te}\r\n"
+            "POST /t.S/M HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\nContent-Length: \
+             0\r\n{te}\r\n"
         );
         assert_eq!(status(&gateway.request(&request)), 200);
         assert_eq!(seen.recv().unwrap().as_deref(), expected, "{te:?} {kind}");

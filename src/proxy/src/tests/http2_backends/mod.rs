@@ -131,7 +131,8 @@ fn an_upgrade_offer_is_ignored_for_an_http2_backend() {
     })]));
     let ask = |protocol: &str, more: &str| {
         let request = format!(
-            "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n{more}\r\n"
+            "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: \
+             {protocol}\r\n{more}\r\n"
         );
         status(&gateway.request(&request))
     };

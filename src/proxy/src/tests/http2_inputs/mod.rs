@@ -331,7 +331,8 @@ fn run(case: &Case) -> Option<Failure> {
     }
     let is_goaway_lost = is_rest_fine && found == Nothing && matches!(expected, GoAway(_));
     let text = format!(
-        "{name}: {found:?}, not {expected:?}; after: {after:?}; victims {of_victim:?} others {others:?}"
+        "{name}: {found:?}, not {expected:?}; after: {after:?}; victims {of_victim:?} others \
+         {others:?}"
     );
     Some(Failure {
         text,

@@ -322,7 +322,8 @@ fn a_filter_removes_the_offer() {
     let backend = Backend::responding(OK);
     let mut gateway = gateway(&backend);
     assert!(offer(&gateway, "a.example").is_some());
-    let filter = serde_json::json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["Alt-Svc"]}});
+    let filter = serde_json::json!({"type": "ResponseHeaderModifier",
+        "responseHeaderModifier": {"remove": ["Alt-Svc"]}});
     gateway.put(&[(
         raftgate_model::Kind::Route,
         "r",

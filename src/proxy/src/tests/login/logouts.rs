@@ -125,7 +125,8 @@ fn a_refused_user_can_log_in_as_another_one() {
 fn send_logout(site: &mut Site, claims: &str) -> (String, usize) {
     let form = format!("logout_token={}", site.token(None, claims));
     let request = format!(
-        "POST /.raftgate/logout HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{form}",
+        "POST /.raftgate/logout HTTP/1.1\r\nHost: localhost\r\nConnection: \
+         close\r\nContent-Length: {}\r\n\r\n{form}",
         form.len()
     );
     site.gateway.with_logouts_written(request)

@@ -249,7 +249,8 @@ fn no_other_backend_gets_the_token() {
 #[test]
 fn the_cache_stores_no_cookie_of_a_renewal() {
     let mut site = Site::start("{}");
-    let public = "HTTP/1.1 200 OK\r\nCache-Control: public, max-age=600\r\nCDN-Cache-Control: max-age=600\r\nContent-Length: 0\r\n\r\n";
+    let public = "HTTP/1.1 200 OK\r\nCache-Control: public, max-age=600\r\nCDN-Cache-Control: \
+                  max-age=600\r\nContent-Length: 0\r\n\r\n";
     let backend = Backend::responding(public);
     site.gateway
         .put(&[(Service, "s", service(&[backend.address]))]);
@@ -393,7 +394,8 @@ fn tokens_of_2800_bytes_fit_into_4_kib_of_headers() {
 fn a_token_that_dex_has_replaced_is_explained() {
     let site = Site::start(RENEWAL);
     let cookie = site.session("{}");
-    site.set_response("/token", 400, r#"{"error": "invalid_request", "error_description": "has already been claimed by another client."}"#);
+    site.set_response("/token", 400,
+        r#"{"error": "invalid_request", "error_description": "has already been claimed by another client."}"#);
     check(&visit_until_renewal(&site, &cookie), "401");
     assert!(
         site.gateway.metrics.failing_logins()[0]

@@ -127,7 +127,8 @@ impl Generator {
         let mut spec = match (kind, name) {
             (Kind::Consumer, _) => {
                 let hash = Digest(<sha2::Sha256 as sha2::Digest>::digest(name).into()).to_string();
-                json!({"enabled": self.chance(80), "groups": ["staff"], "apiKeys": [{"name": "k", "key": {"secretDigest": name, "hash": hash}}]})
+                json!({"enabled": self.chance(80), "groups": ["staff"],
+                    "apiKeys": [{"name": "k", "key": {"secretDigest": name, "hash": hash}}]})
             }
             (_, "files") => json!({"files": self.object("Service.files", 50, &[("root", 100)])}),
             (Kind::Service, _) if self.chance(15) => service(&[]),

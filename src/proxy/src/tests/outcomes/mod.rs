@@ -116,8 +116,15 @@ fn run(seed: u64, counts: &mut Counts) {
                 exchange.privacy(is_shared),
             ] {
                 let situation = result.unwrap_or_else(|failure| {
-                    let all = documents.iter().map(|(_, name, spec)| format!("{name}: {spec}")).join("\n");
-                    panic!("RAFTGATE_OUTCOME_SEEDS={seed}..{}: {failure}\n{request:?}\nbefore: {before:?}\nafter: {observed:?}\n{name} was {former}\n{all}", seed + 1)
+                    let all = documents
+                        .iter()
+                        .map(|(_, name, spec)| format!("{name}: {spec}"))
+                        .join("\n");
+                    panic!(
+                        "RAFTGATE_OUTCOME_SEEDS={seed}..{}: {failure}\n{request:?}\nbefore: \
+                         {before:?}\nafter: {observed:?}\n{name} was {former}\n{all}",
+                        seed + 1
+                    )
                 });
                 *counts.entry(situation).or_default() += 1;
             }

@@ -41,7 +41,8 @@ fn route(random: &mut Rng) -> String {
         "{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}";
     let (path, filter) = [("/", ""), ("/admin", ""), ("/old", strips)][random.usize(..3)];
     format!(
-        "{{hostnames: [{host}.example], policies: [{policy}], rules: [{{name: n{name}, matches: [{{path: {{value: {path}}}}}], filters: [{filter}], backendRefs: [{{name: s}}]}}]}}"
+        "{{hostnames: [{host}.example], policies: [{policy}], rules: [{{name: n{name}, matches: \
+         [{{path: {{value: {path}}}}}], filters: [{filter}], backendRefs: [{{name: s}}]}}]}}"
     )
 }
 
@@ -73,7 +74,12 @@ fn a_caller_who_gains_a_page_is_a_loss() {
         );
         for (index, name) in ["ada", "bob"].into_iter().enumerate() {
             let hash = Digest(<sha2::Sha256 as sha2::Digest>::digest(name).into()).to_string();
-            gateway.put(&[(Kind::Consumer, name, json!({"groups": [name], "apiKeys": [{"name": "k", "key": {"secretDigest": name, "hash": hash}}]}))]);
+            gateway.put(&[(
+                Kind::Consumer,
+                name,
+                json!({"groups": [name],
+                "apiKeys": [{"name": "k", "key": {"secretDigest": name, "hash": hash}}]}),
+            )]);
             gateway.put_yaml(Kind::Policy, &format!("p{index}"), policies[index]);
         }
         let mut before = crawl(&gateway);

@@ -86,7 +86,9 @@ pub(super) fn recorder(name: &'static str, cache_control: &'static str) -> Backe
             200
         };
         let response = format!(
-            "HTTP/1.1 {status} Any\r\nContent-Length: 0\r\nCache-Control: {cache_control}\r\nX-Service: {name}\r\nX-Host: {host}\r\nX-Target: {target}\r\nX-Secret: {secret}\r\nX-Made-For: {owner}\r\n\r\n"
+            "HTTP/1.1 {status} Any\r\nContent-Length: 0\r\nCache-Control: \
+             {cache_control}\r\nX-Service: {name}\r\nX-Host: {host}\r\nX-Target: \
+             {target}\r\nX-Secret: {secret}\r\nX-Made-For: {owner}\r\n\r\n"
         );
         stream.write_all(response.as_bytes()).is_ok()
     })

@@ -176,7 +176,8 @@ fn https_and_tls_listeners_share_a_port() {
     ]);
     let backend = Backend::responding(OK);
     gateway.put(&[(Service, "s", service(&[backend.address]))]);
-    let route = "{hostnames: [web.a.test, site.a.test, both.a.test, web.end.test], rules: [{backendRefs: [{name: s}]}]}";
+    let route = "{hostnames: [web.a.test, site.a.test, both.a.test, web.end.test], rules: \
+                 [{backendRefs: [{name: s}]}]}";
     gateway.put_yaml(Route, "web", route);
     gateway.put_tls_route("any", &[], &[]);
     let get = |gateway: &Gateway, name, host| gateway.handshake(name, &[]).get(host);

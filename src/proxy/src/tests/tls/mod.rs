@@ -160,7 +160,10 @@ fn alpn_chooses_the_protocol() {
 fn targets_and_redirects_use_https() {
     let backend = Backend::responding(OK);
     let mut gateway = gateway(defaults(), &backend);
-    let redirect = |name: &str, fields: serde_json::Value| json!({"matches": [{"path": {"value": format!("/{name}")}}], "filters": [{"type": "RequestRedirect", "requestRedirect": fields}]});
+    let redirect = |name: &str, fields: serde_json::Value| {
+        let filter = json!({"type": "RequestRedirect", "requestRedirect": fields});
+        json!({"matches": [{"path": {"value": format!("/{name}")}}], "filters": [filter]})
+    };
     let rules = json!({"rules": [
         redirect("path", json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/new"}})),
         redirect("plain", json!({"scheme": "http"})),

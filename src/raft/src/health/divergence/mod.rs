@@ -326,8 +326,13 @@ impl Divergence {
         }
         if inner.outside.contains_key(&own) || !parts.is_empty() {
             parts.push(match inner.outside.get(&own) {
-                Some(reason) => format!("this node has isolated itself because its data differs from the majority: {reason}"),
-                None if report.members.contains_key(&own) => "no side has a majority yet".to_owned(),
+                Some(reason) => format!(
+                    "this node has isolated itself because its data differs from the majority: \
+                     {reason}"
+                ),
+                None if report.members.contains_key(&own) => {
+                    "no side has a majority yet".to_owned()
+                }
                 None => "this node agrees with the majority and continues normally".to_owned(),
             });
             report.summary = Some(parts.join("; "));
@@ -387,8 +392,8 @@ impl Divergence {
                     tracing::error!(
                         member,
                         why = reason,
-                        "a member's data differs from the majority's: back it up, remove it, and add \
-                         a node with a new ID"
+                        "a member's data differs from the majority's: back it up, remove it, and \
+                         add a node with a new ID"
                     );
                 }
             }

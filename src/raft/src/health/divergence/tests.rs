@@ -174,7 +174,8 @@ fn the_report_names_members_and_omits_removed_ones() {
     assert_eq!(
         report.summary.as_deref(),
         Some(
-            "node 3 has a different digest at revision 7; this node agrees with the majority and continues normally"
+            "node 3 has a different digest at revision 7; this node agrees with the majority and \
+             continues normally"
         )
     );
     assert_eq!(report.members, BTreeMap::from([(3, "why".to_owned())]));

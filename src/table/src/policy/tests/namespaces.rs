@@ -36,7 +36,8 @@ fn resource(kind: Kind, owner: &str, name: &str, mut spec: Value) -> (Kind, Stri
 fn resources(owner: &str, key: &str, signer: &Signer) -> [(Kind, String, Value); 3] {
     let key = json!({"hash": hexadecimal(&Sha256::digest(key)), "secretDigest": "d"});
     let consumer = json!({"groups": ["staff"], "apiKeys": [{"name": "ci", "key": key}]});
-    let issuer = json!({"issuer": ISSUER, "audiences": ["orders"], "keys": {"keys": [signer.jwk()]}, "groupsClaim": "groups"});
+    let issuer = json!({"issuer": ISSUER, "audiences": ["orders"], "keys": {"keys": [signer.jwk()]},
+        "groupsClaim": "groups"});
     let policy = |name, spec| resource(Kind::Policy, owner, name, spec);
     [
         resource(Kind::Consumer, owner, "acme", consumer),

@@ -26,7 +26,8 @@ impl Signer {
 
     pub(super) fn jwk(&self) -> Value {
         use aws_lc_rs::signature::KeyPair as _;
-        json!({"kty": "OKP", "crv": "Ed25519", "kid": self.id, "use": "sig", "x": base64url(self.key.public_key().as_ref())})
+        json!({"kty": "OKP", "crv": "Ed25519", "kid": self.id, "use": "sig",
+            "x": base64url(self.key.public_key().as_ref())})
     }
 
     /// Signs a raw header and raw claims.
@@ -62,7 +63,8 @@ fn claims() -> Value {
         .unwrap()
         .as_secs();
     json!({
-        "iss": ISSUER, "aud": ["orders", "other"], "sub": "a1b2", "exp": now + 3600, "scope": "orders:read orders:write",
+        "iss": ISSUER, "aud": ["orders", "other"], "sub": "a1b2", "exp": now + 3600, "scope":
+            "orders:read orders:write",
         "realm_access": {"roles": ["editor", "gold"]}, "email": "a@example.com",
     })
 }
@@ -79,9 +81,11 @@ async fn valid_tokens_pass_and_all_invalid_ones_get_the_same_challenge() {
     let stranger = Signer::new("k1");
     let jwt = json!({
         "issuer": ISSUER, "audiences": ["orders"], "keys": {"keys": [signer.jwk()]}, "cookie": "session",
-        "groupsClaim": "/realm_access/roles", "claimHeaders": {"X-Email": "email", "X-Roles": "/realm_access/roles", "X-None": "none"},
+        "groupsClaim": "/realm_access/roles",
+            "claimHeaders": {"X-Email": "email", "X-Roles": "/realm_access/roles", "X-None": "none"},
     });
-    let access = json!({"allow": [{"claims": {"scope": ["orders:write"], "/realm_access/roles": ["editor", "owner"]}}]});
+    let access = json!({"allow": [{"claims": {"scope": ["orders:write"],
+        "/realm_access/roles": ["editor", "owner"]}}]});
     let table = table(
         json!({"authentication": {"jwt": [jwt]}}),
         json!({"access": access}),
@@ -215,7 +219,10 @@ async fn valid_tokens_pass_and_all_invalid_ones_get_the_same_challenge() {
 #[tokio::test]
 async fn tokens_in_other_places_and_for_a_second_audience() {
     let signer = Signer::new("k1");
-    let jwt = ["billing", "orders"].map(|audience| json!({"issuer": ISSUER, "audiences": [audience], "keys": {"keys": [signer.jwk()]}, "header": "X-T", "cookie": "s"}));
+    let jwt = ["billing", "orders"].map(|audience| {
+        json!({"issuer": ISSUER, "audiences": [audience],
+        "keys": {"keys": [signer.jwk()]}, "header": "X-T", "cookie": "s"})
+    });
     let access = json!({"allow": [{"groups": ["Admins"]}, {"claims": {"groups": ["Admins"]}}]});
     let table = table(
         json!({"authentication": {"jwt": jwt}}),
@@ -336,7 +343,8 @@ async fn an_unknown_key_id_triggers_a_fetch() {
 async fn the_backend_sees_only_the_verified_credential() {
     let signer = Signer::new("k1");
     let jwt = json!({"issuer": ISSUER, "keys": {"keys": [signer.jwk()]}, "cookie": "s", "queryParam": "t"});
-    let methods = json!({"jwt": [jwt], "apiKey": {"queryParam": "key", "forward": true}, "basic": {}, "anonymous": true});
+    let methods = json!({"jwt": [jwt], "apiKey": {"queryParam": "key", "forward": true}, "basic": {},
+        "anonymous": true});
     let table = table(json!({"authentication": methods}), json!({}));
     let good = signer.token(&claims());
     let cookie = || Hidden::Cookie("s".into());

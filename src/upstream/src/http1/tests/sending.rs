@@ -182,7 +182,8 @@ fn a_request_is_framed_according_to_its_body() {
             &[("trailer", "X-Sum, Content-Length")],
             body(None, &["a"], Some(trailers())),
             format!(
-                "{post}trailer: X-Sum, Content-Length\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n0\r\nx-sum: 7\r\n\r\n"
+                "{post}trailer: X-Sum, Content-Length\r\ntransfer-encoding: \
+                 chunked\r\n\r\n1\r\na\r\n0\r\nx-sum: 7\r\n\r\n"
             ),
         ),
         (
@@ -190,7 +191,8 @@ fn a_request_is_framed_according_to_its_body() {
             &[("trailer", "x-sum")],
             body(None, &[&large], Some(trailers())),
             format!(
-                "{post}trailer: x-sum\r\ntransfer-encoding: chunked\r\n\r\nEA60\r\n{large}\r\n0\r\nx-sum: 7\r\n\r\n"
+                "{post}trailer: x-sum\r\ntransfer-encoding: \
+                 chunked\r\n\r\nEA60\r\n{large}\r\n0\r\nx-sum: 7\r\n\r\n"
             ),
         ),
     ];

@@ -100,7 +100,8 @@ fn rules_see_the_forwarding_headers_that_the_proxy_sets() {
     };
     let url = "http://A.example:81/";
     let claims = json!({
-        "X-Forwarded-For": "9.9.9.9", "X-Forwarded-Proto": "ftp", "Via": "1.0 a", "X-Real-IP": "9.9.9.9", "X-Forwarded-Client-Cert": "Hash=1",
+        "X-Forwarded-For": "9.9.9.9", "X-Forwarded-Proto": "ftp", "Via": "1.0 a", "X-Real-IP":
+            "9.9.9.9", "X-Forwarded-Client-Cert": "Hash=1",
     });
     let set = ["127.0.0.1", "http", "A.example:81", "1.1 raftgate", "", ""];
     assert_eq!(seen(json!({"url": url})), set);

@@ -66,16 +66,17 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         );
     }
     if object.get("audiences").is_none() {
-        let message = "there are no `audiences`, so tokens that were issued for other services are also \
-             accepted (RFC 8725 3.9)";
+        let message = "there are no `audiences`, so tokens that were issued for other services \
+                       are also accepted (RFC 8725 3.9)";
         report.warn(cursor.path(), message);
     }
     if let Some(field) = object
         .get("audiences")
         .filter(|_| audiences.iter().any(|it| &**it == "account"))
     {
-        let message = "Keycloak puts the audience `account` into the tokens of all its clients, so \
-                       all of them are accepted; add an audience mapper there, and list its value";
+        let message = "Keycloak puts the audience `account` into the tokens of all its clients, \
+                       so all of them are accepted; add an audience mapper there, and list its \
+                       value";
         report.warn(field.path(), message);
     }
     let has_secret = object.get("secret").is_some();

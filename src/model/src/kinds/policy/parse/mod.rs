@@ -198,8 +198,8 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
     {
         cursor.fail(
             report,
-            "`apiKey` and `jwt` both look for a bearer token in `Authorization`: use a \
-                 different header for one of them, or write `headers: [Authorization]` in `apiKey`",
+            "`apiKey` and `jwt` both look for a bearer token in `Authorization`: use a different \
+             header for one of them, or write `headers: [Authorization]` in `apiKey`",
         );
     }
     if ["apiKey", "basic", "jwt", "oidc", "certificate"]
@@ -208,8 +208,8 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
     {
         cursor.fail(
             report,
-            "has no method, so every request would be refused: add `apiKey`, `basic`, `jwt`, `oidc` or \
-             `certificate`",
+            "has no method, so every request would be refused: add `apiKey`, `basic`, `jwt`, \
+             `oidc` or `certificate`",
         );
     }
     Some(Authentication {
@@ -376,15 +376,20 @@ fn claims(object: &Object<'_>, report: &mut Report) -> Option<Box<[ClaimRule]>> 
 pub(crate) fn group(text: &str) -> Result<Box<str>, String> {
     match is_group(text) {
         true => Ok(text.into()),
-        false => Err("a group name must consist of visible ASCII characters, without spaces or commas; `access` can match other names through `claims`".to_owned()),
+        false => Err(
+            "a group name must consist of visible ASCII characters, without spaces or commas; \
+             `access` can match other names through `claims`"
+                .to_owned(),
+        ),
     }
 }
 
 /// Parses the name of a group that only tokens can have if it contains a space.
 pub(super) fn claimed_group(text: &str) -> Result<Box<str>, &'static str> {
-    is_claimed_group(text)
-        .then(|| text.into())
-        .ok_or("a group name must consist of visible ASCII characters and inner spaces, without commas; `access` can match other names through `claims`")
+    is_claimed_group(text).then(|| text.into()).ok_or(
+        "a group name must consist of visible ASCII characters and inner spaces, without commas; \
+         `access` can match other names through `claims`",
+    )
 }
 
 /// Returns true if a list of groups has a name with a space.

@@ -107,8 +107,8 @@ fn key(text: &str) -> Result<LimitKey, String> {
         Some(("capture", name)) => Ok(LimitKey::Capture(name.into())),
         Some(("claim", name)) => Ok(LimitKey::Claim(ClaimPath(name.into()))),
         _ => Err(format!(
-            "unknown key {text:?}; valid values are address, consumer, host, route, \
-             header:NAME, capture:NAME and claim:NAME"
+            "unknown key {text:?}; valid values are address, consumer, host, route, header:NAME, \
+             capture:NAME and claim:NAME"
         )),
     }
 }

@@ -87,8 +87,8 @@ fn warn_without_options(matches: &[RouteMatch], rule: Pointer, report: &mut Repo
             .iter()
             .any(|other| accepts_options(other) && other.path == found.path)
         {
-            let message = "the CORS filter gets no preflight requests for this match: add an OPTIONS \
-                 match for the same path";
+            let message = "the CORS filter gets no preflight requests for this match: add an \
+                           OPTIONS match for the same path";
             report.warn(format!("{rule}/matches/{index}/method"), message);
         }
     }
@@ -203,8 +203,9 @@ pub(crate) fn is_of_application(entry: &Document<'_>) -> bool {
 /// Parses an origin pattern (Gateway API's `CORSOrigin`, except a bare `*`). The host is
 /// lower-cased, because browsers send it in lower case.
 fn origin(text: &str) -> Result<OriginPattern, String> {
-    let expected_format = "an origin must be http:// or https:// followed by a host, `*.` plus a host, or `*`, \
-         with an optional port and no path, or be like capacitor://localhost";
+    let expected_format = "an origin must be http:// or https:// followed by a host, `*.` plus a \
+                           host, or `*`, with an optional port and no path, or be like \
+                           capacitor://localhost";
     let lower = text.to_ascii_lowercase();
     if has_own_scheme(&lower) {
         return Ok(OriginPattern {

@@ -197,7 +197,8 @@ fn conflict(one: FilterType, other: FilterType) -> Option<&'static str> {
             Some("RequestRedirect and URLRewrite cannot be combined")
         }
         (RequestRedirect, QueryModifier) | (QueryModifier, RequestRedirect) => Some(
-            "RequestRedirect and QueryModifier cannot be combined, because a redirect keeps the query",
+            "RequestRedirect and QueryModifier cannot be combined, because a redirect keeps the \
+             query",
         ),
         (RequestRedirect, RequestMirror) | (RequestMirror, RequestRedirect) => Some(
             "RequestRedirect and RequestMirror cannot be combined, because a redirected request \

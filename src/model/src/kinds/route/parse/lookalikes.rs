@@ -19,7 +19,8 @@ pub(crate) fn path_warning(match_type: PathMatchType, path: &str) -> Option<Stri
     {
         let instead = written("PathPrefix", prefix);
         return Some(format!(
-            "{path:?} matches only {prefix:?}, because an expression must match the whole path; write {instead}"
+            "{path:?} matches only {prefix:?}, because an expression must match the whole path; \
+             write {instead}"
         ));
     }
     if match_type == PathMatchType::RegularExpression && is_anchored_only_at_start(path) {
@@ -30,7 +31,8 @@ pub(crate) fn path_warning(match_type: PathMatchType, path: &str) -> Option<Stri
         };
         let instead = written("RegularExpression", &whole);
         return Some(format!(
-            "{path:?} does not match longer paths, because an expression must match the whole path; write {instead}, or end it with `$`"
+            "{path:?} does not match longer paths, because an expression must match the whole \
+             path; write {instead}, or end it with `$`"
         ));
     }
     let has_parameter = |prefix: &str| {
@@ -51,8 +53,8 @@ pub(crate) fn path_warning(match_type: PathMatchType, path: &str) -> Option<Stri
     is_suspect.then(|| {
         let instead = replacement(match_type, path);
         format!(
-            "{path:?} looks like a pattern that type {match_type:?} does not support, so it \
-             will not match the intended paths; write {instead}"
+            "{path:?} looks like a pattern that type {match_type:?} does not support, so it will \
+             not match the intended paths; write {instead}"
         )
     })
 }

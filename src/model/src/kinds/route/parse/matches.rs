@@ -172,8 +172,8 @@ fn path_pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pattern>>
     {
         report.warn(
             field.path(),
-            "matches nothing, because the expression must match the whole path, which starts \
-             with `/`",
+            "matches nothing, because the expression must match the whole path, which starts with \
+             `/`",
         );
     } else if let Some(warning) = path_warning(PathMatchType::RegularExpression, pattern.text()) {
         report.warn(field.path(), &warning);

@@ -188,8 +188,8 @@ fn path(text: &str) -> Result<String, &'static str> {
     match text.parse::<PathAndQuery>() {
         Ok(_) if text.starts_with('/') => Ok(text.to_owned()),
         _ => Err(
-            "must be a path such as \"/healthz\"; percent-encode characters that are not \
-             allowed in a URL",
+            "must be a path such as \"/healthz\"; percent-encode characters that are not allowed \
+             in a URL",
         ),
     }
 }

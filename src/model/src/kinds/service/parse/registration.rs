@@ -32,8 +32,8 @@ fn reachable(text: &str) -> Result<String, String> {
     let address = host::address(text)?;
     match address.parse::<SocketAddr>() {
         Ok(parsed) if parsed.ip().is_unspecified() => Err(format!(
-            "{address} is a wildcard listen address; use an address that the gateway can \
-             connect to"
+            "{address} is a wildcard listen address; use an address that the gateway can connect \
+             to"
         )),
         _ => Ok(address),
     }

@@ -46,8 +46,8 @@ pub(crate) fn check_names(
         && tls.authorities != Authorities::Unverified
         && endpoints.iter().any(is_ip)
     {
-        let message = "there is no `hostname`, so an endpoint that is specified by IP address must have a \
-             certificate for that address";
+        let message = "there is no `hostname`, so an endpoint that is specified by IP address \
+                       must have a certificate for that address";
         report.warn(cursor.path(), message);
     }
 }
@@ -69,8 +69,8 @@ fn authorities(tls: &Object<'_>, report: &mut Report) -> Option<Authorities> {
             None
         }
         (None, Some(field)) => {
-            let message = "endpoint certificates are not verified, so anyone on the network path can read \
-                 and modify the traffic";
+            let message = "endpoint certificates are not verified, so anyone on the network path \
+                           can read and modify the traffic";
             report.warn(field.path(), message);
             Some(Authorities::Unverified)
         }
@@ -97,7 +97,8 @@ fn read_bundle(text: &str) -> Result<RootCertStore, String> {
         pem::certificates(text.as_bytes()).map_err(|error| format!("is not PEM: {error}"))?;
     if let Some(label) = other_section(text) {
         return Err(format!(
-            "must contain CA certificates only, because everyone with read access can see it: remove {}",
+            "must contain CA certificates only, because everyone with read access can see it: \
+             remove {}",
             shown(label)
         ));
     }

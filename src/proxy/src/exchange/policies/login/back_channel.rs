@@ -114,7 +114,8 @@ async fn log_out(worker: &Worker, token: &str) -> Result<(), String> {
         let confirmed = tokio::time::timeout_at(deadline, confirmed).await;
         if !matches!(confirmed, Ok(Ok(()))) {
             return Err(
-                "it is not committed yet, because there is no quorum or other logouts came first; this node will still write it"
+                "it is not committed yet, because there is no quorum or other logouts came first; \
+                 this node will still write it"
                     .to_owned(),
             );
         }

@@ -131,7 +131,8 @@ async fn announce_logout(worker: Rc<Worker>, id: Digest) -> Option<()> {
         if members.send(node, message.clone()).await.is_none() {
             tracing::warn!(
                 node,
-                "a node has missed a browser's logout, so it keeps the streams of that session open"
+                "a node has missed a browser's logout, so it keeps the streams of that session \
+                 open"
             );
         }
     }))

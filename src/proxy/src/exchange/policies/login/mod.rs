@@ -237,7 +237,11 @@ fn return_to_session(
         return logout::last_reply(None);
     }
     let session = session.ok_or_else(|| {
-        ProxyError::of_login(StatusCode::BAD_REQUEST, "this login has ended or expired, or the browser blocks cookies; open the application's address again")
+        ProxyError::of_login(
+            StatusCode::BAD_REQUEST,
+            "this login has ended or expired, or the browser blocks cookies; open the \
+             application's address again",
+        )
     })?;
     let origin = ClientOrigin::of(&head.headers, false).text();
     let location = origin + session.home.as_deref().unwrap_or("/");
@@ -335,7 +339,8 @@ async fn user_of(
         }
         static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
         if let Some(times) = LOGGED.note(policy.clone(), time::now()) {
-            tracing::warn!(%policy, %error, cause = error.cause(), times, "UserInfo cannot be used, so sessions get only the claims of the ID token");
+            tracing::warn!(%policy, %error, cause = error.cause(), times,
+                "UserInfo cannot be used, so sessions get only the claims of the ID token");
         }
     }
     let of_access_token = tokens.access_token.as_deref().and_then(unverified_claims);
@@ -355,7 +360,8 @@ fn log_dropped_groups(policy: &Name, session: &Session) {
     if session.has_dropped_groups()
         && let Some(times) = LOGGED.note(policy.clone(), time::now())
     {
-        tracing::warn!(%policy, user = session.subject(), times, "a user's groups exceed a cookie, so the session keeps only those that policies name");
+        tracing::warn!(%policy, user = session.subject(), times,
+            "a user's groups exceed a cookie, so the session keeps only those that policies name");
     }
 }
 
@@ -417,7 +423,8 @@ fn with_cookies(mut reply: Reply, cookies: impl IntoIterator<Item = HeaderValue>
 fn no_key() -> ProxyError {
     ProxyError::of_login(
         StatusCode::SERVICE_UNAVAILABLE,
-        "this node cannot decrypt the secrets for logins; give all nodes the same `secrets.key_file`",
+        "this node cannot decrypt the secrets for logins; give all nodes the same \
+         `secrets.key_file`",
     )
 }
 

@@ -70,13 +70,16 @@ pub(super) async fn call(worker: &Worker, sessions: Sessions<'_>, mut current: C
         {
             report(
                 "a session has ended, probably because its user has logged in again elsewhere",
-                "Dex keeps only one refresh token for each user and client; to allow several devices, remove `renewal` and shorten `sessionLifetime`",
+                "Dex keeps only one refresh token for each user and client; to allow several \
+                 devices, remove `renewal` and shorten `sessionLifetime`",
             )
         }
         Err(RenewalError::Provider(LoginError::Refused { code, description }))
             if code == "invalid_grant" =>
         {
-            tracing::info!(%policy, user = current.session.subject(), cause = description, "the provider has ended a session; if a logout on another device did that, set `revokeRefreshToken: false`");
+            tracing::info!(%policy, user = current.session.subject(), cause = description, "the \
+                provider has ended a session; if a logout on another device did that, set \
+                `revokeRefreshToken: false`");
         }
         Err(RenewalError::Provider(error)) => report(
             "a renewal has failed, which ends its session",

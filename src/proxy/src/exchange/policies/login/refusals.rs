@@ -94,7 +94,8 @@ impl Refused<'_> {
         };
         match wanted {
             Some(_) if is_unavailable => {
-                let reason = "the session cannot be renewed, because the provider is not available; try again later";
+                let reason = "the session cannot be renewed, because the provider is not \
+                              available; try again later";
                 Err(ProxyError::of_login(StatusCode::SERVICE_UNAVAILABLE, reason).into())
             }
             Some(sessions) if is_navigation(head) => {
@@ -125,7 +126,8 @@ impl Refused<'_> {
             .and_then(|it| it.spec.access.as_deref());
         if let Some(cause) = sessions.mismatch(session, rules.unwrap_or_default()) {
             if let Some(times) = LOGGED.note(policy.clone(), time::now()) {
-                tracing::warn!(%policy, user = session.subject(), cause, times, "a user has logged in, but is not allowed");
+                tracing::warn!(%policy, user = session.subject(), cause, times,
+                    "a user has logged in, but is not allowed");
             }
             record.note_refusal_cause(cause);
         }

@@ -412,7 +412,10 @@ fn a_waiter_does_not_get_a_connection_that_just_received_input() {
         let (waited, ()) = tokio::join!(endpoint.connection(TIMEOUT, Reuse::Any), back);
         // The old connection is closed, and the waiter gets a new one.
         stream.set_nonblocking(true).unwrap();
-        let is_closed = || !matches!(stream.read(&mut [0]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock);
+        let is_closed = || {
+            !matches!(stream.read(&mut [0]), Err(error) if error.kind() ==
+            std::io::ErrorKind::WouldBlock)
+        };
         raftgate_testing::wait::until("the old connection is closed", is_closed).await;
         assert_eq!((waited.is_ok(), endpoint.opened_count()), (true, 2));
     });
