@@ -3,3 +3,4 @@
 mod crash_points;
 mod docs;
 mod layers;
+mod line_width;
