@@ -42,7 +42,7 @@
 //! |---|---|
 //! | `ctl`, `admin`, `proxy` | [`ctl`]: the command line, a client of the admin API; [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher |
 //! | `kubernetes` | Kubernetes as a registry, and the controller for Gateway API, Ingress and policies |
-//! | `controllers` | [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates |
+//! | `controllers` | [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates; other background work |
 //! | `raft` | [`raft`]: proposals, linearizable reads, peers; [`store`]: the data directory; `controller`: the runner for work that only the leader does, and leases |
 //! | `admission` | the checks of one resource before it is written, for the admin API and for Kubernetes |
 //! | `checks` | the checks of a configuration and of its changes, and the statistics of the judge |
@@ -50,7 +50,10 @@
 //! | `upstream` | [`upstream`]: endpoints, load balancing, connections; [`wire`]: HTTP framing; `dns`: hostnames |
 //! | `table` | [`table`]: the state compiled for matching; [`policy`]: access control |
 //! | `api` | `api`: the admin API's requests and responses; `documents`: resources in JSON and YAML |
-//! | `base` | [`limits`]: rate limit buckets; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
+//! | `identity` | [`secrets`]: private-key encryption; [`tls`]: node certificates |
+//! | `config` | [`config`]: the node's file |
+//! | `observe` | [`observe`]: metrics, logs and traces |
+//! | `base` | [`limits`]: rate limit buckets; [`pb`], [`descriptors`]; background tasks and clocks |
 //! | `model` | [`model`]: resources, commands, State |
 //!
 //! `testing` has the helpers of all tests, and `features` makes all crates build their libraries
