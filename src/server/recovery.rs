@@ -236,26 +236,7 @@ pub(super) fn found(
     )?);
     let mut backup = read()?;
     let _owner = KeepOwner(&config.data_dir);
-    let new = new_token()?;
-    let lifetime = parse_lifetime(LIFETIME_DEFAULT).unwrap_or_default();
-    let token = Token::new(
-        &new.id,
-        sha256(&new.text),
-        Timestamp::of(SystemTime::now()),
-        lifetime,
-    );
-    // The certificate of such a node is a credential.
-    let needs_token = config.renewal.is_none()
-        || !config.shares_cluster_ca()
-        || config
-            .admin
-            .tls
-            .as_ref()
-            .is_some_and(|tls| tls.clients_need_account);
-    let admin = needs_token
-        .then(|| backup.add_admin_token(token))
-        .flatten()
-        .map(|name| (name, new.text));
+    let admin = add_token(config, &mut backup)?;
     let cluster_id = backup.restore(
         &config.data_dir,
         node_id,
@@ -270,23 +251,7 @@ pub(super) fn found(
         let imported = Vec::from_iter(keyring.key_ids().filter(|id| !is_new(id)));
         raftgate_identity::secrets::exports::record(&config.data_dir, &imported)?;
     }
-    let table = Snapshot::with_keyring(Arc::clone(&keyring)).rebuilt(backup.state());
-    let unopened = table
-        .not_compiled()
-        .filter(|(key, _)| key.kind == Kind::Certificate);
-    let unopened = unopened.map(|(key, reason)| format!("{key} will not be served: {reason}"));
-    let has_secrets = |kind: &Kind| kind.info().has_secrets(Protection::Sealed);
-    let others = Kind::ALL
-        .into_iter()
-        .filter(|kind| has_secrets(kind) && *kind != Kind::Certificate)
-        .flat_map(|kind| backup.state().resources_after(kind, None));
-    let mut warnings = Vec::from_iter(unopened);
-    warnings.extend(others.filter_map(|resource| unopened_secret(resource, &keyring)));
-    if !warnings.is_empty() {
-        let fix =
-            "if you have that key, move the new data directory away, and restore with --key-file";
-        warnings.push(fix.to_owned());
-    }
+    let mut warnings = unopened_secrets(&backup, &keyring);
     warnings.extend(lost_keys(&backup, &keyring));
     warnings.extend(
         import
@@ -300,6 +265,56 @@ pub(super) fn found(
         revision: backup.state().revision(),
         resource_count: backup.state().len(),
     })
+}
+
+/// Describes the backup's secrets that `keyring` cannot decrypt.
+fn unopened_secrets(backup: &Backup, keyring: &Arc<Keyring>) -> Vec<String> {
+    let table = Snapshot::with_keyring(Arc::clone(keyring)).rebuilt(backup.state());
+    let unopened = table
+        .not_compiled()
+        .filter(|(key, _)| key.kind == Kind::Certificate);
+    let unopened = unopened.map(|(key, reason)| format!("{key} will not be served: {reason}"));
+    let has_secrets = |kind: &Kind| kind.info().has_secrets(Protection::Sealed);
+    let others = Kind::ALL
+        .into_iter()
+        .filter(|kind| has_secrets(kind) && *kind != Kind::Certificate)
+        .flat_map(|kind| backup.state().resources_after(kind, None));
+    let mut warnings = Vec::from_iter(unopened);
+    warnings.extend(others.filter_map(|resource| unopened_secret(resource, keyring)));
+    if !warnings.is_empty() {
+        let fix =
+            "if you have that key, move the new data directory away, and restore with --key-file";
+        warnings.push(fix.to_owned());
+    }
+    warnings
+}
+
+/// Gives an admin account a new token, unless the node's certificate is a credential. Returns the account's
+/// name and the token.
+fn add_token(
+    config: &NodeConfig,
+    backup: &mut Backup,
+) -> Result<Option<(Name, String)>, RestoreError> {
+    let new = new_token()?;
+    let lifetime = parse_lifetime(LIFETIME_DEFAULT).unwrap_or_default();
+    let token = Token::new(
+        &new.id,
+        sha256(&new.text),
+        Timestamp::of(SystemTime::now()),
+        lifetime,
+    );
+    let needs_token = config.renewal.is_none()
+        || !config.shares_cluster_ca()
+        || config
+            .admin
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.clients_need_account);
+    let admin = needs_token
+        .then(|| backup.add_admin_token(token))
+        .flatten()
+        .map(|name| (name, new.text));
+    Ok(admin)
 }
 
 fn import_warnings(import: Import, keyring: &Keyring) -> impl Iterator<Item = String> {

@@ -188,19 +188,8 @@ fn secrets(file: SecretsFile) -> Checked<SecretsConfig> {
 
 fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
     check_ephemeral(&file, node_id)?;
-    let name = file.name.unwrap_or_else(|| "raftgate".to_owned());
-    if name.is_empty()
-        || name.len() > 253
-        || !name
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
-    {
-        return Err(ConfigError::key(
-            "cluster.name",
-            "must be 1 to 253 characters long and contain only letters, digits, `-`, `.` and `_`",
-        ));
-    }
-    let initial_members = members(file.initial_members, node_id)?;
+    let name = cluster_name(file.name.clone())?;
+    let initial_members = members(file.initial_members.clone(), node_id)?;
     for address in file.join.iter().flat_map(|list| list.split(',')) {
         host_and_port("cluster.join", address.trim())?;
     }
@@ -218,6 +207,42 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
                        `initial_members`";
         return Err(ConfigError::key("cluster.advertise", message));
     }
+    let [heartbeat, election_timeout_min, election_timeout_max] = timing(&file)?;
+    let peer_address = address("cluster.peer_address", file.peer_address)?;
+    let is_advertised = file.advertise.is_some() || !initial_members.is_empty() || file.ephemeral;
+    if peer_address.ip().is_unspecified() && !is_advertised {
+        let message = format!(
+            "is missing; peers cannot reach this node at {peer_address}, so set it to the \
+             HOST:PORT that they should use"
+        );
+        return Err(ConfigError::key("cluster.advertise", message));
+    }
+    let advertise = file.advertise;
+    let join = file.join;
+    Ok(ClusterConfig {
+        name,
+        peer_address,
+        advertise,
+        initial_members,
+        join,
+        ephemeral: file.ephemeral,
+        ephemeral_timeout: span(
+            "cluster.ephemeral_timeout",
+            file.ephemeral_timeout.map(|s| s.0),
+            EPHEMERAL_TIMEOUT,
+            Duration::from_secs(5),
+        )?,
+        heartbeat,
+        election_timeout_min,
+        election_timeout_max,
+        tls: file
+            .tls
+            .map(|PeerTlsFile { ca, cert, key, .. }| PeerTlsConfig { ca, cert, key }),
+    })
+}
+
+/// Returns the heartbeat, and the shortest and longest election timeout.
+fn timing(file: &ClusterFile) -> Checked<[Duration; 3]> {
     let short = Duration::from_millis(5);
     let heartbeat = span(
         "cluster.heartbeat",
@@ -251,37 +276,23 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
             "must be longer than `cluster.election_timeout_min`",
         ));
     }
-    let peer_address = address("cluster.peer_address", file.peer_address)?;
-    let is_advertised = file.advertise.is_some() || !initial_members.is_empty() || file.ephemeral;
-    if peer_address.ip().is_unspecified() && !is_advertised {
-        let message = format!(
-            "is missing; peers cannot reach this node at {peer_address}, so set it to the \
-             HOST:PORT that they should use"
-        );
-        return Err(ConfigError::key("cluster.advertise", message));
+    Ok([heartbeat, election_timeout_min, election_timeout_max])
+}
+
+fn cluster_name(name: Option<String>) -> Checked<String> {
+    let name = name.unwrap_or_else(|| "raftgate".to_owned());
+    if name.is_empty()
+        || name.len() > 253
+        || !name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
+    {
+        return Err(ConfigError::key(
+            "cluster.name",
+            "must be 1 to 253 characters long and contain only letters, digits, `-`, `.` and `_`",
+        ));
     }
-    let advertise = file.advertise;
-    let join = file.join;
-    Ok(ClusterConfig {
-        name,
-        peer_address,
-        advertise,
-        initial_members,
-        join,
-        ephemeral: file.ephemeral,
-        ephemeral_timeout: span(
-            "cluster.ephemeral_timeout",
-            file.ephemeral_timeout.map(|s| s.0),
-            EPHEMERAL_TIMEOUT,
-            Duration::from_secs(5),
-        )?,
-        heartbeat,
-        election_timeout_min,
-        election_timeout_max,
-        tls: file
-            .tls
-            .map(|PeerTlsFile { ca, cert, key, .. }| PeerTlsConfig { ca, cert, key }),
-    })
+    Ok(name)
 }
 
 /// Rejects the keys that an ephemeral node cannot use.

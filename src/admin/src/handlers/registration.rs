@@ -8,6 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
 use raftgate_api::RegistrationResult;
+use raftgate_model::State;
 use raftgate_model::limits::FAILOVER_LEVEL;
 use raftgate_model::spec::{canonical, format_duration, parse_registration};
 use raftgate_model::{
@@ -53,32 +54,13 @@ pub(crate) async fn put(
         scope.check_address(&registration.address)?;
     }
     let (mut state, source) = source_of(&shared, &call, &service).await?;
-    let mut stored = registration.document();
-    if let Some(zone) = document.get("zone").filter(|zone| !zone.is_null()) {
-        if state.feature_level() < FAILOVER_LEVEL {
-            return Err(Problem::conflict(format!(
-                "`zone` needs feature level {FAILOVER_LEVEL}; see `raftgate status`"
-            )));
-        }
-        stored["zone"] = zone
-            .as_str()
-            .map_or_else(|| zone.to_string(), str::to_owned)
-            .into();
-    }
-    let document = canonical(&stored).map_err(|error| Problem::invalid(vec![error]))?;
-    if Name::new(&service).is_ok_and(|name| {
-        shared
-            .admin
-            .live
-            .load()
-            .service_options(&name)
-            .is_some_and(|options| options.refuses_registrations())
-    }) {
-        return Err(Problem::conflict(format!(
-            "the endpoint would get the credentials of service {service}; set \
-             `credentials.allowRegistrations` to allow that"
-        )));
-    }
+    let document = checked_document(
+        &shared,
+        &state,
+        &service,
+        registration.document(),
+        document.get("zone"),
+    )?;
     let key = (source.clone(), id.clone());
     let is_scoped_change =
         call.principal.scope.is_some() && state.endpoints().get(&key) != Some(&document);
@@ -96,21 +78,9 @@ pub(crate) async fn put(
     let mut status = StatusCode::OK;
     let mut change = Change::none(&state);
     if present != Some(&document) {
-        let is_full = present.is_none()
-            && (state.endpoints().count_of(&source) >= ENDPOINTS_PER_SOURCE_MAX
-                || state.endpoints().count() >= ENDPOINTS_MAX);
-        if is_full {
-            let detail = format!(
-                "a service can have at most {ENDPOINTS_PER_SOURCE_MAX} registered endpoints, and \
-                 the cluster at most {ENDPOINTS_MAX}"
-            );
-            return Err(Problem::conflict(detail));
-        }
         let is_new = present.is_none();
-        if is_new && state.endpoints().count() >= TEAM_ENDPOINTS_MAX {
-            call.principal.check_unscoped(&format!(
-                "add to a cluster that has {TEAM_ENDPOINTS_MAX} endpoints"
-            ))?;
+        if is_new {
+            check_room(&call, &state, &source)?;
         }
         // The local state may have been stale, so use the write's outcome to decide whether the
         // endpoint is new.
@@ -133,6 +103,61 @@ pub(crate) async fn put(
         ..RegistrationResult::default()
     };
     Ok(respond(&shared, &call, change, waits, status, body).await)
+}
+
+/// Refuses a new endpoint if its service or the cluster has too many.
+fn check_room(call: &Call, state: &State, source: &EndpointSource) -> Result<(), Problem> {
+    let is_full = state.endpoints().count_of(source) >= ENDPOINTS_PER_SOURCE_MAX
+        || state.endpoints().count() >= ENDPOINTS_MAX;
+    if is_full {
+        let detail = format!(
+            "a service can have at most {ENDPOINTS_PER_SOURCE_MAX} registered endpoints, and \
+                 the cluster at most {ENDPOINTS_MAX}"
+        );
+        return Err(Problem::conflict(detail));
+    }
+    if state.endpoints().count() >= TEAM_ENDPOINTS_MAX {
+        call.principal.check_unscoped(&format!(
+            "add to a cluster that has {TEAM_ENDPOINTS_MAX} endpoints"
+        ))?;
+    }
+    Ok(())
+}
+
+/// Returns the document to store for a registration, if the cluster and the service accept it.
+fn checked_document(
+    shared: &Shared,
+    state: &State,
+    service: &str,
+    mut stored: Value,
+    zone: Option<&Value>,
+) -> Result<Bytes, Problem> {
+    if let Some(zone) = zone.filter(|zone| !zone.is_null()) {
+        if state.feature_level() < FAILOVER_LEVEL {
+            return Err(Problem::conflict(format!(
+                "`zone` needs feature level {FAILOVER_LEVEL}; see `raftgate status`"
+            )));
+        }
+        stored["zone"] = zone
+            .as_str()
+            .map_or_else(|| zone.to_string(), str::to_owned)
+            .into();
+    }
+    let document = canonical(&stored).map_err(|error| Problem::invalid(vec![error]))?;
+    if Name::new(service).is_ok_and(|name| {
+        shared
+            .admin
+            .live
+            .load()
+            .service_options(&name)
+            .is_some_and(|options| options.refuses_registrations())
+    }) {
+        return Err(Problem::conflict(format!(
+            "the endpoint would get the credentials of service {service}; set \
+             `credentials.allowRegistrations` to allow that"
+        )));
+    }
+    Ok(document)
 }
 
 /// `DELETE /v1/services/{service}/endpoints/{id}`: returns 200 even if the endpoint does not exist,

@@ -212,21 +212,6 @@ impl Group<'_> {
 
 fn summary(assessment: &Assessment, client: &Principal) -> api::Impact {
     let share = |requests: f64| (requests / assessment.before.requests.max(1.0)).min(1.0);
-    let sum = |lines: &[&Line]| {
-        lines
-            .iter()
-            .fold(0.0, |sum, line| sum + line.before.requests)
-    };
-    let subject = |lines: &[&Line]| {
-        let of_host = |host: &str| assessment.hosts.get(host).copied();
-        subject(
-            sum(lines),
-            lines,
-            assessment.before.requests,
-            of_host,
-            client,
-        )
-    };
     let mut by_text: BTreeMap<String, Vec<&Line>> = BTreeMap::new();
     for line in &assessment.lines {
         by_text
@@ -252,15 +237,74 @@ fn summary(assessment: &Assessment, client: &Principal) -> api::Impact {
     let harmed = sum(&all(&|line| line.effect.is_harm()));
     let is_harmful = harmed >= REQUESTS_MIN && share(harmed) > HARM_SHARE_MIN;
 
+    let (risks, guard_risks) = risks(assessment, &groups, is_harmful, client);
+
+    let effects = groups.iter().take(EFFECTS_MAX).map(|group| {
+        let visible = group
+            .lines
+            .iter()
+            .filter(|line| sees_requests(line, client));
+        api::ImpactEffect {
+            class: group.class().1.to_owned(),
+            share: share(group.requests),
+            text: group.text.clone(),
+            example: visible
+                .max_by_key(|line| line.before.requests as u64)
+                .map(|line| line.example.example()),
+        }
+    });
+    let is_certain = |line: &Line| {
+        (line.effect.is_harm() || line.empties_route)
+            && !matches!(line.effect, Effect::Restricted(_))
+    };
+    api::Impact {
+        requests: assessment.before.requests.round() as u64,
+        effects: effects.collect(),
+        effects_omitted: groups.len().saturating_sub(EFFECTS_MAX),
+        harm_share: share(harmed),
+        expected_share: share(sum(&all(&is_certain))),
+        loses_guard: guard_risks > 0,
+        guard_risks,
+        risks,
+        ..api::Impact::default()
+    }
+}
+
+fn sum(lines: &[&Line]) -> f64 {
+    lines
+        .iter()
+        .fold(0.0, |sum, line| sum + line.before.requests)
+}
+
+/// Describes the effects that need a confirmation. Also returns the number of those about guards, which
+/// come first.
+fn risks(
+    assessment: &Assessment,
+    groups: &[Group<'_>],
+    is_harmful: bool,
+    client: &Principal,
+) -> (Vec<String>, usize) {
+    let subject = |lines: &[&Line]| {
+        let of_host = |host: &str| assessment.hosts.get(host).copied();
+        subject(
+            sum(lines),
+            lines,
+            assessment.before.requests,
+            of_host,
+            client,
+        )
+    };
     let of_harm = groups
         .iter()
         .filter(|group| is_harmful && group.class().0 == 0);
     let mut risks =
         Vec::from_iter(of_harm.map(|group| format!("{} {}", subject(&group.lines), group.text)));
     // If the harm is a risk already, it names the routes whose requests get 404.
-    let emptying = all(&|line| line.empties_route && !(is_harmful && line.effect.is_harm()));
+    let emptying = assessment
+        .lines
+        .iter()
+        .filter(|line| line.empties_route && !(is_harmful && line.effect.is_harm()));
     for lines in emptying
-        .into_iter()
         .sorted_by_key(|line| &line.route)
         .chunk_by(|line| &line.route)
         .into_iter()
@@ -305,33 +349,5 @@ fn summary(assessment: &Assessment, client: &Principal) -> api::Impact {
     risks.truncate(RISKS_MAX);
     risks.extend((omitted > 0).then(|| format!("and {omitted} more such effects")));
 
-    let effects = groups.iter().take(EFFECTS_MAX).map(|group| {
-        let visible = group
-            .lines
-            .iter()
-            .filter(|line| sees_requests(line, client));
-        api::ImpactEffect {
-            class: group.class().1.to_owned(),
-            share: share(group.requests),
-            text: group.text.clone(),
-            example: visible
-                .max_by_key(|line| line.before.requests as u64)
-                .map(|line| line.example.example()),
-        }
-    });
-    let is_certain = |line: &Line| {
-        (line.effect.is_harm() || line.empties_route)
-            && !matches!(line.effect, Effect::Restricted(_))
-    };
-    api::Impact {
-        requests: assessment.before.requests.round() as u64,
-        effects: effects.collect(),
-        effects_omitted: groups.len().saturating_sub(EFFECTS_MAX),
-        harm_share: share(harmed),
-        expected_share: share(sum(&all(&is_certain))),
-        loses_guard: !unguarded.is_empty(),
-        guard_risks,
-        risks,
-        ..api::Impact::default()
-    }
+    (risks, guard_risks)
 }

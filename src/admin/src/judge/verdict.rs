@@ -97,15 +97,12 @@ pub(crate) async fn get(
         .cohorts
         .iter()
         .filter(|(_, counts)| is_own(counts, client));
-    let outcomes = outcomes::count(cohorts.clone());
-    let failures: u64 = outcomes
+    let outcomes = outcomes::count(cohorts);
+    let has_failures = outcomes
         .iter()
-        .filter(|row| row.is_new_failure)
-        .map(|row| row.after)
-        .sum();
-    let total: u64 = outcomes.iter().map(|row| row.after).sum();
+        .any(|row| row.is_new_failure && row.after > 0);
     let of_steps = harms.iter().filter(|harm| {
-        failures > 0
+        has_failures
             && harm.is_blamed
             && harm.symptom.is_harm()
             && is_visible(harm, client)
@@ -116,75 +113,21 @@ pub(crate) async fn get(
         .chain(of_steps)
         .filter(|harm| !harm.is_over && !harm.is_dismissed)
         .collect_vec();
-    let together = if evidence.cohorts.iter().any(|(_, counts)| counts.is_shared) {
-        ", judged with the steps just before it"
-    } else {
-        ""
-    };
-    let requests = judged_requests(&evidence, client);
-    let waiting: f64 = cohorts.map(|(_, counts)| outcomes::waiting(counts)).sum();
-    let is_foreign = state.history_at(revision).is_some_and(|entry| {
-        entry.omitted.is_none()
-            && !entry
-                .changes
-                .iter()
-                .any(|change| client.sees(change.key.name.as_str()))
-    });
-    let (result, summary) = match (harmful.clone().next(), evidence.coverage) {
+    let (result, summary) = match harmful.clone().next() {
         _ if !current.is_empty() => ("harm", "it harms its requests".to_owned()),
-        (Some(harm), _) if harm.is_dismissed => (
+        Some(harm) if harm.is_dismissed => (
             "accepted",
             format!("its effect was accepted: {}", summary(harm, client)),
         ),
-        (Some(harm), _) => (
-            "ended",
-            format!(
-                "its harm has ended; it made {} {}",
-                harm.cohort.0.audience(),
-                harm.symptom.describe(&harm.example)
-            ),
-        ),
-        _ if is_foreign && requests == 0.0 => (
-            "unjudged",
-            "its resources and requests are outside your scope".to_owned(),
-        ),
-        (_, Coverage::Unknown) => (
-            "unjudged",
-            "it was not judged, or no longer is: a node follows its recent revisions for an hour, \
-             and until it restarts"
-                .to_owned(),
-        ),
-        (_, Coverage::Partial) => (
-            "unjudged",
-            "it was not judged in full, because there were too many other changes or paths"
-                .to_owned(),
-        ),
-        _ if let Some(undo) = undone_by(&state, revision) => {
-            ("undone", format!("it was undone by revision {undo}"))
+        Some(harm) => {
+            let audience = harm.cohort.0.audience();
+            let effect = harm.symptom.describe(&harm.example);
+            (
+                "ended",
+                format!("its harm has ended; it made {audience} {effect}"),
+            )
         }
-        // Clients that wait send no further requests, which could show that the harm lasts.
-        _ if waiting >= SAMPLES_MIN.max(requests) => (
-            "unjudged",
-            format!(
-                "{waiting} of {total} sampled requests have no response yet; check the backends, \
-                 or watch for longer"
-            ),
-        ),
-        _ if failures > 0 => (
-            "unclear",
-            format!(
-                "{failures} of {total} sampled requests have new failures, which may have another \
-                 cause; see `raftgate requests`"
-            ),
-        ),
-        _ if requests < SAMPLES_MIN => (
-            "quiet",
-            format!("too few affected requests to tell ({total} sampled)"),
-        ),
-        _ => (
-            "harmless",
-            format!("no harm in {total} sampled requests that it affects{together}"),
-        ),
+        None => without_harm(revision, &state, &evidence, client, &outcomes),
     };
     let notes = own.filter(|harm| {
         !harm.is_over && !harm.is_dismissed && (!harm.is_blamed || !harm.symptom.is_harm())
@@ -211,7 +154,7 @@ pub(crate) async fn get(
         revision,
         result: result.to_owned(),
         summary,
-        requests: requests as u64,
+        requests: judged_requests(&evidence, client) as u64,
         has_traffic: evidence.has_traffic,
         outcomes,
         harm: current
@@ -227,4 +170,79 @@ pub(crate) async fn get(
         missing,
     };
     Ok(ok_at(state.revision(), &verdict))
+}
+
+/// Returns the result and the summary for a revision that no harm is blamed on.
+fn without_harm(
+    revision: Revision,
+    state: &State,
+    evidence: &Evidence,
+    client: &Principal,
+    outcomes: &[api::OutcomeCount],
+) -> (&'static str, String) {
+    let new_failures = outcomes.iter().filter(|row| row.is_new_failure);
+    let failures: u64 = new_failures.map(|row| row.after).sum();
+    let total: u64 = outcomes.iter().map(|row| row.after).sum();
+    let together = if evidence.cohorts.iter().any(|(_, counts)| counts.is_shared) {
+        ", judged with the steps just before it"
+    } else {
+        ""
+    };
+    let requests = judged_requests(evidence, client);
+    let waiting: f64 = evidence
+        .cohorts
+        .iter()
+        .filter(|(_, counts)| is_own(counts, client))
+        .map(|(_, counts)| outcomes::waiting(counts))
+        .sum();
+    let is_foreign = state.history_at(revision).is_some_and(|entry| {
+        entry.omitted.is_none()
+            && !entry
+                .changes
+                .iter()
+                .any(|change| client.sees(change.key.name.as_str()))
+    });
+    match evidence.coverage {
+        _ if is_foreign && requests == 0.0 => (
+            "unjudged",
+            "its resources and requests are outside your scope".to_owned(),
+        ),
+        Coverage::Unknown => (
+            "unjudged",
+            "it was not judged, or no longer is: a node follows its recent revisions for an hour, \
+             and until it restarts"
+                .to_owned(),
+        ),
+        Coverage::Partial => (
+            "unjudged",
+            "it was not judged in full, because there were too many other changes or paths"
+                .to_owned(),
+        ),
+        _ if let Some(undo) = undone_by(state, revision) => {
+            ("undone", format!("it was undone by revision {undo}"))
+        }
+        // Clients that wait send no further requests, which could show that the harm lasts.
+        _ if waiting >= SAMPLES_MIN.max(requests) => (
+            "unjudged",
+            format!(
+                "{waiting} of {total} sampled requests have no response yet; check the backends, \
+                 or watch for longer"
+            ),
+        ),
+        _ if failures > 0 => (
+            "unclear",
+            format!(
+                "{failures} of {total} sampled requests have new failures, which may have another \
+                 cause; see `raftgate requests`"
+            ),
+        ),
+        _ if requests < SAMPLES_MIN => (
+            "quiet",
+            format!("too few affected requests to tell ({total} sampled)"),
+        ),
+        _ => (
+            "harmless",
+            format!("no harm in {total} sampled requests that it affects{together}"),
+        ),
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
 use raftgate_admission::at;
+use raftgate_model::Operation;
 use raftgate_model::limits::TRIAL_LEVEL;
 use raftgate_model::schema::walk::references_in;
 use raftgate_model::trial::{
@@ -167,20 +168,7 @@ pub(crate) async fn start(
     if operations.is_empty() {
         return Ok(result);
     }
-    let is_same = |running: &Running| {
-        let own = state
-            .trial_operations(&running.record)
-            .into_iter()
-            .flatten();
-        running.record.settings == *settings
-            && own
-                .sorted_by_key(|operation| operation.key())
-                .eq(operations.iter().sorted_by_key(|operation| operation.key()))
-    };
-    if let Some(running) = Running::all(state.status())
-        .map(|(_, running)| running)
-        .find(is_same)
-    {
+    if let Some(running) = find_same(&state, &operations, settings) {
         let note = raftgate_checks::codes::trial_exists(running.record.id.to_string());
         return Ok(WriteResult {
             warnings: vec![note],
@@ -219,6 +207,23 @@ pub(crate) async fn start(
     };
     store(shared, call, chunk, &running).await?;
     Ok(started(of_running(&running.record, None)))
+}
+
+/// Returns the running trial that has these operations and settings.
+fn find_same(state: &State, operations: &[Operation], settings: &Settings) -> Option<Running> {
+    let is_same = |running: &Running| {
+        let own = state
+            .trial_operations(&running.record)
+            .into_iter()
+            .flatten();
+        running.record.settings == *settings
+            && own
+                .sorted_by_key(|operation| operation.key())
+                .eq(operations.iter().sorted_by_key(|operation| operation.key()))
+    };
+    Running::all(state.status())
+        .map(|(_, running)| running)
+        .find(is_same)
 }
 
 /// Derives the ID from the idempotency key, so that a repeated request finds its trial.

@@ -44,6 +44,21 @@ pub(crate) async fn run(
 }
 
 fn print(status: &Status) {
+    print_summary(status);
+    out("");
+    print_problems(status);
+    out("");
+    let headings = ["NODE", "ROLE", "ADMIN ADDRESS", "REVISION"];
+    let rows: Vec<_> = status.nodes.iter().map(|it| row(it, status)).collect();
+    table(&[&headings[..], &FIGURE_HEADINGS].concat(), &rows);
+    status
+        .warnings
+        .iter()
+        .for_each(|text| warning(&printable(text)));
+    warn_missing(&status.missing);
+}
+
+fn print_summary(status: &Status) {
     let is_live = |node: &&NodeStatus| {
         let member = &node.member;
         member.reachable && member.diverged.is_none() && member.published >= Some(status.revision)
@@ -101,7 +116,9 @@ fn print(status: &Status) {
     if let Some(time) = &status.last_backup {
         out(format!("last backup: {time}"));
     }
-    out("");
+}
+
+fn print_problems(status: &Status) {
     for mut problem in older_nodes::problems(status) {
         let related = std::mem::take(&mut problem.related);
         let count = problem.count;
@@ -127,15 +144,6 @@ fn print(status: &Status) {
         0 => {}
         more => out(format!("and {more} more problems")),
     }
-    out("");
-    let headings = ["NODE", "ROLE", "ADMIN ADDRESS", "REVISION"];
-    let rows: Vec<_> = status.nodes.iter().map(|it| row(it, status)).collect();
-    table(&[&headings[..], &FIGURE_HEADINGS].concat(), &rows);
-    status
-        .warnings
-        .iter()
-        .for_each(|text| warning(&printable(text)));
-    warn_missing(&status.missing);
 }
 
 pub(super) fn print_problem(alert: &Alert) {

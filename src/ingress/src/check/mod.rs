@@ -225,28 +225,39 @@ pub fn check(objects: &[Value], options: &Options<'_>) -> Result<Report, CheckEr
             .set(&key[1], &key[2], Some(ingress));
     }
     for all in classes.values() {
-        let mut plan = |level| {
-            given.feature_level = level;
-            plan_all(options.discovery, &settings, &given, all)
-        };
-        let (before, now) = (plan(NGINX_LEVEL - 1), plan(FEATURE_LEVEL_MAX));
-        let remaining = BTreeSet::from_iter(
-            now.iter()
-                .map(|(ingress, finding)| (ingress.label(), finding)),
-        );
-        for (ingress, finding) in &before {
-            if finding.verdict != MoveEffect::Unchanged
-                && !remaining.contains(&(ingress.label(), finding))
-            {
-                report.note_move(Move::Supported, ingress);
-            }
-        }
-        now.into_iter()
-            .for_each(|(ingress, finding)| report.note_for(ingress, finding));
-        all.hosts()
-            .for_each(|host| review::of_host(host, all, &settings, &mut report));
+        check_class(all, &mut given, options.discovery, &settings, &mut report);
     }
     Ok(report)
+}
+
+/// Plans the Ingresses of one class, and notes the findings that concern several of them.
+fn check_class(
+    all: &Ingresses,
+    given: &mut Given<'_>,
+    discovery: &Name,
+    settings: &IngressSettings,
+    report: &mut Report,
+) {
+    let mut plan = |level| {
+        given.feature_level = level;
+        plan_all(discovery, settings, given, all)
+    };
+    let (before, now) = (plan(NGINX_LEVEL - 1), plan(FEATURE_LEVEL_MAX));
+    let remaining = BTreeSet::from_iter(
+        now.iter()
+            .map(|(ingress, finding)| (ingress.label(), finding)),
+    );
+    for (ingress, finding) in &before {
+        if finding.verdict != MoveEffect::Unchanged
+            && !remaining.contains(&(ingress.label(), finding))
+        {
+            report.note_move(Move::Supported, ingress);
+        }
+    }
+    now.into_iter()
+        .for_each(|(ingress, finding)| report.note_for(ingress, finding));
+    all.hosts()
+        .for_each(|host| review::of_host(host, all, settings, report));
 }
 
 /// Returns the findings of all hosts, with the controller's division of the regular expressions.

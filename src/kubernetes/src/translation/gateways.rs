@@ -164,56 +164,23 @@ impl Gateways {
         let read: Read<ParentSpec> = reader.read(gateway);
         let spec = &read.spec;
         self.note_flaws(gateway, &read.flaws);
-        let of_class = self.flawed.get(class);
-        let of_class = of_class.map(|flaw| Fault::new("Invalid", format!("{class}: {flaw}")));
-        let of_addresses = read.check("UnsupportedAddress", |flaw| {
-            flaw.index_in("addresses").is_some()
-        });
         // The field may restrict who reaches the address, so the Gateway gets no load balancer.
-        let has_address = of_addresses.is_ok();
-        let to_backends = spec.tls.backend.client_certificate_ref.as_ref();
-        let client_certificate = to_backends.map(|secret| {
-            let reason = "InvalidClientCertificateRef";
-            builder
-                .sealed
-                .certificate(reader, &gateway.id, secret, reason)
-        });
-        let config_map = parameters::target(
-            reader,
-            &gateway.id,
-            spec.infrastructure.parameters_ref.as_ref(),
-        );
+        let has_address = check_address_fields(&read).is_ok();
+        let reference = spec.infrastructure.parameters_ref.as_ref();
+        let config_map = parameters::target(reader, &gateway.id, reference);
         let parameters = match &config_map {
             Ok(Some(id)) => parameters::read(reader, id),
             _ => Ok(BTreeMap::new()),
         };
-        let mut parent = Parent {
-            parameters: parameters.clone().map(drop),
-            policies: Ok(()),
-            id: gateway.id.clone(),
-            generation: gateway.metadata.generation,
-            gateway: gateway.id.clone(),
-            accepted: of_addresses
-                .and(read.check("Invalid", is_outside_listeners))
-                .and(of_class.map_or(Ok(()), Err))
-                .and(config_map.clone().map(drop))
-                .and(check_addresses(
-                    &spec.addresses,
-                    &reader.settings.gateway.mode,
-                )),
-            listeners: Vec::new(),
-            client_certificate: client_certificate
-                .clone()
-                .map(|found| found.map(|(name, _)| name)),
-            client_secret: client_certificate.map_or(Ok(()), |found| found?.1),
-            addresses: spec
-                .addresses
-                .iter()
-                .filter_map(|address| address.value.clone())
-                .collect(),
-            is_insecure: spec.tls.frontend.is_insecure(),
-            sets: 0,
-        };
+        let mut parent = self.check_gateway(reader, builder, gateway, class, &read);
+        parent.parameters = parameters.clone().map(drop);
+        parent.accepted = parent
+            .accepted
+            .and(config_map.clone().map(drop))
+            .and(check_addresses(
+                &spec.addresses,
+                &reader.settings.gateway.mode,
+            ));
         let mut ports = BTreeMap::new();
         let mut translate = |object: &Object, read: &Read<ParentSpec>, accepted: &Checked| {
             let flaw = |index| {
@@ -263,26 +230,8 @@ impl Gateways {
             parent.sets += usize::from(child.listeners.iter().any(|own| own.resource.is_some()));
             self.parents.insert(set.id.clone(), child);
         }
-        let of_sets = sets
-            .iter()
-            .filter_map(|set| Some((*set, self.parents.get(&set.id)?)));
-        let owners = [(gateway, &parent)].into_iter().chain(of_sets);
-        let all =
-            owners.flat_map(|(owner, parent)| parent.listeners.iter().map(move |own| (owner, own)));
-        let all = Vec::from_iter(all);
-        listeners::keep_hosts(reader, &all);
-        let has_http3 = |port| {
-            reader.settings.gateway.front.http3
-                && all
-                    .iter()
-                    .any(|(_, it)| it.port == port && it.protocol == "HTTPS")
-        };
-        let ports = ports.into_iter().filter(|_| has_address);
-        let ports = Vec::from_iter(ports.map(|(number, target)| services::Port {
-            number,
-            target,
-            has_udp: has_http3(number),
-        }));
+        let mut ports = self.claim_ports(reader, (gateway, &parent), sets, ports);
+        ports.retain(|_| has_address);
         match config_map.and(parameters) {
             Ok(parameters) => self.infrastructure.extend(services::of(
                 reader,
@@ -309,6 +258,78 @@ impl Gateways {
         }
         self.parents.insert(gateway.id.clone(), parent);
     }
+
+    /// Checks the fields of a Gateway outside its listeners.
+    fn check_gateway(
+        &self,
+        reader: &Reader<'_>,
+        builder: &mut listeners::Builder<'_>,
+        gateway: &Object,
+        class: &Id,
+        read: &Read<ParentSpec>,
+    ) -> Parent {
+        let spec = &read.spec;
+        let of_class = self.flawed.get(class);
+        let of_class = of_class.map(|flaw| Fault::new("Invalid", format!("{class}: {flaw}")));
+        let to_backends = spec.tls.backend.client_certificate_ref.as_ref();
+        let client_certificate = to_backends.map(|secret| {
+            let reason = "InvalidClientCertificateRef";
+            builder
+                .sealed
+                .certificate(reader, &gateway.id, secret, reason)
+        });
+        Parent {
+            parameters: Ok(()),
+            policies: Ok(()),
+            id: gateway.id.clone(),
+            generation: gateway.metadata.generation,
+            gateway: gateway.id.clone(),
+            accepted: check_address_fields(read)
+                .and(read.check("Invalid", is_outside_listeners))
+                .and(of_class.map_or(Ok(()), Err)),
+            listeners: Vec::new(),
+            client_certificate: client_certificate
+                .clone()
+                .map(|found| found.map(|(name, _)| name)),
+            client_secret: client_certificate.map_or(Ok(()), |found| found?.1),
+            addresses: spec
+                .addresses
+                .iter()
+                .filter_map(|address| address.value.clone())
+                .collect(),
+            is_insecure: spec.tls.frontend.is_insecure(),
+            sets: 0,
+        }
+    }
+
+    /// Lets the listeners of a Gateway and its sets keep their hosts, and returns the ports for its Service.
+    fn claim_ports(
+        &self,
+        reader: &Reader<'_>,
+        (gateway, parent): (&Object, &Parent),
+        sets: &[&Object],
+        ports: BTreeMap<u16, u16>,
+    ) -> Vec<services::Port> {
+        let of_sets = sets
+            .iter()
+            .filter_map(|set| Some((*set, self.parents.get(&set.id)?)));
+        let owners = [(gateway, parent)].into_iter().chain(of_sets);
+        let all =
+            owners.flat_map(|(owner, parent)| parent.listeners.iter().map(move |own| (owner, own)));
+        let all = Vec::from_iter(all);
+        listeners::keep_hosts(reader, &all);
+        let has_http3 = |port| {
+            reader.settings.gateway.front.http3
+                && all
+                    .iter()
+                    .any(|(_, it)| it.port == port && it.protocol == "HTTPS")
+        };
+        Vec::from_iter(ports.into_iter().map(|(number, target)| services::Port {
+            number,
+            target,
+            has_udp: has_http3(number),
+        }))
+    }
 }
 
 impl Parent {
@@ -332,6 +353,12 @@ impl Parent {
         }
         own
     }
+}
+
+fn check_address_fields(read: &Read<ParentSpec>) -> Checked {
+    read.check("UnsupportedAddress", |flaw| {
+        flaw.index_in("addresses").is_some()
+    })
 }
 
 fn check_addresses(addresses: &[Address], mode: &GatewayMode) -> Checked {

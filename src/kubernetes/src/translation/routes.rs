@@ -312,46 +312,7 @@ impl RouteReport {
             .or(bad_host.as_ref());
         let default = json!({});
         let written = written_rules(read, &default, of_route);
-        let served = groups.iter().filter(|it| !it.listeners.is_empty()).count();
-        let wanted: usize = written.iter().map(|it| pattern_count(it.rule)).sum();
-        let room = reader
-            .room(&route.id, wanted * served)
-            .checked_div(served)
-            .unwrap_or(wanted);
-
-        let sections = Vec::from_iter(written.iter().filter_map(|it| it.rule["name"].as_str()));
-        let attached = Attachments::of(reader, route, &sections);
-        self.resolved = attached.resolved.clone();
-        let of_only_rule = sections.iter().filter(|_| kind.is_stream_route());
-        let own = of_only_rule
-            .flat_map(|it| attached.only(Some(it)))
-            .chain(attached.only(None));
-
-        let mut variants: Vec<(Variant, BTreeSet<&Name>)> = Vec::new();
-        for group in groups {
-            let all = own.clone().chain(group.policies.iter().copied());
-            let chosen = all
-                .clone()
-                .filter(|it| it.usage.target.namespace == route.id.namespace);
-            let surroundings = Surroundings {
-                attachments: &attached,
-                chosen: chosen.map(|it| it.name.clone()).collect(),
-            };
-            let (policies, fits) = attachments::apply(reader, all);
-            let mut backends = Backends {
-                kind: route.id.kind,
-                client_certificate: group.client_certificate,
-                terminates: group.terminates,
-                ..Backends::of_calls(reader, &route.id, &mut self.policies)
-            };
-            let rules = rules::translate(&mut backends, kind, &written, &surroundings, room);
-            self.resolved = self.resolved.clone().and(fits).and(rules.resolved.clone());
-            let variant = (rules, policies, group.is_detached);
-            match variants.iter_mut().find(|(other, _)| *other == variant) {
-                Some((_, all)) => all.extend(group.listeners),
-                None => variants.push((variant, group.listeners)),
-            }
-        }
+        let variants = self.variants(reader, route, kind, &written, groups);
         let mut result = conflict.map_or(Ok(()), Err);
         for (index, ((rules, policies, is_detached), listeners)) in variants.into_iter().enumerate()
         {
@@ -398,6 +359,58 @@ impl RouteReport {
             .filter(|_| is_partial)
             .map(|it| format!("Dropped Rule: {it}"));
         result
+    }
+
+    /// Translates the rules for each group of listeners, and merges the groups whose results are equal.
+    fn variants<'g>(
+        &mut self,
+        reader: &Reader<'_>,
+        route: &Object,
+        kind: Kind,
+        written: &[rules::Written<'_>],
+        groups: Vec<Group<'g>>,
+    ) -> Vec<(Variant, BTreeSet<&'g Name>)> {
+        let served = groups.iter().filter(|it| !it.listeners.is_empty()).count();
+        let wanted: usize = written.iter().map(|it| pattern_count(it.rule)).sum();
+        let room = reader
+            .room(&route.id, wanted * served)
+            .checked_div(served)
+            .unwrap_or(wanted);
+
+        let sections = Vec::from_iter(written.iter().filter_map(|it| it.rule["name"].as_str()));
+        let attached = Attachments::of(reader, route, &sections);
+        self.resolved = attached.resolved.clone();
+        let of_only_rule = sections.iter().filter(|_| kind.is_stream_route());
+        let own = of_only_rule
+            .flat_map(|it| attached.only(Some(it)))
+            .chain(attached.only(None));
+
+        let mut variants: Vec<(Variant, BTreeSet<&Name>)> = Vec::new();
+        for group in groups {
+            let all = own.clone().chain(group.policies.iter().copied());
+            let chosen = all
+                .clone()
+                .filter(|it| it.usage.target.namespace == route.id.namespace);
+            let surroundings = Surroundings {
+                attachments: &attached,
+                chosen: chosen.map(|it| it.name.clone()).collect(),
+            };
+            let (policies, fits) = attachments::apply(reader, all);
+            let mut backends = Backends {
+                kind: route.id.kind,
+                client_certificate: group.client_certificate,
+                terminates: group.terminates,
+                ..Backends::of_calls(reader, &route.id, &mut self.policies)
+            };
+            let rules = rules::translate(&mut backends, kind, written, &surroundings, room);
+            self.resolved = self.resolved.clone().and(fits).and(rules.resolved.clone());
+            let variant = (rules, policies, group.is_detached);
+            match variants.iter_mut().find(|(other, _)| *other == variant) {
+                Some((_, all)) => all.extend(group.listeners),
+                None => variants.push((variant, group.listeners)),
+            }
+        }
+        variants
     }
 }
 

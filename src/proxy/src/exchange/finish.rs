@@ -3,10 +3,12 @@
 use http::header::{ACCEPT, ALT_SVC, CONNECTION, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
+use raftgate_model::spec::ContentCoding;
 use raftgate_table::is_grpc;
 use raftgate_upstream::ClientBody;
 
 use super::Exchange;
+use super::exchange_record::ExchangeRecord;
 use super::grpc_web::Inflater;
 use super::respond::body::ResponseBody;
 use super::respond::{Content, Reply, error_response, show_error_page, trailers_after};
@@ -95,27 +97,9 @@ impl Exchange<'_> {
             );
         }
         let Reply { mut head, content } = reply;
-        let coding = match &content {
-            _ if web_call.is_some() => None,
-            // A response that ends immediately after its headers is empty, even without
-            // `Content-Length`.
-            Content::Backend { body, .. } if body.is_end_stream() => {
-                response_headers.compression(&mut head, Some(0))
-            }
-            Content::Backend { body, .. } => {
-                response_headers.compression(&mut head, body.size_hint().exact())
-            }
-            Content::File(body) => {
-                response_headers.compression(&mut head, body.size_hint().exact())
-            }
-            Content::Buffered(body) => {
-                response_headers.compression(&mut head, Some(body.len() as u64))
-            }
-            Content::Filling { body, .. } => {
-                response_headers.compression(&mut head, body.size_hint().exact())
-            }
-            Content::Whole(_) | Content::Tunnel(_) => None,
-        };
+        let coding = compressible(&content)
+            .filter(|_| web_call.is_none())
+            .and_then(|length| response_headers.compression(&mut head, length));
         if let Some(port) = asked.http3_port
             && !response_headers.has_own_offer
         {
@@ -146,17 +130,7 @@ impl Exchange<'_> {
                     asked.is_http10,
                 ) =>
             {
-                let connection_header = if head.headers().contains_key(UPGRADE) {
-                    "close, upgrade"
-                } else {
-                    "close"
-                };
-                head.headers_mut()
-                    .insert(CONNECTION, HeaderValue::from_static(connection_header));
-                if asked.is_http10 {
-                    // Otherwise hyper would confirm keep-alive to a client that requested it.
-                    *head.version_mut() = Version::HTTP_10;
-                }
+                announce_close(&mut head, asked);
             }
             Protocol::Http1 => {}
         }
@@ -167,34 +141,7 @@ impl Exchange<'_> {
         if record.watched.is_some() {
             record.note_headers(&mut head);
         }
-        let mut body = match content {
-            Content::Whole(bytes) => ResponseBody::whole(bytes, record),
-            Content::Backend { body, deadline } => ResponseBody::backend(
-                body,
-                trailers_after(connection.protocol(), &head),
-                deadline.map(Into::into),
-                record,
-            )
-            .compressed(coding),
-            Content::File(body) => ResponseBody::file(body, record).compressed(coding),
-            Content::Buffered(body) => ResponseBody::whole(body, record).compressed(coding),
-            Content::Filling { body, deadline } => {
-                ResponseBody::filling(body, deadline.map(Into::into), record).compressed(coding)
-            }
-            Content::Tunnel(upstream) => {
-                // Over HTTP/2, which has no `Upgrade`, every tunnel is a WebSocket.
-                let is_websocket = head
-                    .headers()
-                    .get(UPGRADE)
-                    .is_none_or(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
-                connection.set_tunnel(Tunnel {
-                    upstream,
-                    is_websocket,
-                    record,
-                });
-                ResponseBody::none()
-            }
-        };
+        let mut body = into_body(content, &head, coding, connection, record);
         if let Some(call) = web_call
             && call.adapt(head.headers_mut())
         {
@@ -204,5 +151,74 @@ impl Exchange<'_> {
             body.encode_for(call);
         }
         head.map(|()| body)
+    }
+}
+
+/// Returns the body for the client, which ends the `record`.
+#[inline]
+fn into_body(
+    content: Content,
+    head: &Response<()>,
+    coding: Option<ContentCoding>,
+    connection: &Downstream,
+    record: Box<ExchangeRecord>,
+) -> ResponseBody {
+    match content {
+        Content::Whole(bytes) => ResponseBody::whole(bytes, record),
+        Content::Backend { body, deadline } => ResponseBody::backend(
+            body,
+            trailers_after(connection.protocol(), head),
+            deadline.map(Into::into),
+            record,
+        )
+        .compressed(coding),
+        Content::File(body) => ResponseBody::file(body, record).compressed(coding),
+        Content::Buffered(body) => ResponseBody::whole(body, record).compressed(coding),
+        Content::Filling { body, deadline } => {
+            ResponseBody::filling(body, deadline.map(Into::into), record).compressed(coding)
+        }
+        Content::Tunnel(upstream) => {
+            // Over HTTP/2, which has no `Upgrade`, every tunnel is a WebSocket.
+            let is_websocket = head
+                .headers()
+                .get(UPGRADE)
+                .is_none_or(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
+            connection.set_tunnel(Tunnel {
+                upstream,
+                is_websocket,
+                record,
+            });
+            ResponseBody::none()
+        }
+    }
+}
+
+/// Tells an HTTP/1 client that the connection ends after this response.
+fn announce_close(head: &mut Response<()>, asked: &Asked) {
+    let connection_header = if head.headers().contains_key(UPGRADE) {
+        "close, upgrade"
+    } else {
+        "close"
+    };
+    head.headers_mut()
+        .insert(CONNECTION, HeaderValue::from_static(connection_header));
+    if asked.is_http10 {
+        // Otherwise hyper would confirm keep-alive to a client that requested it.
+        *head.version_mut() = Version::HTTP_10;
+    }
+}
+
+/// Returns the length of a body that may be compressed, or `None` if the body must stay as it is.
+#[inline]
+fn compressible(content: &Content) -> Option<Option<u64>> {
+    match content {
+        // A response that ends immediately after its headers is empty, even without
+        // `Content-Length`.
+        Content::Backend { body, .. } if body.is_end_stream() => Some(Some(0)),
+        Content::Backend { body, .. } => Some(body.size_hint().exact()),
+        Content::File(body) => Some(body.size_hint().exact()),
+        Content::Buffered(body) => Some(Some(body.len() as u64)),
+        Content::Filling { body, .. } => Some(body.size_hint().exact()),
+        Content::Whole(_) | Content::Tunnel(_) => None,
     }
 }

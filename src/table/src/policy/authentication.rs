@@ -25,6 +25,7 @@ use super::{
     replace_headers,
 };
 use crate::{Consumer, Consumers, Credential};
+use http::HeaderMap;
 
 /// The reason for refusing a request that has no credential at all.
 pub const NO_CREDENTIAL: &str = "no credential was provided";
@@ -108,32 +109,18 @@ pub(super) async fn authenticate(
     // The headers without a key that `jwt` would take for a token.
     let mut for_tokens = None;
     if let Some(method) = &methods.api_key {
-        let names = if key_headers.is_empty() {
-            std::slice::from_ref(&method.header)
-        } else {
-            key_headers
+        let given = key_in_headers(
+            methods,
+            method,
+            key_headers,
+            question.headers,
+            &mut passed.hidden,
+            &mut for_tokens,
+        );
+        let given = match given {
+            Ok(given) => given,
+            Err(error) => return refuses(CredentialError::Wrong(error)),
         };
-        let mut given = None;
-        for name in names {
-            let is_shared =
-                !key_headers.is_empty() && methods.jwt.iter().any(|issuer| issuer.header == name);
-            let key = match in_header(question.headers, name, "Bearer") {
-                Ok(key) => key.filter(|key| !(is_shared && is_token(key))),
-                Err(error) => return refuses(CredentialError::Wrong(error)),
-            };
-            if !method.forward && (key.is_some() || key_headers.is_empty()) {
-                passed.hidden.push(Hidden::Header(name.clone()));
-            }
-            if is_shared && key.is_some() {
-                for_tokens
-                    .get_or_insert_with(|| question.headers.clone())
-                    .remove(name);
-            }
-            if key.is_some() && given.is_some() && key != given {
-                return refuses(CredentialError::Wrong("the request has two different keys"));
-            }
-            given = given.or(key);
-        }
         let has_header = given.is_some();
         match api_key(method, given, question) {
             Ok(found) => note(found),
@@ -216,6 +203,42 @@ pub(super) async fn authenticate(
         return StepOutcome::Exempt("anonymous access is allowed");
     }
     refuses(CredentialError::Wrong(NO_CREDENTIAL))
+}
+
+/// Returns the API key in the request's headers, and notes the headers that the backend must not get. If
+/// `jwt` reads the key's header too, `for_tokens` receives the headers without it.
+fn key_in_headers<'q>(
+    methods: &Authentication,
+    method: &ApiKeyMethod,
+    key_headers: &[HeaderName],
+    headers: &'q HeaderMap,
+    hidden: &mut Vec<Hidden>,
+    for_tokens: &mut Option<HeaderMap>,
+) -> Result<Option<Cow<'q, str>>, &'static str> {
+    let names = if key_headers.is_empty() {
+        std::slice::from_ref(&method.header)
+    } else {
+        key_headers
+    };
+    let mut given = None;
+    for name in names {
+        let is_shared =
+            !key_headers.is_empty() && methods.jwt.iter().any(|issuer| issuer.header == name);
+        let key = in_header(headers, name, "Bearer")?.filter(|key| !(is_shared && is_token(key)));
+        if !method.forward && (key.is_some() || key_headers.is_empty()) {
+            hidden.push(Hidden::Header(name.clone()));
+        }
+        if is_shared && key.is_some() {
+            for_tokens
+                .get_or_insert_with(|| headers.clone())
+                .remove(name);
+        }
+        if key.is_some() && given.is_some() && key != given {
+            return Err("the request has two different keys");
+        }
+        given = given.or(key);
+    }
+    Ok(given)
 }
 
 fn reason(methods: &Authentication, error: CredentialError) -> Reason {

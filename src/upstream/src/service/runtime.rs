@@ -50,64 +50,7 @@ impl Runtime {
         all: &Upstreams,
     ) -> Runtime {
         let (resolved, names) = resolve(service.endpoints(), &all.registry.names);
-        let protocol = service.spec.protocol;
-        let client = service
-            .spec
-            .tls
-            .as_ref()
-            .map(|tls| all.clients.client(service, tls, certificate));
-        let load = all.registry.load(service);
-        match &load {
-            Some(load) => drop(
-                all.limited
-                    .borrow_mut()
-                    .insert(key_of(&service.id), Arc::clone(load)),
-            ),
-            None => drop(all.limited.borrow_mut().remove(&key_of(&service.id))),
-        }
-        let connections = load.as_ref().filter(|_| {
-            service
-                .spec
-                .overload
-                .as_ref()
-                .is_some_and(|policy| policy.limits.max_connections.is_some())
-        });
-        let is_compatible = |endpoint: &&Rc<Endpoint>| {
-            endpoint.protocol() == protocol
-                && endpoint.is_secured_by(client.as_ref())
-                && endpoint.is_limited() == connections.is_some()
-        };
-        let known: HashMap<&EndpointId, &Rc<Endpoint>, foldhash::fast::RandomState> = known
-            .iter()
-            .filter(is_compatible)
-            .map(|endpoint| (endpoint.id(), endpoint))
-            .collect();
-        let count = |result| {
-            all.connects
-                .with_label_values(&[service.id.name.as_str(), result])
-        };
-        let connects = Connects {
-            service: service.id.name.clone(),
-            opened: count("opened"),
-            failed: count("failed"),
-        };
-        let make = |new: &ResolvedEndpoint| {
-            Endpoint::new(
-                new,
-                protocol,
-                client.as_ref(),
-                &all.budget,
-                &connects,
-                all.registry.health(service, &new.id),
-                connections.cloned(),
-            )
-        };
-        let endpoints = resolved.iter().map(|new| {
-            known
-                .get(&new.id)
-                .map_or_else(|| make(new), |known| Rc::clone(known))
-        });
-        let endpoints: Vec<_> = endpoints.collect();
+        let endpoints = endpoints_for(&resolved, service, certificate, known, all);
         let healths = endpoints.iter().map(|endpoint| endpoint.health());
         all.registry.note_in_use(&service.id, healths);
         let weights = resolved
@@ -349,6 +292,74 @@ impl Runtime {
             }
         }
     }
+}
+
+/// Returns an endpoint for each address. It reuses the `known` ones whose connections still suit the service.
+fn endpoints_for(
+    resolved: &[ResolvedEndpoint],
+    service: &Arc<Service>,
+    certificate: Option<&Arc<Certificate>>,
+    known: &[Rc<Endpoint>],
+    all: &Upstreams,
+) -> Vec<Rc<Endpoint>> {
+    let protocol = service.spec.protocol;
+    let client = service
+        .spec
+        .tls
+        .as_ref()
+        .map(|tls| all.clients.client(service, tls, certificate));
+    let load = all.registry.load(service);
+    match &load {
+        Some(load) => drop(
+            all.limited
+                .borrow_mut()
+                .insert(key_of(&service.id), Arc::clone(load)),
+        ),
+        None => drop(all.limited.borrow_mut().remove(&key_of(&service.id))),
+    }
+    let connections = load.as_ref().filter(|_| {
+        service
+            .spec
+            .overload
+            .as_ref()
+            .is_some_and(|policy| policy.limits.max_connections.is_some())
+    });
+    let is_compatible = |endpoint: &&Rc<Endpoint>| {
+        endpoint.protocol() == protocol
+            && endpoint.is_secured_by(client.as_ref())
+            && endpoint.is_limited() == connections.is_some()
+    };
+    let known: HashMap<&EndpointId, &Rc<Endpoint>, foldhash::fast::RandomState> = known
+        .iter()
+        .filter(is_compatible)
+        .map(|endpoint| (endpoint.id(), endpoint))
+        .collect();
+    let count = |result| {
+        all.connects
+            .with_label_values(&[service.id.name.as_str(), result])
+    };
+    let connects = Connects {
+        service: service.id.name.clone(),
+        opened: count("opened"),
+        failed: count("failed"),
+    };
+    let make = |new: &ResolvedEndpoint| {
+        Endpoint::new(
+            new,
+            protocol,
+            client.as_ref(),
+            &all.budget,
+            &connects,
+            all.registry.health(service, &new.id),
+            connections.cloned(),
+        )
+    };
+    let endpoints = resolved.iter().map(|new| {
+        known
+            .get(&new.id)
+            .map_or_else(|| make(new), |known| Rc::clone(known))
+    });
+    endpoints.collect()
 }
 
 /// Returns true if the endpoint takes part in normal load balancing.

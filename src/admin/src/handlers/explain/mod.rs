@@ -24,6 +24,7 @@ use raftgate_checks::Fact;
 use raftgate_model::login::CALLBACK_PATH;
 use raftgate_model::spec::Filter;
 use raftgate_model::{Kind, Name, Revision};
+use raftgate_table::decision::Target;
 use raftgate_table::decision::{Decision, Ending, Facts, Obstacle};
 use raftgate_table::policy::{self, Section};
 use raftgate_table::{
@@ -170,47 +171,7 @@ async fn describe_decision(
             ..facts
         };
         if let Some(target) = matched.resolve(&request, &facts).reached() {
-            backend.fallbacks = table
-                .with_fallbacks(target.service)
-                .skip(1)
-                .map(|service| service.id.name.to_string())
-                .filter(|name| client.sees(name))
-                .collect();
-            let credentials = target
-                .options
-                .iter()
-                .flat_map(|options| &options.credentials)
-                .flat_map(|credentials| &credentials.headers);
-            backend.credentials = credentials.map(|(name, _)| name.to_string()).collect();
-            let keeps_host = !target
-                .options
-                .is_some_and(|options| options.sends_endpoint_host);
-            let own_host = question
-                .headers
-                .get(HOST)
-                .filter(|_| keeps_host)
-                .and_then(|host| host.to_str().ok());
-            backend.host = matched
-                .host_for(Some(&target))
-                .or(own_host)
-                .filter(|_| !target.fixes_host())
-                .map(str::to_owned);
-            let is_preserved = matched
-                .rule
-                .options()
-                .is_some_and(|options| options.preserves_path);
-            backend.path = Some(
-                matched
-                    .path_for(
-                        &target,
-                        if is_preserved {
-                            &question.sent_path
-                        } else {
-                            request.path
-                        },
-                    )
-                    .into_owned(),
-            );
+            describe_target(backend, &target, matched, question, client);
         }
     }
     let has_passed = report.policies.iter().all(|step| !step.refuses());
@@ -232,6 +193,58 @@ async fn describe_decision(
             &|kind, name| client.knows(kind, name),
         ),
     });
+}
+
+/// Adds the fallbacks, credentials, host and path with which a backend is called.
+fn describe_target(
+    backend: &mut api::Backend,
+    target: &Target<'_>,
+    matched: &Matched,
+    question: &Question,
+    client: &Principal,
+) {
+    backend.fallbacks = matched
+        .snapshot
+        .with_fallbacks(target.service)
+        .skip(1)
+        .map(|service| service.id.name.to_string())
+        .filter(|name| client.sees(name))
+        .collect();
+    let credentials = target
+        .options
+        .iter()
+        .flat_map(|options| &options.credentials)
+        .flat_map(|credentials| &credentials.headers);
+    backend.credentials = credentials.map(|(name, _)| name.to_string()).collect();
+    let keeps_host = !target
+        .options
+        .is_some_and(|options| options.sends_endpoint_host);
+    let own_host = question
+        .headers
+        .get(HOST)
+        .filter(|_| keeps_host)
+        .and_then(|host| host.to_str().ok());
+    backend.host = matched
+        .host_for(Some(target))
+        .or(own_host)
+        .filter(|_| !target.fixes_host())
+        .map(str::to_owned);
+    let is_preserved = matched
+        .rule
+        .options()
+        .is_some_and(|options| options.preserves_path);
+    backend.path = Some(
+        matched
+            .path_for(
+                target,
+                if is_preserved {
+                    &question.sent_path
+                } else {
+                    &question.path
+                },
+            )
+            .into_owned(),
+    );
 }
 
 fn candidate(report: CandidateReport) -> api::Candidate {

@@ -106,20 +106,7 @@ fn status(
     problems.extend((!are_guards_checked).then(codes::guards_pending));
     let mut problems = rendered(problems, client);
     problems.extend(of_members(&reports, client));
-    let is_notice = |problem: &Rendered| problem.level == "notice";
-    problems.sort_by_key(|problem| {
-        (
-            problem.level != "critical",
-            !is_notice(problem),
-            problem.recovering,
-        )
-    });
-    // Older clients fail their check if this is not 0.
-    let problem_count = problems
-        .iter()
-        .filter(|problem| !is_notice(problem))
-        .count();
-    problems.truncate(PROBLEMS_MAX);
+    let problem_count = rank(&mut problems);
     let mut warnings = warnings(&reports);
     warnings.extend(level_warning(&cluster, &state, &reports).map(codes::low_feature_level));
     warnings.extend(zone_warning(&cluster, &reports));
@@ -140,15 +127,7 @@ fn status(
     let selection = client.visible(Selection::default());
     let oldest_revision = client.history_start(&state);
     let next = state.history().find(|it| it.revision > oldest_revision);
-    // A node that receives no changes must not present its own revision as the cluster's.
-    let is_cut_off = !shared.admin.cluster.obstacles().is_empty();
-    let reported = cluster
-        .members
-        .iter()
-        .filter(|member| is_cut_off && member.reachable);
-    let revision = reported
-        .filter_map(|member| member.revision)
-        .fold(state.revision(), Ord::max);
+    let revision = latest_revision(shared, &cluster, &state);
     api::Status {
         oldest_revision,
         last_backup: shared.backups.last().map(time),
@@ -172,6 +151,37 @@ fn status(
         problem_count,
         missing: reports.missing,
     }
+}
+
+/// Returns the cluster's latest revision, which a node that receives no changes must get from the others.
+fn latest_revision(shared: &Shared, cluster: &ClusterStatus, state: &State) -> Revision {
+    let is_cut_off = !shared.admin.cluster.obstacles().is_empty();
+    let reported = cluster
+        .members
+        .iter()
+        .filter(|member| is_cut_off && member.reachable);
+    reported
+        .filter_map(|member| member.revision)
+        .fold(state.revision(), Ord::max)
+}
+
+/// Sorts the problems by urgency, and keeps the first ones. Returns the number of all that are no notices.
+fn rank(problems: &mut Vec<Rendered>) -> usize {
+    let is_notice = |problem: &Rendered| problem.level == "notice";
+    problems.sort_by_key(|problem| {
+        (
+            problem.level != "critical",
+            !is_notice(problem),
+            problem.recovering,
+        )
+    });
+    // Older clients fail their check if this is not 0.
+    let problem_count = problems
+        .iter()
+        .filter(|problem| !is_notice(problem))
+        .count();
+    problems.truncate(PROBLEMS_MAX);
+    problem_count
 }
 
 /// Returns the warning about a low feature level. Without a leader, the level may be outdated or

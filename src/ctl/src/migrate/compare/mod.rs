@@ -31,6 +31,7 @@ use self::causes::Found;
 use self::edges::Edge;
 use self::gateway::Gateway;
 use self::plan::{Plan, Purpose, Request};
+use self::report::Report;
 use self::response::{Comparison, Response, judge};
 use self::successes::Successes;
 use crate::arguments::CompareArguments;
@@ -120,13 +121,7 @@ pub(crate) async fn run(client: &Client, arguments: &CompareArguments) -> anyhow
             .append(path, &found)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    report.unused_accepted = accepted.unused(&found);
-    report.accepted = found
-        .extract_if(.., |found| accepted.contains(found))
-        .map(|found| found.request)
-        .dedup()
-        .count();
-    report.differences = causes::group(&found, arguments);
+    add_differences(&mut report, found, &accepted, arguments);
     report.not_repeated = successes.missed();
     report
         .not_seen
@@ -134,6 +129,22 @@ pub(crate) async fn run(client: &Client, arguments: &CompareArguments) -> anyhow
     report.error = validity.as_ref().err().map(ToString::to_string);
     report.print(arguments.output)?;
     validity.map(|()| report.exit_code())
+}
+
+/// Sorts the differences into the accepted ones and the groups to report.
+fn add_differences(
+    report: &mut Report,
+    mut found: Vec<Found<'_>>,
+    accepted: &Accepted,
+    arguments: &CompareArguments,
+) {
+    report.unused_accepted = accepted.unused(&found);
+    report.accepted = found
+        .extract_if(.., |found| accepted.contains(found))
+        .map(|found| found.request)
+        .dedup()
+        .count();
+    report.differences = causes::group(&found, arguments);
 }
 
 /// Returns a request's edge. Many gateways match a prefix only with its final slash, in any spelling.

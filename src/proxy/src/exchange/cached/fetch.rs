@@ -17,6 +17,7 @@ use raftgate_observe::KnownBug;
 use raftgate_table::Matched;
 use raftgate_table::policy::Audience;
 use raftgate_upstream::RequestBody;
+use raftgate_upstream::UpstreamBody;
 
 use super::lookup::Lookup;
 use super::send;
@@ -118,20 +119,7 @@ impl Fetch<'_> {
             .filter(|_| is_conditional && response.status() == StatusCode::NOT_MODIFIED)
         {
             remove_hop_by_hop(response.headers_mut(), present);
-            let head = updated(old, &response);
-            // A 304 must not give a body more readers than its own response did.
-            let entry = self.entry_for(&head, &origin).ok();
-            match entry.filter(|(_, new)| new.terms.sharing == old.terms.sharing) {
-                Some((key, mut entry)) => {
-                    entry.body = old.body.clone();
-                    flight.finish(key, Arc::new(entry));
-                }
-                None => {
-                    self.forget_stale(None);
-                    flight.give_up();
-                }
-            }
-            return Ok(Fetched::Confirmed(head, old.body.clone()));
+            return Ok(self.confirm(old, &response, &origin, flight));
         }
         if !may_store {
             return Ok(Fetched::Unstored((response, deadline), "request"));
@@ -143,23 +131,7 @@ impl Fetch<'_> {
             .min(self.store.object_bytes_max());
         let size = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
         let mut memory = Reservation::new(self.store, owner.clone());
-        let mut head = Response::new(());
-        (*head.status_mut(), *head.version_mut(), *head.headers_mut()) = (
-            response.status(),
-            response.version(),
-            response.headers().clone(),
-        );
-        remove_hop_by_hop(head.headers_mut(), present);
-        head.headers_mut().entry(DATE).or_insert_with(now);
-        // A part that is the whole body, as players request it first, is as good as a 200.
-        let whole = response.body().size_hint().exact().and_then(whole_range);
-        if head.status() == StatusCode::PARTIAL_CONTENT
-            && whole.is_some()
-            && head.headers().get(CONTENT_RANGE) == whole.as_ref()
-        {
-            *head.status_mut() = StatusCode::OK;
-            head.headers_mut().remove(CONTENT_RANGE);
-        }
+        let head = stored_head(&response, present);
         let is_lost =
             |name| response.headers().contains_key(name) && !head.headers().contains_key(name);
         let entry = match self.entry_for(&head, &origin) {
@@ -218,6 +190,30 @@ impl Fetch<'_> {
             },
         );
         Ok(Fetched::Filling(head, body, deadline))
+    }
+
+    /// Renews the stale entry `old` after a 304.
+    fn confirm(
+        &self,
+        old: &Entry,
+        response: &Response<UpstreamBody>,
+        origin: &Origin<'_>,
+        flight: Flight,
+    ) -> Fetched {
+        let head = updated(old, response);
+        // A 304 must not give a body more readers than its own response did.
+        let entry = self.entry_for(&head, origin).ok();
+        match entry.filter(|(_, new)| new.terms.sharing == old.terms.sharing) {
+            Some((key, mut entry)) => {
+                entry.body = old.body.clone();
+                flight.finish(key, Arc::new(entry));
+            }
+            None => {
+                self.forget_stale(None);
+                flight.give_up();
+            }
+        }
+        Fetched::Confirmed(head, old.body.clone())
     }
 
     /// Replaces the client's conditions with those of the stale entry. Returns true if it has any.
@@ -345,5 +341,27 @@ fn updated<B>(entry: &Entry, confirmation: &Response<B>) -> Response<()> {
         new.remove(name);
     }
     headers.extend(new);
+    head
+}
+
+/// Returns the headers with which a response is stored.
+fn stored_head(response: &Response<UpstreamBody>, present: HeaderSet) -> Response<()> {
+    let mut head = Response::new(());
+    (*head.status_mut(), *head.version_mut(), *head.headers_mut()) = (
+        response.status(),
+        response.version(),
+        response.headers().clone(),
+    );
+    remove_hop_by_hop(head.headers_mut(), present);
+    head.headers_mut().entry(DATE).or_insert_with(now);
+    // A part that is the whole body, as players request it first, is as good as a 200.
+    let whole = response.body().size_hint().exact().and_then(whole_range);
+    if head.status() == StatusCode::PARTIAL_CONTENT
+        && whole.is_some()
+        && head.headers().get(CONTENT_RANGE) == whole.as_ref()
+    {
+        *head.status_mut() = StatusCode::OK;
+        head.headers_mut().remove(CONTENT_RANGE);
+    }
     head
 }

@@ -163,43 +163,8 @@ impl Lookup {
         } = routed;
         let (_, settings) = matched.snapshot.cache_of(chain)?;
         let rule = &matched.rule;
-        let mut context = Vec::with_capacity(256);
-        let numbers = [
-            rule.created_revision.0,
-            super::fingerprint::of(rule),
-            backend.service.id.created_revision.0,
-            settings.fingerprint,
-            matched
-                .snapshot
-                .trial()
-                .map_or(0, |trial| trial.revision().0),
-        ];
-        context.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
-        append(&mut context, backend.service.id.name.as_str().as_bytes());
-        append(&mut context, admitted.options.name.as_bytes());
-        // Other credentials may get another response.
-        let credentials = backend
-            .options
-            .and_then(|options| options.credentials.as_ref());
-        for (name, secret) in credentials
-            .iter()
-            .flat_map(|credentials| &credentials.headers)
-        {
-            if let Secret::Plain(text) = secret {
-                append(&mut context, name.as_ref());
-                append(&mut context, &Sha256::digest(text.as_bytes()));
-            }
-        }
+        let context = context_of(routed, backend, settings.fingerprint);
         let filters = backend.all_filters().into_iter().flatten();
-        // Policies set these too, and change without the route.
-        for filter in filters.clone() {
-            if let Filter::RequestHeaderModifier(modifier) = filter {
-                for header in modifier.set.iter().chain(&modifier.add) {
-                    append(&mut context, header.name.as_str().as_bytes());
-                    append(&mut context, header.value.as_bytes());
-                }
-            }
-        }
         let path = admitted.path.of(&head.uri);
         let target = head.uri.query().map_or_else(
             || SmolStr::new(path),
@@ -394,6 +359,54 @@ impl Lookup {
         };
         found.unwrap_or(Found::Nothing(selected))
     }
+}
+
+/// Returns the parts of the configuration that a stored response depends on.
+fn context_of(
+    Routed {
+        admitted, matched, ..
+    }: Routed<'_>,
+    backend: &Backend<'_>,
+    fingerprint: u64,
+) -> Vec<u8> {
+    let rule = &matched.rule;
+    let mut context = Vec::with_capacity(256);
+    let numbers = [
+        rule.created_revision.0,
+        super::fingerprint::of(rule),
+        backend.service.id.created_revision.0,
+        fingerprint,
+        matched
+            .snapshot
+            .trial()
+            .map_or(0, |trial| trial.revision().0),
+    ];
+    context.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+    append(&mut context, backend.service.id.name.as_str().as_bytes());
+    append(&mut context, admitted.options.name.as_bytes());
+    // Other credentials may get another response.
+    let credentials = backend
+        .options
+        .and_then(|options| options.credentials.as_ref());
+    for (name, secret) in credentials
+        .iter()
+        .flat_map(|credentials| &credentials.headers)
+    {
+        if let Secret::Plain(text) = secret {
+            append(&mut context, name.as_ref());
+            append(&mut context, &Sha256::digest(text.as_bytes()));
+        }
+    }
+    // Policies set these too, and change without the route.
+    for filter in backend.all_filters().into_iter().flatten() {
+        if let Filter::RequestHeaderModifier(modifier) = filter {
+            for header in modifier.set.iter().chain(&modifier.add) {
+                append(&mut context, header.name.as_str().as_bytes());
+                append(&mut context, header.value.as_bytes());
+            }
+        }
+    }
+    context
 }
 
 fn described(callers: &[Caller]) -> Vec<u8> {

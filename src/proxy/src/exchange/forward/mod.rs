@@ -52,10 +52,7 @@ pub(super) async fn forward(
         backend,
     } = destination;
     let Backend {
-        service,
-        certificate,
-        session,
-        ..
+        service, session, ..
     } = backend;
     let mut attempts = Attempts::new(destination, options, admission, record.started());
     if let Some(bill) = &mut record.bill {
@@ -76,20 +73,8 @@ pub(super) async fn forward(
     let mut pinned = session.as_ref().and_then(|session| session.endpoint());
     loop {
         let upstreams = &connection.worker().upstreams;
-        let endpoint = match pinned.take() {
-            Some(pinned) => Ok(pinned),
-            None => upstreams.endpoint_for(service, certificate.as_ref(), backend.key, &tried),
-        };
-        let endpoint = endpoint.map_err(|none| ProxyError::no_endpoint(&service.id.name, none))?;
-        if backend.options.is_some()
-            && endpoint.is_ejected()
-            && upstreams.has_usable_fallback(backend.table(), service)
-        {
-            return Err(ProxyError::no_endpoint(
-                &service.id.name,
-                NoEndpoint::Unhealthy,
-            ));
-        }
+        let endpoint = choose_endpoint(upstreams, backend, pinned.take(), &tried)
+            .map_err(|none| ProxyError::no_endpoint(&service.id.name, none))?;
         record.note_try(&endpoint);
         if backend.names_endpoint() {
             set_host(request.headers_mut(), &endpoint);
@@ -116,22 +101,10 @@ pub(super) async fn forward(
                 .with_label_values(&[service.id.name.as_str(), reason])
                 .inc();
         }
-        let is_failure = matches!(record.outcome, Outcome::Failure);
-        let seconds = record
-            .upstream_seconds()
-            .filter(|_| matches!(step, Ok(Step::Responded(_))));
-        endpoint.count_timed_attempt(record.started(), is_failure, seconds);
-        if let Some(failed) = record.in_flight.take_if(|_| is_failure) {
-            upstreams.note_failed_request(failed);
-        }
+        let has_response = matches!(step, Ok(Step::Responded(_)));
+        count_attempt(upstreams, &endpoint, has_response, record);
         let next = match step? {
             Step::Responded(forwarded) => {
-                // An error that the client caused says nothing about the endpoint's speed.
-                if let Some(request) = &record.in_flight
-                    && !matches!(record.outcome, Outcome::Excused)
-                {
-                    request.note_response();
-                }
                 if let Some(session) = session {
                     session.note_responder(&endpoint);
                 }
@@ -162,6 +135,53 @@ pub(super) async fn forward(
         may_reuse = next.may_reuse;
         request.body_mut().hold_anew();
     }
+}
+
+/// Counts an attempt for the endpoint's figures and for load balancing.
+#[inline]
+fn count_attempt(
+    upstreams: &Upstreams,
+    endpoint: &Endpoint,
+    has_response: bool,
+    record: &mut ExchangeRecord,
+) {
+    let is_failure = matches!(record.outcome, Outcome::Failure);
+    let seconds = record.upstream_seconds().filter(|_| has_response);
+    endpoint.count_timed_attempt(record.started(), is_failure, seconds);
+    if let Some(failed) = record.in_flight.take_if(|_| is_failure) {
+        upstreams.note_failed_request(failed);
+    }
+    // An error that the client caused says nothing about the endpoint's speed.
+    if let Some(request) = &record.in_flight
+        && has_response
+        && !matches!(record.outcome, Outcome::Excused)
+    {
+        request.note_response();
+    }
+}
+
+/// Returns the endpoint for the next attempt. A service with a usable fallback does not use ejected endpoints.
+#[inline]
+fn choose_endpoint(
+    upstreams: &Upstreams,
+    backend: &Backend<'_>,
+    pinned: Option<Rc<Endpoint>>,
+    tried: &[Rc<Endpoint>],
+) -> Result<Rc<Endpoint>, NoEndpoint> {
+    let service = &backend.service;
+    let endpoint = match pinned {
+        Some(pinned) => pinned,
+        None => {
+            upstreams.endpoint_for(service, backend.certificate.as_ref(), backend.key, tried)?
+        }
+    };
+    if backend.options.is_some()
+        && endpoint.is_ejected()
+        && upstreams.has_usable_fallback(backend.table(), service)
+    {
+        return Err(NoEndpoint::Unhealthy);
+    }
+    Ok(endpoint)
 }
 
 /// The options that control how a request is sent.

@@ -16,6 +16,7 @@ use hyper::body::Body;
 use raftgate_model::client_info::is_consumer_claim;
 use raftgate_model::spec::Filter;
 use raftgate_table::{Matched, is_grpc};
+use raftgate_upstream::ClientBody;
 use raftgate_upstream::RequestBody;
 use raftgate_upstream::wire::Trailers;
 
@@ -105,27 +106,7 @@ pub(super) fn prepare(
         if may_move {
             check_places(routed, backend, &head)?;
         }
-        let is_ours = |name: &HeaderName| {
-            caller.as_ref().is_some_and(|caller| caller.are_about(name))
-                || (matched.snapshot.has_authentication() && is_consumer_claim(name.as_str()))
-                || backend
-                    .all_filters()
-                    .into_iter()
-                    .any(|list| filter::names_request_field(list, name))
-        };
-        let mut body = match scripted.and_then(|it| it.body.clone()) {
-            Some(whole) => RequestBody::whole(whole),
-            None => {
-                let trailers = || Trailers::of_request(&head.headers, is_ours);
-                let mut limit = body_bytes_max(matched, admitted);
-                if let Some(own) = caller.as_ref().and_then(|it| it.body_bytes_max) {
-                    limit = Some(own.min(limit.unwrap_or(own)));
-                }
-                let body = RequestBody::new(body, trailers, limit);
-                connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
-                body
-            }
-        };
+        let mut body = request_body(routed, backend, caller.as_deref(), &head, body);
         // A request with an optional upgrade is still mirrored, without the upgrade.
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) && !backend.has_failed_over {
             let before = |place| {
@@ -179,6 +160,41 @@ pub(super) fn prepare(
         options,
         takes_trailers,
     })
+}
+
+/// Returns the body for the backend, with the limit on its size and the filter for its trailers.
+#[inline]
+fn request_body(
+    Routed {
+        connection,
+        admitted,
+        matched,
+    }: Routed<'_>,
+    backend: &Backend<'_>,
+    caller: Option<&CallerHeaders>,
+    head: &request::Parts,
+    body: ClientBody,
+) -> RequestBody {
+    if let Some(whole) = caller.and_then(|caller| caller.scripted.body.clone()) {
+        return RequestBody::whole(whole);
+    }
+    let is_ours = |name: &HeaderName| {
+        caller.is_some_and(|caller| caller.are_about(name))
+            || (matched.snapshot.has_authentication() && is_consumer_claim(name.as_str()))
+            || backend
+                .all_filters()
+                .into_iter()
+                .any(|list| filter::names_request_field(list, name))
+    };
+
+    let trailers = || Trailers::of_request(&head.headers, is_ours);
+    let mut limit = body_bytes_max(matched, admitted);
+    if let Some(own) = caller.and_then(|it| it.body_bytes_max) {
+        limit = Some(own.min(limit.unwrap_or(own)));
+    }
+    let body = RequestBody::new(body, trailers, limit);
+    connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
+    body
 }
 
 /// The normalised path of a request, which is used for matching and forwarding.

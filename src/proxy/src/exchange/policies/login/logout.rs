@@ -19,6 +19,7 @@ use raftgate_table::policy::{
     login_cookies,
 };
 use raftgate_upstream::LoginError;
+use raftgate_upstream::OpenIdClient;
 
 use super::{
     ATTEMPTS_MAX, LOGOUT_PATH, all_sessions, begin, client, deletion, members, parameter,
@@ -135,21 +136,7 @@ pub(super) async fn respond(
             continue;
         };
         let mut tokens = tokens.unwrap_or_default();
-        let has_page = client.has_logout_page().await;
-        if let Some(token) = tokens
-            .refresh
-            .as_mut()
-            .filter(|_| has_page && tokens.id.is_none())
-            && let Ok(Ok(new)) = tokio::time::timeout(HINT_TIMEOUT, client.refresh(token)).await
-        {
-            tokens.id = new.id_token;
-        }
-        // Google has no such page, and revokes the tokens of all the user's devices together.
-        if let Some(token) = tokens
-            .refresh
-            .filter(|_| sessions.login.revokes.unwrap_or(has_page))
-            && let Err(error) = client.revoke(&token).await
-        {
+        if let Err(error) = revoke(&client, sessions, &mut tokens).await {
             report("a refresh token was not revoked", error);
         }
         match client
@@ -189,6 +176,33 @@ pub(super) async fn respond(
         reply,
         deletions.chain(marks).chain(state_cookie),
     ))
+}
+
+/// Revokes the refresh token if the policy wants that. Before that, it obtains the ID token that the
+/// provider's logout page needs.
+async fn revoke(
+    client: &OpenIdClient<'_>,
+    sessions: Sessions<'_>,
+    tokens: &mut SessionTokens,
+) -> Result<(), LoginError> {
+    let has_page = client.has_logout_page().await;
+    if let Some(token) = tokens
+        .refresh
+        .as_mut()
+        .filter(|_| has_page && tokens.id.is_none())
+        && let Ok(Ok(new)) = tokio::time::timeout(HINT_TIMEOUT, client.refresh(token)).await
+    {
+        tokens.id = new.id_token;
+    }
+    // Google has no such page, and revokes the tokens of all the user's devices together.
+    if let Some(token) = tokens
+        .refresh
+        .take()
+        .filter(|_| sessions.login.revokes.unwrap_or(has_page))
+    {
+        client.revoke(&token).await?;
+    }
+    Ok(())
 }
 
 /// Responds to a callback with this `state`, if it is the provider's return from a logout.
