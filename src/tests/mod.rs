@@ -4,3 +4,4 @@ mod crash_points;
 mod docs;
 mod layers;
 mod line_width;
+mod unwind_safety;

@@ -14,6 +14,9 @@ fn packages(arguments: &[&str]) -> BTreeSet<String> {
             "--locked",
             "--color=never",
             "--prefix=none",
+            // Build scripts and tests use it with equal features, so Cargo lists the dependencies of
+            // only one of these two builds.
+            "--prune=tempfile",
             "--format={p} ,{f},",
         ])
         .args(arguments)

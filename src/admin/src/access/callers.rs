@@ -37,6 +37,8 @@ pub struct Callers {
     is_loopback_only: bool,
 }
 
+raftgate_base::unwind_safe!(Callers);
+
 /// The result of reading a request's credential.
 #[derive(Debug)]
 #[expect(

@@ -83,6 +83,8 @@ pub struct ClusterKeys {
     writing: Mutex<()>,
 }
 
+raftgate_base::unwind_safe!(ClusterKeys);
+
 impl std::fmt::Debug for ClusterKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.keys()).finish()

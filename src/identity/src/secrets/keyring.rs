@@ -92,6 +92,8 @@ pub struct Keyring {
     added: watch::Sender<()>,
 }
 
+raftgate_base::unwind_safe!(Keyring);
+
 #[derive(Default)]
 struct KeysOfCluster {
     pending: Vec<Arc<Key>>,

@@ -41,6 +41,8 @@ pub struct IssuerKeys {
     changes: watch::Sender<()>,
 }
 
+raftgate_base::unwind_safe!(IssuerKeys);
+
 /// The keys of one issuer.
 #[derive(Debug)]
 pub struct KeySet {

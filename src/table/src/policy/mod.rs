@@ -216,6 +216,8 @@ pub struct Checks {
     limits: Arc<Limits>,
 }
 
+raftgate_base::unwind_safe!(Checks);
+
 impl Checks {
     /// Creates checks that use these issuer keys and rate limit counters.
     pub fn new(issuers: Arc<IssuerKeys>, limits: Arc<Limits>) -> Checks {

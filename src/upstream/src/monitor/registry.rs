@@ -54,6 +54,8 @@ pub struct EndpointRegistry {
     pub(super) new_names: Mutex<Option<mpsc::UnboundedReceiver<Weak<HostName>>>>,
 }
 
+raftgate_base::unwind_safe!(EndpointRegistry);
+
 impl EndpointRegistry {
     /// Creates an empty registry.
     pub fn new() -> EndpointRegistry {

@@ -45,6 +45,8 @@ pub struct ServiceLoad {
     teams: Mutex<HashMap<Name, TeamLoad>>,
 }
 
+raftgate_base::unwind_safe!(ServiceLoad);
+
 /// One foreign team's part of the load.
 #[derive(Debug, Clone)]
 struct TeamLoad {
@@ -72,6 +74,8 @@ pub struct Admission {
     _slot: Option<Slot>,
     team_slot: Option<Slot>,
 }
+
+raftgate_base::unwind_safe!(Admission);
 
 impl ServiceLoad {
     /// Admits a request, waiting up to `wait_max` for a free slot.

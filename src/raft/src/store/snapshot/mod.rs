@@ -37,6 +37,8 @@ pub struct SnapshotDirectory {
     shared: Arc<Shared>,
 }
 
+raftgate_base::unwind_safe!(SnapshotDirectory);
+
 #[derive(Debug)]
 struct Shared {
     path: PathBuf,
