@@ -105,6 +105,12 @@ impl NodeConfig {
     pub fn differences(&self, other: &NodeConfig) -> Vec<&'static str> {
         let mut keys = self.internal().differences(&other.internal());
         keys.retain(|key| !key.name.starts_with("listener"));
+        // The released order has the keys of `secrets` before these two.
+        keys.sort_by_key(|key| match key.name {
+            "on_storage_failure" | "log" => 1,
+            name if name.starts_with("cluster.") || name.starts_with("admin.") => 2,
+            _ => 0,
+        });
         keys.iter().map(|key| key.name).collect()
     }
 

@@ -99,7 +99,7 @@ impl Server {
         let access_log = (self.config.access_log != config.access_log)
             .then(|| open_access_log(&config, &self.metrics))
             .transpose()?;
-        self.reload_listeners(&config.listeners).await?;
+        let (added, changed, gone) = self.reload_listeners(&config.listeners).await?;
 
         // Nothing fails from here on.
         size_recorders(&config, &self.shapes, &self.metrics);
@@ -116,10 +116,15 @@ impl Server {
         self.process.iter_mut().for_each(Process::remember_file);
         self.config.reload(&config);
         self.report_unapplied(&config);
+        info!(added, changed, gone, "listeners read again");
         Ok(())
     }
 
-    async fn reload_listeners(&mut self, listeners: &[ListenerConfig]) -> Result<(), ServerError> {
+    /// Returns the numbers of addresses that were added, changed and removed.
+    async fn reload_listeners(
+        &mut self,
+        listeners: &[ListenerConfig],
+    ) -> Result<(usize, usize, usize), ServerError> {
         let file = Group::all(listeners);
         let mut groups = file.clone();
         for group in &mut groups {
@@ -168,9 +173,7 @@ impl Server {
             }
         }
         self.sites = sites;
-        let (added, changed, gone) = counts;
-        info!(added, changed, gone, "listeners read again");
-        Ok(())
+        Ok(counts)
     }
 
     /// Reports the keys whose value in `config` needs a restart.

@@ -109,7 +109,7 @@ pub struct AdminState {
     pub issuer_keys: Arc<IssuerKeys>,
     /// The rate limit counters.
     pub limits: Arc<Limits>,
-    /// The node's directories, sockets and login settings.
+    /// The node's current configuration.
     pub settings: raftgate_config::Settings,
     /// The shapes of the node's recent requests.
     pub shapes: Arc<raftgate_table::impact::Shapes>,

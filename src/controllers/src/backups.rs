@@ -81,7 +81,7 @@ pub async fn run(weak: Weak<Backups>, node: Node) {
             due = Instant::now();
             is_urgent = true;
         }
-        // The wait for a quorum must not keep the admin API alive.
+        // The wait for a quorum must not keep `Backups` alive, whose drop ends this task.
         drop(backups);
         if let Some(config) =
             config.filter(|_| due <= Instant::now() && node.state().revision() > Revision::ZERO)

@@ -41,7 +41,7 @@ crate::queries! {
 pub struct Hearing {
     /// The summed counts.
     pub cases: Cases,
-    /// The harm, newest first.
+    /// The harm, with that of the newest revision first.
     pub harms: Vec<Harm>,
     /// The members whose counts are not included.
     pub missing: Vec<MissingNode>,

@@ -8,7 +8,6 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
 use raftgate_api::RegistrationResult;
-use raftgate_model::State;
 use raftgate_model::limits::FAILOVER_LEVEL;
 use raftgate_model::spec::{canonical, format_duration, parse_registration};
 use raftgate_model::{
@@ -106,13 +105,13 @@ pub(crate) async fn put(
 }
 
 /// Refuses a new endpoint if its service or the cluster has too many.
-fn check_room(call: &Call, state: &State, source: &EndpointSource) -> Result<(), Problem> {
+fn check_room(call: &Call, state: &Resources, source: &EndpointSource) -> Result<(), Problem> {
     let is_full = state.endpoints().count_of(source) >= ENDPOINTS_PER_SOURCE_MAX
         || state.endpoints().count() >= ENDPOINTS_MAX;
     if is_full {
         let detail = format!(
             "a service can have at most {ENDPOINTS_PER_SOURCE_MAX} registered endpoints, and \
-                 the cluster at most {ENDPOINTS_MAX}"
+             the cluster at most {ENDPOINTS_MAX}"
         );
         return Err(Problem::conflict(detail));
     }
@@ -127,7 +126,7 @@ fn check_room(call: &Call, state: &State, source: &EndpointSource) -> Result<(),
 /// Returns the document to store for a registration, if the cluster and the service accept it.
 fn checked_document(
     shared: &Shared,
-    state: &State,
+    state: &Resources,
     service: &str,
     mut stored: Value,
     zone: Option<&Value>,

@@ -45,7 +45,7 @@ pub struct Options {
     pub live: Arc<Live>,
     /// This node's metrics.
     pub metrics: Metrics,
-    /// The node's connections to Kubernetes.
+    /// The node's current configuration.
     pub settings: raftgate_config::Settings,
 }
 

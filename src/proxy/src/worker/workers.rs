@@ -43,7 +43,7 @@ pub struct ProxyOptions {
     pub logouts: LogoutQueue,
     /// The rate limit buckets.
     pub limits: Arc<Limits>,
-    /// The node's directories, and the size of its cache.
+    /// The node's current configuration.
     pub settings: Settings,
     /// The node's knowledge that it is a member, without which it does not use its cache.
     pub membership: MembershipLease,

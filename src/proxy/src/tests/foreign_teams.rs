@@ -91,7 +91,7 @@ fn only_the_owners_timeouts_count_as_failures() {
 }
 
 #[test]
-fn slow_requests_of_a_guest_use_half_of_the_limits() {
+fn slow_requests_of_a_foreign_team_use_half_of_the_limits() {
     for limit in ["maxRequests", "maxConnections"] {
         let backend = backend();
         let settings = json!({"limits": {limit: 4}, "connectTimeout": "500ms"});
@@ -110,7 +110,7 @@ fn slow_requests_of_a_guest_use_half_of_the_limits() {
 }
 
 #[test]
-fn a_guest_has_its_own_budget_for_retries_which_includes_its_timeouts() {
+fn a_foreign_team_has_its_own_budget_for_retries_which_includes_its_timeouts() {
     for (path, timeout) in [("/shop/fail", "0s"), ("/shop/slow", "50ms")] {
         let backend = backend_with_delay(50);
         let retry = json!({"codes": [503], "attempts": 30, "backoff": "0s"});
