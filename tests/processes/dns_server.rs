@@ -57,7 +57,7 @@ impl DnsServer {
         let arguments = match self.program {
             "dnsmasq" => format!(
                 "--keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --user=root \
-                 --pid-file= --local-ttl=1 --bind-interfaces --listen-address={host} \
+                 --pid-file= --local-ttl=1 --local=/test/ --bind-interfaces --listen-address={host} \
                  --addn-hosts={dir}/hosts"
             ),
             "unbound" => {

@@ -237,3 +237,39 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     assert_eq!(traffic.finish().await.1, [""; 0]);
     drop((new, backends));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs dnsmasq, unshare and root"]
+async fn a_vanished_name_is_the_cause_of_a_failed_connection_with_dnsmasq() {
+    let mut cluster = Cluster::prepare_light();
+    let mut server = DnsServer::new("dnsmasq", &cluster);
+    server.set(std::slice::from_ref(&server.host), 1);
+    server.start();
+    start_with_dns(&mut cluster, "").await;
+    let service = json!({"endpoints": [{"address": "app.test:1"}]});
+    cluster.put(0, "/v1/services/app", &service).await;
+    let revision = cluster.put(0, "/v1/routes/app", &route("/", "app")).await;
+    cluster.wait_agreement(&[0], revision).await;
+    let cause = || async {
+        let response = cluster.client.get(cluster.nodes[0].proxy("/")).send().await;
+        response.unwrap().text().await.unwrap()
+    };
+    assert!(cause().await.contains("refused"));
+
+    server.set(&[], 2);
+    eventually(
+        "the name is blamed while its address is still in use",
+        || async {
+            let is_blamed = cause().await.contains("could not be resolved");
+            let endpoints = cluster
+                .get(0, "/v1/services/app/endpoints")
+                .await?
+                .to_string();
+            (is_blamed
+                && endpoints.contains("does not resolve")
+                && endpoints.contains(&server.host))
+            .then_some(())
+        },
+    )
+    .await;
+}

@@ -150,6 +150,9 @@ spec:
                     description: Checks that every node sends to every endpoint.
                     nullable: true
                     properties:
+                      expectedBody:
+                        description: For type HTTP. A text that the first 64 KiB of the response's body must contain. Letter case matters.
+                        type: string
                       expectedStatuses:
                         description: 'For type HTTP. The statuses that count as healthy. Default: `["200-299"]`.'
                         items:
@@ -435,7 +438,7 @@ spec:
         "spec.fallback.codes": "",
         "spec.fallback.replacePrefix": "from to",
         "spec.healthCheck": "active passive panicPercent",
-        "spec.healthCheck.active": "type path host expectedStatuses service headers port interval timeout healthyAfter unhealthyAfter",
+        "spec.healthCheck.active": "type path host expectedStatuses expectedBody service headers port interval timeout healthyAfter unhealthyAfter",
         "spec.healthCheck.active.expectedStatuses": "",
         "spec.healthCheck.active.headers": "name value",
         "spec.healthCheck.passive": "consecutiveErrors ejectFor maxEjectedPercent statuses",

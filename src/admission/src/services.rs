@@ -29,6 +29,7 @@ fn check_request(spec: &Value) -> Option<Vec<(&String, &Value)>> {
         "healthyAfter",
         "unhealthyAfter",
         "expectedStatuses",
+        "expectedBody",
     ];
     Some(
         fields

@@ -21,6 +21,7 @@ mod digest;
 pub mod docker;
 mod endpoints;
 pub mod folding;
+pub mod head_size;
 mod history;
 pub mod hostname;
 mod idempotency;

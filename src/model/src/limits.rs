@@ -54,11 +54,15 @@ use std::time::Duration;
 /// | 43 | a goal for the number of voters; invitations; the rotation of the CA |
 /// | 44 | units of usage; `includeUsage`, `fallback.replacePrefix`, `credentials.forHealthCheck` and `useVipAddress` |
 /// | 45 | a `Discovery` of type Docker |
+/// | 46 | an active check's `expectedBody` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    46
+    47
 } else {
-    45
+    46
 };
+
+/// The feature level required for an active check's `expectedBody`.
+pub const EXPECTED_BODY_LEVEL: u32 = 46;
 
 /// The feature level required for a `Discovery` of type Docker.
 pub const DOCKER_LEVEL: u32 = 45;

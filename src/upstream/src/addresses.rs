@@ -39,6 +39,8 @@ impl fmt::Display for EndpointId {
 #[derive(Debug, Clone)]
 pub(super) enum Target {
     Address(SocketAddr),
+    /// One of the last known addresses of a hostname.
+    Resolved(SocketAddr, Arc<HostName>),
     /// A hostname and port, resolved for each connection. Used if the first lookup is pending or
     /// found nothing, or if the name resolves to both loopback addresses.
     Name(Arc<HostName>, u16),
@@ -86,7 +88,12 @@ pub(super) fn resolve(
                 match addresses {
                     Some(addresses) => addresses
                         .iter()
-                        .map(|&ip| (id(Some(ip)), Target::Address(SocketAddr::new(ip, port))))
+                        .map(|&ip| {
+                            (
+                                id(Some(ip)),
+                                Target::Resolved(SocketAddr::new(ip, port), Arc::clone(&name)),
+                            )
+                        })
                         .collect(),
                     None => vec![(id(None), Target::Name(name, port))],
                 }

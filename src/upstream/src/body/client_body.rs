@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use thiserror::Error;
 
 use crate::wire::{Received, is_malformed};
+use std::io;
 
 /// A request body that is being received from a client.
 #[derive(Debug)]
@@ -55,6 +56,25 @@ pub enum ClientBodyError {
     /// The stream failed, or the body is malformed.
     #[error("the stream was interrupted")]
     Http2(#[source] h2::Error),
+}
+
+impl ClientBodyError {
+    /// Returns true if the gateway has rejected the body. Otherwise the client has left.
+    pub(super) fn is_malformed(&self) -> bool {
+        match self {
+            ClientBodyError::Http1(error) => {
+                let source =
+                    std::error::Error::source(error).and_then(|source| source.downcast_ref());
+                source.map(io::Error::kind) == Some(io::ErrorKind::InvalidData)
+            }
+            ClientBodyError::Http2(error) => {
+                !error.is_remote()
+                    && error
+                        .reason()
+                        .is_some_and(|reason| reason != Reason::CANCEL)
+            }
+        }
+    }
 }
 
 /// The request body of a stream.

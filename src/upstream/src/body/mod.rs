@@ -21,6 +21,7 @@ use self::client_body::{ClientBody, ClientBodyError};
 use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
 use crate::wire::Trailers;
+use std::time::Duration;
 
 /// The progress of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +51,9 @@ pub struct BodyProgress {
     bytes: Cell<u64>,
     taken_bytes: Cell<u64>,
     completed_at: Cell<Option<Instant>>,
+    /// The time spent waiting for the client, and the start of the current wait.
+    waited: Cell<(Duration, Option<Instant>)>,
+    has_client_left: Cell<bool>,
 }
 
 impl BodyProgress {
@@ -61,6 +65,8 @@ impl BodyProgress {
             bytes: Cell::new(0),
             taken_bytes: Cell::new(0),
             completed_at: Cell::new(None),
+            waited: Cell::default(),
+            has_client_left: Cell::new(false),
         })
     }
 
@@ -74,6 +80,27 @@ impl BodyProgress {
         if matches!(state, BodyState::Started | BodyState::Complete) {
             self.has_moved.set(true);
         }
+    }
+
+    fn note_poll(&self, is_pending: bool) {
+        if is_pending != self.waited.get().1.is_some() {
+            self.waited
+                .set((self.time_waited(), is_pending.then(time::now)));
+        }
+    }
+
+    /// Returns the time for which the reader was ready, but the client had sent nothing more.
+    #[doc(hidden)]
+    pub fn time_waited(&self) -> Duration {
+        let (earlier, since) = self.waited.get();
+        earlier + since.map_or(Duration::ZERO, time::since)
+    }
+
+    /// Returns true if the body is [broken](BodyState::Broken) because the client has left, and not
+    /// because it is malformed.
+    #[doc(hidden)]
+    pub fn has_client_left(&self) -> bool {
+        self.has_client_left.get()
     }
 
     fn count(&self, bytes: usize) {
@@ -372,7 +399,11 @@ impl Stream {
         self.progress.set(BodyState::Awaited);
         let polled = match self.whole.take() {
             Some(bytes) => Some(Ok(Frame::data(bytes))),
-            None => ready!(Pin::new(&mut self.incoming).poll_frame(cx)),
+            None => {
+                let polled = Pin::new(&mut self.incoming).poll_frame(cx);
+                self.progress.note_poll(polled.is_pending());
+                ready!(polled)
+            }
         };
         let frame = match polled {
             None => {
@@ -381,6 +412,7 @@ impl Stream {
             }
             Some(Err(error)) => {
                 self.progress.set(BodyState::Broken);
+                self.progress.has_client_left.set(!error.is_malformed());
                 return Poll::Ready(Some(Err(BodyError::Broken(error))));
             }
             Some(Ok(mut frame)) => {

@@ -19,6 +19,7 @@ use crate::http2::{self, HandshakeError};
 use crate::monitor::host_name::HostName;
 use crate::overload::Slot;
 use crate::tls::{Secured, TlsError, TlsProblem};
+use std::sync::atomic::Ordering;
 
 /// A connection with or without TLS.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
@@ -95,7 +96,9 @@ impl Endpoint {
     /// Opens a connection without TLS.
     pub(crate) async fn connect(&self) -> Result<TcpStream, SendFailure> {
         let stream = match &self.target {
-            Target::Address(address) => self.connect_to(*address).await,
+            Target::Address(address) | Target::Resolved(address, _) => {
+                self.connect_to(*address).await
+            }
             Target::Name(name, port) => self.connect_by_name(name, *port).await?,
             Target::Socket(socket) => {
                 let stream = socket.connect().await.and_then(|stream| {
@@ -177,18 +180,31 @@ impl Endpoint {
         let address = self.label.clone();
         match &self.target {
             Target::Name(name, _) if name.is_pending() => SendFailure::ResolveTimeout { address },
-            Target::Name(..) | Target::Address(_) | Target::Socket(_) => {
-                SendFailure::ConnectTimeout { address }
-            }
+            _ if self.has_lost_name() => SendFailure::Resolve {
+                address,
+                source: io::ErrorKind::TimedOut.into(),
+            },
+            _ => SendFailure::ConnectTimeout { address },
         }
     }
 
     pub(crate) fn not_connected(&self, source: io::Error) -> SendFailure {
         let address = self.label.clone();
         match source.kind() {
-            io::ErrorKind::ConnectionRefused => SendFailure::Refused { address },
             io::ErrorKind::QuotaExceeded => SendFailure::TooMany { address },
+            _ if self.has_lost_name() => SendFailure::Resolve { address, source },
+            io::ErrorKind::ConnectionRefused => SendFailure::Refused { address },
             _ => SendFailure::Connect { address, source },
         }
+    }
+
+    /// Returns true if the endpoint's hostname no longer resolves. Also has the name looked up again,
+    /// because a connection to its address has failed.
+    fn has_lost_name(&self) -> bool {
+        let (Target::Resolved(_, name) | Target::Name(name, _)) = &self.target else {
+            return false;
+        };
+        name.failed_connections.notify_one();
+        name.is_missing.load(Ordering::Relaxed)
     }
 }

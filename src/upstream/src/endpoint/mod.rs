@@ -289,6 +289,25 @@ impl Endpoint {
         self.health.note_answer();
     }
 
+    /// Records that a response has arrived to its end.
+    #[doc(hidden)]
+    #[inline]
+    pub fn note_whole_response(&self) {
+        self.health.note_whole_response();
+    }
+
+    /// Records that the endpoint has broken a response off. The caller must then count the error.
+    #[doc(hidden)]
+    pub fn note_broken_response(&self) {
+        self.health.note_broken_response();
+    }
+
+    /// Counts the failure of an attempt that looked like a success when its headers arrived.
+    #[doc(hidden)]
+    pub fn count_late_failure(&self) {
+        self.health.count_late_failure(time::now());
+    }
+
     /// Ends an expired ejection. If a probe is due, opens a connection in the background to check
     /// whether the endpoint has recovered.
     pub(super) fn probe_if_due(self: &Rc<Self>, connect_timeout: Duration) {

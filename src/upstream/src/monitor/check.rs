@@ -18,20 +18,30 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::endpoint::Endpoint;
+use std::sync::Arc;
 
 /// The maximum size of the response to a gRPC check.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The size of a gRPC message prefix, which consists of a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
+/// The number of a body's first bytes in which the expected text must be.
+const SEARCHED_BYTES: usize = 64 * 1024;
+
+/// The settings of a service's active checks.
+#[derive(Debug)]
+pub(super) struct Check {
+    pub(super) policy: Arc<ActiveCheck>,
+    pub(super) expected_body: Option<String>,
+}
 
 /// Checks `endpoint` once. The error is a human-readable reason.
-pub(super) async fn check(endpoint: &Endpoint, policy: &ActiveCheck) -> Result<(), String> {
+pub(super) async fn check(endpoint: &Endpoint, settings: &Check) -> Result<(), String> {
     let ActiveCheck {
         request,
         headers,
         timeout: time,
         ..
-    } = policy;
+    } = &*settings.policy;
     let checking = async {
         match request {
             CheckRequest::Tcp => {
@@ -44,19 +54,23 @@ pub(super) async fn check(endpoint: &Endpoint, policy: &ActiveCheck) -> Result<(
                 host,
                 expected_statuses,
             } => {
-                let response =
+                let (response, _connection) =
                     send(endpoint, get(endpoint, path, host.as_deref(), headers)?).await?;
-                let status = response.0.status().as_u16();
-                match expected_statuses
+                let status = response.status().as_u16();
+                if !expected_statuses
                     .iter()
                     .any(|expected| expected.contains(&status))
                 {
-                    true => Ok(()),
-                    false => Err(format!(
+                    return Err(format!(
                         "GET {path}: status {status}, expected {}",
                         ranges(expected_statuses)
-                    )),
+                    ));
                 }
+                let Some(text) = &settings.expected_body else {
+                    return Ok(());
+                };
+                let found = search(response.into_body(), text).await;
+                found.map_err(|problem| format!("GET {path}: {problem}"))
             }
             CheckRequest::Grpc { service } => {
                 let (response, _connection) =
@@ -68,6 +82,28 @@ pub(super) async fn check(endpoint: &Endpoint, policy: &ActiveCheck) -> Result<(
     timeout(*time, checking)
         .await
         .unwrap_or_else(|_| Err(format!("no response within {time:?}")))
+}
+
+/// Reads `body` until it contains `text`.
+async fn search(mut body: Incoming, text: &str) -> Result<(), String> {
+    let mut start = Vec::new();
+    while start.len() < SEARCHED_BYTES
+        && let Some(frame) = body.frame().await
+    {
+        let data = frame
+            .map_err(|error| describe(&error))?
+            .into_data()
+            .unwrap_or_default();
+        let unsearched = start.len().saturating_sub(text.len());
+        start.extend_from_slice(&data[..data.len().min(SEARCHED_BYTES - start.len())]);
+        if start[unsearched..]
+            .windows(text.len())
+            .any(|window| window == text.as_bytes())
+        {
+            return Ok(());
+        }
+    }
+    Err(format!("the body's first 64 KiB do not contain {text:?}"))
 }
 
 fn get(

@@ -11,7 +11,7 @@ use raftgate_model::spec::ActiveCheck;
 use tokio::task::spawn_local;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::check::check;
+use super::check::{Check, check};
 use super::health::EndpointHealth;
 use crate::endpoint::Endpoint;
 
@@ -99,7 +99,7 @@ impl EndpointChecks {
     /// Starts checking `endpoint` periodically.
     pub(super) fn start(
         endpoint: Rc<Endpoint>,
-        policy: Arc<ActiveCheck>,
+        settings: Check,
         health: Arc<EndpointHealth>,
         pace: Rc<Pace>,
         first: Rc<FirstResults>,
@@ -107,7 +107,7 @@ impl EndpointChecks {
         let has_result = Rc::default();
         let task = spawn_local(run(
             endpoint,
-            policy,
+            settings,
             Arc::clone(&health),
             pace,
             first,
@@ -123,16 +123,17 @@ impl EndpointChecks {
 
 async fn run(
     endpoint: Rc<Endpoint>,
-    policy: Arc<ActiveCheck>,
+    settings: Check,
     health: Arc<EndpointHealth>,
     pace: Rc<Pace>,
     first: Rc<FirstResults>,
     has_result: Rc<Cell<bool>>,
 ) {
+    let policy = &settings.policy;
     loop {
         pace.turn().await;
         let begun = time::now();
-        let result = check(&endpoint, &policy).await;
+        let result = check(&endpoint, &settings).await;
         let elapsed = time::since(begun);
         if result.is_ok() && policy.port.is_none() {
             health.note_opened(time::now());
@@ -140,7 +141,7 @@ async fn run(
         let is_lag = result.is_err() && elapsed > policy.timeout + LAG;
         if !is_lag {
             let is_pass = result.is_ok();
-            note(&endpoint, &policy, &health, result);
+            note(&endpoint, policy, &health, result);
             if !has_result.replace(true) || is_pass {
                 first.note(&health, is_pass);
             }

@@ -1,7 +1,8 @@
 //! Keeps the addresses of one hostname up to date.
 //!
-//! The name is re-resolved when its TTL expires, whether or not there is traffic. After an error,
-//! the last known addresses stay in use. If a server reports that the name has no addresses, the
+//! The name is re-resolved when its TTL expires, whether or not there is traffic, and after a failed
+//! connection. After an error, the last known addresses stay in use.
+//! If a server reports that the name has no addresses, the
 //! last known ones are kept for [`HOLD`]. The operating system may know names that DNS does not,
 //! but it is queried at most once per [`SYSTEM_INTERVAL`], because its lookups block a thread.
 
@@ -16,6 +17,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::host_name::{HostName, HostNames, Resolution};
 use crate::dns::{self, Answer, LookupError, Resolver};
+use std::sync::atomic::Ordering;
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(60);
@@ -68,6 +70,7 @@ impl Resolvers {
 /// Looks up `name` repeatedly until it is no longer used.
 pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolvers: Rc<Resolvers>) {
     let mut progress = Progress::default();
+    let mut is_known_to_system = false;
     let mut replaced = resolvers.replaced.subscribe();
     let Some(host) = name.upgrade().map(|name| name.host.clone()) else {
         return;
@@ -83,13 +86,13 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
         let resolver = Rc::clone(&resolvers.current.borrow());
         let found = match resolver.look_up(&host).await {
             Err(error) if progress.begins_system_lookup(time::now()) => {
-                match dns::look_up_by_system(&host).await {
-                    Ok(addresses) if !addresses.is_empty() => Ok(Answer {
-                        addresses,
-                        ttl: SYSTEM_INTERVAL,
-                    }),
-                    Ok(_) | Err(_) => Err(error),
-                }
+                let addresses = dns::look_up_by_system(&host).await.unwrap_or_default();
+                is_known_to_system = !addresses.is_empty();
+                let answer = Answer {
+                    addresses,
+                    ttl: SYSTEM_INTERVAL,
+                };
+                is_known_to_system.then_some(answer).ok_or(error)
             }
             found => found,
         };
@@ -106,11 +109,19 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
         {
             log_change(&host, &resolution);
         }
+        let is_missing = progress.missing_since.is_some() && !is_known_to_system;
+        name.is_missing.store(is_missing, Ordering::Relaxed);
+        let failed_connections = Arc::clone(&name.failed_connections);
+        let has_cause = async {
+            tokio::time::sleep(TTL_MIN).await;
+            failed_connections.notified().await;
+        };
         drop(name);
         // Add jitter, so that names that were added together are not always looked up together.
         let wait = wait.mul_f64(0.9 + 0.1 * fastrand::f64());
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
+            () = has_cause, if progress.failures == 0 => {}
             _ = replaced.changed() => progress = Progress::default(),
         }
     }

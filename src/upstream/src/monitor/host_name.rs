@@ -10,9 +10,10 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::dns::LookupError;
+use std::sync::atomic::AtomicBool;
 
 /// The result of looking up a name.
 #[derive(Debug, Clone)]
@@ -30,6 +31,10 @@ pub(crate) enum Resolution {
 pub(crate) struct HostName {
     pub(super) host: Box<str>,
     resolution: watch::Sender<Resolution>,
+    /// Whether the name no longer exists. Its last addresses stay in use for a while.
+    pub(crate) is_missing: AtomicBool,
+    /// A signal for an early lookup.
+    pub(crate) failed_connections: Arc<Notify>,
 }
 
 impl HostName {
@@ -94,6 +99,8 @@ impl HostNames {
         let name = Arc::new(HostName {
             host: host.into(),
             resolution: watch::Sender::new(Resolution::Pending),
+            is_missing: AtomicBool::new(false),
+            failed_connections: Arc::default(),
         });
         if known.len() == known.capacity() {
             known.retain(|_, name| name.strong_count() > 0);

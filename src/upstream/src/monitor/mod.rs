@@ -38,6 +38,7 @@ use self::follow::{Resolvers, follow};
 use self::host_name::HostName;
 pub use self::registry::{EndpointRegistry, EndpointStatus};
 
+use self::check::Check;
 use super::addresses::{EndpointId, ResolvedEndpoint, Target, resolve};
 use super::endpoint::idle::IdleBudget;
 use super::endpoint::{Connects, Endpoint};
@@ -362,7 +363,12 @@ impl Monitor {
                         checked.announce_checks(proxy_protocol.filter(|_| policy.port.is_none()));
                         EndpointChecks::start(
                             checked,
-                            Arc::clone(policy),
+                            Check {
+                                policy: Arc::clone(policy),
+                                expected_body: options
+                                    .as_ref()
+                                    .and_then(|options| options.expected_body.clone()),
+                            },
                             health,
                             Rc::clone(&self.pace),
                             Rc::clone(&first_results),
@@ -407,6 +413,9 @@ fn has_same_checks(one: &Service, other: &Service) -> bool {
 fn at_port(target: Target, port: Option<u16>) -> Target {
     match (target, port) {
         (Target::Address(address), Some(port)) => Target::Address((address.ip(), port).into()),
+        (Target::Resolved(address, name), Some(port)) => {
+            Target::Resolved((address.ip(), port).into(), name)
+        }
         (Target::Name(name, _), Some(port)) => Target::Name(name, port),
         (target, None) | (target @ Target::Socket(_), _) => target,
     }

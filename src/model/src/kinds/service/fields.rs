@@ -15,7 +15,7 @@ use crate::limits::{
     APPLICATIONS_LEVEL, DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, HEALTH_CHECK_LEVEL, OVERLOAD_LEVEL,
     TLS_LEVEL,
 };
-use crate::limits::{FAILOVER_LEVEL, LISTENERS_LEVEL};
+use crate::limits::{EXPECTED_BODY_LEVEL, FAILOVER_LEVEL, LISTENERS_LEVEL};
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Reach, Type};
 
@@ -268,6 +268,14 @@ fn active_check() -> Type {
         )
         .harmless()
         .or(["200-299"])
+        .only_for(HTTP),
+        Field::new(
+            "expectedBody",
+            Type::Text(1..=1024),
+            "A text that the first 64 KiB of the response's body must contain. Letter case matters.",
+        )
+        .harmless()
+        .since(EXPECTED_BODY_LEVEL)
         .only_for(HTTP),
         Field::new(
             "service",

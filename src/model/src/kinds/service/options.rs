@@ -64,6 +64,8 @@ pub struct ServiceOptions {
     pub translates_grpc_web: bool,
     /// The zones of the fixed endpoints by address, if the service has `preferZone`.
     pub zones: Option<BTreeMap<String, String>>,
+    /// The field `healthCheck.active.expectedBody`.
+    pub expected_body: Option<String>,
 }
 
 /// A version of the PROXY protocol.
@@ -341,6 +343,12 @@ pub(crate) fn parse(
         field.boolean(report)
     });
     let active = object.get("healthCheck").and_then(|it| it.peek("active"));
+    let expected_body = active.as_ref().and_then(|check| {
+        check
+            .peek("expectedBody")?
+            .string(report)
+            .map(str::to_owned)
+    });
     if let Some(check) = active.filter(|it| is_tcp && it.peek("type").is_none()) {
         report.warn(
             check.path(),
@@ -428,6 +436,7 @@ pub(crate) fn parse(
         credentials,
         translates_grpc_web,
         zones,
+        expected_body,
         has_sockets,
         is_tcp,
         proxy_protocol: proxy_protocol?,

@@ -143,6 +143,8 @@ pub(crate) struct EndpointHealth {
     exclusions: AtomicU8,
     /// The number of consecutive failed requests.
     errors: AtomicU32,
+    /// The number of consecutive responses that the endpoint broke off. Their headers reset `errors`.
+    broken: AtomicU32,
     /// The time at which a connection was last opened.
     last_opened: AtomicU64,
     /// The time of the next probe or the end of the ejection, whichever is earlier. Zero if there
@@ -325,7 +327,8 @@ impl EndpointHealth {
             return false;
         }
         let mut details = self.lock();
-        if details.unreachable.is_some() {
+        if let Some(unreachable) = &mut details.unreachable {
+            unreachable.reason = reason.to_string();
             return false;
         }
         let since = time::wall();
@@ -441,6 +444,26 @@ impl EndpointHealth {
         }
     }
 
+    /// Records that a response has arrived to its end.
+    #[inline]
+    pub(crate) fn note_whole_response(&self) {
+        if self.broken.load(Ordering::Relaxed) != 0 {
+            self.broken.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Records a broken response, so that its error counts together with the broken ones before it.
+    pub(crate) fn note_broken_response(&self) {
+        let earlier = self.broken.fetch_add(1, Ordering::Relaxed);
+        self.errors.fetch_max(earlier, Ordering::Relaxed);
+    }
+
+    /// Counts the failure of a request that [`Self::count_attempt`] has counted at its headers.
+    pub(crate) fn count_late_failure(&self, now: Instant) {
+        self.recent.add_failure(stamp(now));
+        self.failures.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Records a failed request. Returns true if `policy` calls for ejecting the endpoint.
     pub(crate) fn note_error(&self, policy: &PassiveCheck, now: Instant) -> bool {
         let errors = self
@@ -491,6 +514,7 @@ impl EndpointHealth {
             until: now + time,
         });
         self.errors.store(0, Ordering::Relaxed);
+        self.note_whole_response();
         self.publish(&details);
         Some(time)
     }
@@ -501,6 +525,7 @@ impl EndpointHealth {
         details.ejected = None;
         details.ejections = (0, None);
         self.errors.store(0, Ordering::Relaxed);
+        self.note_whole_response();
         self.publish(&details);
     }
 

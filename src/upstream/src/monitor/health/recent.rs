@@ -34,8 +34,9 @@ impl Window {
         &self.sums[(period % 2) as usize]
     }
 
-    /// Counts a request. `millis` is from a monotonic clock, and may lag.
-    pub(super) fn add(&self, millis: u64, is_failure: bool, response_micros: Option<u64>) {
+    /// Returns the sums of the latest period. `millis` is from a monotonic clock, and may lag.
+    #[inline]
+    fn current(&self, millis: u64) -> &[AtomicU64; 4] {
         let period = (millis / PERIOD_MILLIS).max(self.period.load(Relaxed));
         if period > self.period.load(Relaxed) {
             let skipped = self.period.fetch_max(period, Relaxed) + 1..=period;
@@ -45,7 +46,17 @@ impl Window {
                 .flat_map(|it| self.of(it))
                 .for_each(|sum| sum.store(0, Relaxed));
         }
-        let [requests, failures, responses, micros] = self.of(period);
+        self.of(period)
+    }
+
+    /// Counts the failure of a request that is already counted.
+    pub(super) fn add_failure(&self, millis: u64) {
+        self.current(millis)[1].fetch_add(1, Relaxed);
+    }
+
+    /// Counts a request.
+    pub(super) fn add(&self, millis: u64, is_failure: bool, response_micros: Option<u64>) {
+        let [requests, failures, responses, micros] = self.current(millis);
         requests.fetch_add(1, Relaxed);
         if is_failure {
             failures.fetch_add(1, Relaxed);
@@ -60,11 +71,12 @@ impl Window {
     pub(super) fn read(&self, millis: u64, created: u64) -> RecentRequests {
         let first = (millis / PERIOD_MILLIS).saturating_sub(1);
         let periods = || (first..=self.period.load(Relaxed)).rev().take(2);
-        let [requests, failures, responses, response_micros] =
+        let [requests, failures, responses, response_micros]: [u64; 4] =
             [0, 1, 2, 3].map(|index| periods().map(|it| self.of(it)[index].load(Relaxed)).sum());
         RecentRequests {
             millis: millis.saturating_sub(created.max(first * PERIOD_MILLIS)),
-            requests,
+            // A long response can fail after its request's period.
+            requests: requests.max(failures),
             failures,
             responses,
             response_micros,
