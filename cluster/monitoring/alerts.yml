@@ -196,9 +196,9 @@ groups:
           remedy: docs/guides/guards.md#holes-and-losses
       - alert: RaftgateRouteFailing
         expr: >-
-          sum by (job, route) (rate(raftgate_requests_total{route!="", code=~"5.."}[3m]))
-          / sum by (job, route) (rate(raftgate_requests_total[3m])) > 0.02
-          and sum by (job, route) (increase(raftgate_requests_total{code=~"5.."}[3m])) >= 15
+          sum by (job, route) (rate(raftgate_request_results_total{route!="", result=~"failed|broken"}[3m]))
+          / sum by (job, route) (rate(raftgate_request_results_total[3m])) > 0.02
+          and sum by (job, route) (increase(raftgate_request_results_total{result=~"failed|broken"}[3m])) >= 15
         for: 3m
         labels: {severity: critical}
         annotations:

@@ -260,6 +260,10 @@ impl Server {
         let mut config = self.config.clone();
         config.local.checks_slashes = defaults.map(|listener| listener.name.clone()).collect();
         let limits = listeners
+            .clone()
+            .map(|listener| (listener.name.clone(), listener.header_bytes_max));
+        config.local.header_limits = limits.collect();
+        let limits = listeners
             .filter_map(|listener| Some((listener.name.clone(), listener.body_bytes_max?)));
         config.local.body_limits = limits.collect();
         self.endpoints.allow_sockets(config.local.sockets.clone());

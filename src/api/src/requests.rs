@@ -85,6 +85,12 @@ pub struct KeptRequest {
     pub tries: Vec<KeptAttempt>,
     /// The status. It is 499 if the client left before the response, and 0 for a connection.
     pub status: u16,
+    /// The status by which it is counted and filtered. It differs for a gRPC error or a broken response.
+    pub counted_status: u16,
+    /// The result: `succeeded`, `refused`, `failed`, `broken` or `abandoned`. A connection has none.
+    pub result: String,
+    /// The side that caused the failure or most of the delay: `client`, `policy`, `gateway` or `endpoint`.
+    pub side: String,
     /// The kind of cause: `backend`, `grpc_status`, `own_response`, `client_left`, `slow`, or the
     /// type of the gateway's error.
     pub code: String,

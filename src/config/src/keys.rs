@@ -102,7 +102,7 @@ const SECTIONS: [&[Key]; 5] = [
         docker = "docker": Reload,
         zone = "zone": Reload,
         backup = "backup": Reload,
-    } except checks_slashes, body_limits),
+    } except checks_slashes, body_limits, header_limits),
 ];
 
 fn absolute_data_dir(config: &NodeConfig) -> String {

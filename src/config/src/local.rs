@@ -26,6 +26,8 @@ pub struct LocalConfig {
     pub checks_slashes: BTreeSet<String>,
     /// The limits that the file's listeners have for a body.
     pub body_limits: BTreeMap<String, u64>,
+    /// The limit that each listener has for a request's headers.
+    pub header_limits: BTreeMap<String, usize>,
     /// The API servers of Kubernetes, by name.
     pub kubernetes: BTreeMap<String, KubernetesConnection>,
     /// The section `admin.oidc.console`.

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::line_log::{LineLog, LogEntry};
+use super::outcome::{RequestOutcome, Side};
 
 /// A handle to the access log.
 pub type AccessLog = LineLog<AccessEntry>;
@@ -106,6 +107,30 @@ pub struct AccessOptions {
     /// The amount that the request has used of its quota, or the highest of several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cost: Option<u64>,
+    /// The result: succeeded, refused, failed, broken or abandoned. A TCP connection has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<&'static str>,
+    /// The side that is responsible unless the request succeeded: client, policy, gateway or endpoint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub side: Option<&'static str>,
+    /// The status by which the request is counted and filtered, if that is not `status`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counted_status: Option<u16>,
+    /// The status with which a gRPC call ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grpc_status: Option<u8>,
+}
+
+impl AccessOptions {
+    /// Adds the outcome of a request whose response had this `status`.
+    pub fn with_outcome(self, outcome: RequestOutcome, status: u16) -> AccessOptions {
+        AccessOptions {
+            result: Some(outcome.result.as_str()),
+            side: outcome.side.map(Side::as_str),
+            counted_status: Some(outcome.status).filter(|counted| *counted != status),
+            ..self
+        }
+    }
 }
 
 /// A completed request.
@@ -115,7 +140,7 @@ pub struct WithOptions<E> {
     /// The fields of every request.
     #[serde(flatten)]
     pub entry: E,
-    /// The fields of the cache and of trials.
+    /// The later fields.
     #[serde(flatten)]
     pub options: AccessOptions,
 }

@@ -99,6 +99,10 @@ families! {
     /// Completed requests. `code` is the response status. `kind`, `route` and `service` are empty
     /// if no route matched. `route` is `*` after the first 10,000 routes.
     requests: CounterVec = "raftgate_requests_total" ["kind", "route", "service", "method", "code"];
+    /// Completed requests by outcome, including gRPC errors and responses that were cut off. `result` is
+    /// succeeded, refused, failed, broken or abandoned. `side` is the responsible one: client, policy,
+    /// gateway or endpoint. It is empty for a success.
+    request_results: CounterVec = "raftgate_request_results_total" ["route", "service", "result", "side"];
     /// Time from the request headers to the end of the response.
     request_duration: Histogram = "raftgate_request_duration_seconds";
     /// Time from the request headers to the end of the response, for requests routed to a service.
@@ -371,6 +375,7 @@ impl Metrics {
 
     /// Renders all families in the Prometheus text format.
     pub fn render(&self) -> String {
+        self.count_results();
         let mut text = Vec::new();
         // Encoding into memory only fails for a family without a name, and all families have one.
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {

@@ -1,22 +1,23 @@
-//! The 4xx and 5xx responses of the last 40 to 80 seconds, with their origin and some examples.
+//! The 4xx and 5xx responses of the last 40 to 80 seconds, with their origin. The examples
+//! come from the kept requests.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use raftgate_base::time;
 use raftgate_model::{Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::kept::KeptRequest;
-use super::{Metrics, RouteFilter};
+use super::kept::{KeptQuery, KeptRequest};
+use super::{Metrics, RequesterFilter, RouteFilter, TailFilter};
+use itertools::Itertools as _;
 
 /// The length of one period. It is the longest time that counts as recent traffic.
 const PERIOD: Duration = Duration::from_secs(40);
 /// The maximum number of groups in a period. Those with 4xx get at most half.
 const GROUPS_MAX: usize = 2048;
 const EXAMPLES_MAX: usize = 3;
-/// The shortest time between two examples of a group.
-const EXAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The facts that the responses of a group share.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -31,7 +32,7 @@ pub struct ErrorKind {
     pub error: Option<&'static str>,
 }
 
-/// The part of a [`KeptRequest`] that `/v1/errors` shows, even if the node keeps no requests.
+/// The part of a [`KeptRequest`] that `/v1/errors` shows.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ErrorExample {
     /// The end of the request.
@@ -93,13 +94,14 @@ impl ErrorOrigins {
     }
 }
 
+/// The route, rule, service, status and error of an [`ErrorGroup`].
+type GroupKey = (String, Option<u32>, String, u16, Option<String>);
+
 #[derive(Debug, Default)]
 struct Totals {
     count: u64,
     /// The latest revision that has routed a request.
     revision: Revision,
-    next_example: Option<Instant>,
-    examples: VecDeque<ErrorExample>,
 }
 
 #[derive(Debug, Default)]
@@ -127,9 +129,9 @@ impl Metrics {
         periods
     }
 
-    /// Counts a response with a status of at least 400.
+    /// Counts a request whose counted status is at least 400.
     #[doc(hidden)]
-    pub fn note_error_response(&self, kind: ErrorKind, now: Instant, request: &KeptRequest<'_>) {
+    pub fn note_error_response(&self, kind: ErrorKind, now: Instant, revision: Revision) {
         let groups = &mut self.error_periods(now).groups[0];
         let limit = if kind.status < 500 {
             GROUPS_MAX / 2
@@ -141,23 +143,53 @@ impl Metrics {
         }
         let totals = groups.entry(kind).or_default();
         totals.count += 1;
-        totals.revision = totals.revision.max(Revision(request.revision));
-        if totals.next_example.is_none_or(|next| now >= next) {
-            totals.next_example = Some(now + EXAMPLE_INTERVAL);
-            totals.examples.truncate(EXAMPLES_MAX - 1);
-            totals.examples.push_front(ErrorExample {
+        totals.revision = totals.revision.max(revision);
+    }
+
+    /// Returns the latest kept requests of each group.
+    fn error_examples(&self, routes: &RouteFilter) -> HashMap<GroupKey, Vec<ErrorExample>> {
+        let query = KeptQuery {
+            filter: TailFilter {
+                routes: routes.clone(),
+                host: None,
+                statuses: (400, u16::MAX),
+                seconds_min: 0.0,
+                team: None,
+            },
+            requester: RequesterFilter::default(),
+            millis: 2 * PERIOD.as_millis() as u64,
+            limit: GROUPS_MAX * EXAMPLES_MAX,
+        };
+        let describe = |request: KeptRequest<'_>| {
+            let rule = request.rule.map(|(index, _)| index);
+            let error = request.fault.error().map(str::to_owned);
+            let key = (
+                request.route.to_owned(),
+                rule,
+                request.service.to_owned(),
+                request.counted_status(),
+                error,
+            );
+            let example = ErrorExample {
                 at: Timestamp(request.millis),
                 request: format!("{} {}{}", request.method, request.host, request.path),
                 endpoint: request.endpoint.to_owned(),
                 detail: request.detail.to_owned(),
                 seconds: request.seconds,
-            });
-        }
+            };
+            (key, example)
+        };
+        let found = self
+            .kept
+            .find(&query, Timestamp::of(time::wall()), describe);
+        let ranked = found.into_iter().flat_map(|report| report.ranked);
+        ranked.map(|(_, example)| example).into_group_map()
     }
 
     /// Returns the groups that match. Each can appear once for each period.
     #[doc(hidden)]
     pub fn error_groups(&self, filter: &RouteFilter, now: Instant) -> Vec<ErrorGroup> {
+        let mut examples = self.error_examples(filter);
         let periods = self.error_periods(now);
         let groups = periods
             .groups
@@ -166,14 +198,27 @@ impl Metrics {
             .filter_map(|(kind, totals)| {
                 let route = kind.rule.as_ref().map_or("", |(name, _)| name.as_str());
                 let service = kind.service.as_ref().map_or("", Name::as_str);
-                filter.matches(route, service).then(|| ErrorGroup {
-                    route: route.to_owned(),
-                    rule: kind.rule.as_ref().map(|(_, index)| *index),
-                    service: service.to_owned(),
-                    status: kind.status,
-                    error: kind.error.map(str::to_owned),
+                let rule = kind.rule.as_ref().map(|(_, index)| *index);
+                let key = (
+                    route.to_owned(),
+                    rule,
+                    service.to_owned(),
+                    kind.status,
+                    kind.error.map(str::to_owned),
+                );
+                let latest = examples.remove(&key).into_iter().flatten();
+                let examples = latest
+                    .k_largest_by_key(EXAMPLES_MAX, |example| example.at)
+                    .collect();
+                let (route, rule, service, status, error) = key;
+                filter.matches(&route, &service).then_some(ErrorGroup {
+                    route,
+                    rule,
+                    service,
+                    status,
+                    error,
                     count: totals.count,
-                    examples: totals.examples.clone(),
+                    examples,
                 })
             });
         groups.collect()
@@ -223,6 +268,7 @@ mod tests {
     #[test]
     fn refusals_leave_room_for_failures_and_all_are_forgotten() {
         let metrics = Metrics::new();
+        metrics.kept().set_budget(1 << 20, Timestamp(0));
         let start = Instant::now();
         let note = |rule, status, now| {
             let kind = ErrorKind {
@@ -231,17 +277,18 @@ mod tests {
                 status,
                 error: None,
             };
-            metrics.note_error_response(
-                kind,
-                now,
-                &KeptRequest {
-                    revision: 7,
-                    ..KeptRequest::default()
-                },
-            );
+            metrics.note_error_response(kind, now, Revision(7));
+            metrics.kept().add(&KeptRequest {
+                millis: Timestamp::of(time::wall()).0,
+                route: "a",
+                rule: Some((rule, "")),
+                status,
+                fault: crate::kept::Fault::Backend,
+                ..KeptRequest::default()
+            });
         };
         (0..5000).for_each(|rule| note(rule, 429, start));
-        (0..50).for_each(|step| note(0, 502, start + EXAMPLE_INTERVAL * step));
+        (0..50).for_each(|_| note(0, 502, start));
         let groups = |now| metrics.error_groups(&RouteFilter::default(), now);
         let later = groups(start + PERIOD);
         let failure = later.iter().find(|it| it.status == 502).unwrap();

@@ -1,9 +1,16 @@
 //! Metric handles for recording requests.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::metrics::{Counter, Histogram};
+use super::outcome::RequestOutcome;
 use super::route_series::Lease;
+
+/// The numbers of a series' requests that have not succeeded, since the series was last sampled.
+pub(super) type Unsuccessful = Mutex<HashMap<RequestOutcome, u64, foldhash::fast::RandomState>>;
 
 /// The metric handles for requests that share the same labels.
 #[derive(Debug, Clone)]
@@ -14,6 +21,7 @@ pub struct RequestMetrics {
     pub duration: Option<Histogram>,
     /// The lease on the series, or `None` if the series are never freed.
     pub(super) lease: Option<Arc<Lease>>,
+    pub(super) unsuccessful: Arc<Unsuccessful>,
 }
 
 impl RequestMetrics {
@@ -26,11 +34,26 @@ impl RequestMetrics {
     /// Records a completed request that took `duration` seconds.
     pub fn record(&self, duration: f64) {
         if let Some(lease) = self.lease.as_ref().filter(|lease| lease.is_revoked()) {
-            return lease.record_after_revocation(duration);
+            return lease.successor().record(duration);
         }
         self.count.inc();
         if let Some(durations) = &self.duration {
             durations.observe(duration);
         }
+    }
+
+    /// Works like [`RequestMetrics::record`] for a request that has not succeeded.
+    #[doc(hidden)]
+    pub fn record_unsuccessful(&self, duration: f64, outcome: RequestOutcome) {
+        if let Some(lease) = self.lease.as_ref().filter(|lease| lease.is_revoked()) {
+            return lease.successor().record_unsuccessful(duration, outcome);
+        }
+        if let Some(durations) = &self.duration {
+            durations.observe(duration);
+        }
+        // The lock keeps a sample from seeing the request without its outcome.
+        let mut unsuccessful = self.unsuccessful.lock();
+        *unsuccessful.entry(outcome).or_default() += 1;
+        self.count.inc();
     }
 }

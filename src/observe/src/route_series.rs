@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use prometheus::core::Collector as _;
 
+use super::outcome::{RequestOutcome, Side};
+use super::request_metrics::Unsuccessful;
 use super::traffic::{Buckets, Counts, Pair};
 use super::{
     CountedRoutes, Counter, CounterVec, Histogram, HistogramVec, Metrics, OTHER_ROUTES,
@@ -29,13 +31,47 @@ pub(super) type NamedRoutes = Mutex<HashMap<Box<str>, NamedRoute>>;
 
 #[derive(Debug, Default)]
 pub(super) struct NamedRoute {
-    /// The counters, each with its value at the previous traffic sample.
-    counters: HashMap<Labels, (Counter, u64)>,
+    counters: HashMap<Labels, Series>,
     /// The histograms by service, each with its buckets at the previous traffic sample.
     durations: HashMap<Box<str>, (Histogram, Buckets)>,
     leases: Vec<Weak<Lease>>,
     /// The number of requests, and the time at which a sweep first saw that number.
     activity: Option<(u64, Instant)>,
+}
+
+/// One series of `raftgate_requests_total`. A success only increments its counter, so the successes are
+/// the requests without another outcome.
+#[derive(Debug)]
+struct Series {
+    count: Counter,
+    unsuccessful: Arc<Unsuccessful>,
+    /// The requests that `raftgate_request_results_total` includes.
+    counted: u64,
+    /// Those of them that came after the previous traffic sample, by class of status.
+    unsampled: [u64; 4],
+}
+
+impl Series {
+    /// Adds the new requests to `results`, and to `unsampled`.
+    fn count_results(&mut self, [_, route, service, _, code]: &Labels, results: &CounterVec) {
+        let mut unsuccessful = self.unsuccessful.lock();
+        let total = self.count.get();
+        let increase = total.saturating_sub(std::mem::replace(&mut self.counted, total));
+        let outcomes = std::mem::take(&mut *unsuccessful);
+        drop(unsuccessful);
+        let others = increase.saturating_sub(outcomes.values().sum());
+        let of_others = RequestOutcome::of(code.parse().unwrap_or_default(), Side::Endpoint);
+        for (outcome, count) in outcomes
+            .into_iter()
+            .chain((others > 0).then_some((of_others, others)))
+        {
+            let side = outcome.side.map_or("", Side::as_str);
+            results
+                .with_label_values(&[&**route, service, outcome.result.as_str(), side])
+                .inc_by(count);
+            self.unsampled[usize::from(outcome.status / 100).clamp(2, 5) - 2] += count;
+        }
+    }
 }
 
 /// The link from a cached handle to its series.
@@ -53,16 +89,16 @@ impl Lease {
         self.is_revoked.load(Ordering::Relaxed)
     }
 
-    /// Records a request for a handle whose series were freed.
+    /// Returns the handle that replaces one whose series were freed.
     #[cold]
-    pub(super) fn record_after_revocation(&self, duration: f64) {
+    pub(super) fn successor(&self) -> RequestMetrics {
         let mut successor = self.successor.lock();
         successor.take_if(|handle| handle.is_freed());
         let create = || {
             self.series
                 .handle(self.labels.each_ref().map(|label| &**label))
         };
-        successor.get_or_insert_with(create).record(duration);
+        successor.get_or_insert_with(create).clone()
     }
 }
 
@@ -106,7 +142,13 @@ impl RouteSeries {
         let labels = labels.map(Box::from);
         let entry = named.entry(route.into()).or_default();
         let counter = entry.counters.entry(labels.clone());
-        counter.or_insert_with(|| (count.clone(), 0));
+        let series = counter.or_insert_with(|| Series {
+            count: count.clone(),
+            unsuccessful: Arc::default(),
+            counted: 0,
+            unsampled: [0; 4],
+        });
+        let unsuccessful = Arc::clone(&series.unsuccessful);
         let duration = (!service.is_empty()).then(|| {
             let timed = if is_shared(route) {
                 route
@@ -136,6 +178,7 @@ impl RouteSeries {
             count,
             duration,
             lease,
+            unsuccessful,
         }
     }
 }
@@ -143,7 +186,11 @@ impl RouteSeries {
 impl NamedRoute {
     /// Samples the request count, and returns the time since it last changed.
     fn idle_time(&mut self, now: Instant) -> Duration {
-        let total = self.counters.values().map(|(it, _)| it.get()).sum();
+        let total = self
+            .counters
+            .values()
+            .map(|series| series.count.get())
+            .sum();
         let since = self
             .activity
             .filter(|(seen, _)| *seen == total)
@@ -157,18 +204,30 @@ impl NamedRoute {
 pub const NOT_STORED: &str = "not stored: ";
 
 impl Metrics {
+    /// Brings `raftgate_request_results_total` up to date.
+    pub(super) fn count_results(&self) {
+        for route in self.named_routes.lock().values_mut() {
+            for (labels, series) in &mut route.counters {
+                series.count_results(labels, &self.request_results);
+            }
+        }
+    }
+
     /// Returns the requests of each pair since the previous call.
     pub(super) fn take_increases(&self) -> Vec<(Pair, Counts)> {
         let mut named = self.named_routes.lock();
         let mut increases = Vec::new();
         for (name, route) in named.iter_mut() {
             let mut pairs: BTreeMap<(&str, &str), Counts> = BTreeMap::new();
-            for ([kind, _, service, _, code], (counter, seen)) in &mut route.counters {
-                let total = counter.get();
-                let increase = total.saturating_sub(std::mem::replace(seen, total));
-                if increase > 0 {
-                    let counts = pairs.entry((kind, service)).or_default();
-                    counts.add_status(code, increase);
+            for (labels @ [kind, _, service, ..], series) in &mut route.counters {
+                series.count_results(labels, &self.request_results);
+                for (class, increase) in std::mem::take(&mut series.unsampled)
+                    .into_iter()
+                    .enumerate()
+                {
+                    if increase > 0 {
+                        pairs.entry((kind, service)).or_default().statuses[class] += increase;
+                    }
                 }
             }
             for ((kind, service), mut counts) in pairs {
@@ -196,6 +255,7 @@ impl Metrics {
         }
         let lacks_counters = self.counted_routes.is_full();
         let lacks_histograms = self.timed_routes.is_full();
+        let mut freed = HashSet::new();
         // The lock is acquired separately for each route, so that workers never wait for a whole
         // sweep.
         for name in self.counted_routes.names() {
@@ -226,7 +286,11 @@ impl Metrics {
             if frees_all {
                 named.remove(&name);
                 self.counted_routes.release(&name);
+                freed.insert(name);
             }
+        }
+        if !freed.is_empty() {
+            remove_where(&self.request_results, "route", |name| freed.contains(name));
         }
     }
 
@@ -350,9 +414,11 @@ mod tests {
         for route in ["a", "b", "c"] {
             request(&metrics, route);
         }
+        assert_eq!(series(&metrics, "request_results_total"), "*=1 a=1 b=1");
         metrics.free_routes(Instant::now(), |name| name != "a");
         request(&metrics, "d");
         assert_eq!(series(&metrics, "requests_total"), "*=1 b=1 d=1");
+        assert_eq!(series(&metrics, "request_results_total"), "*=1 b=1 d=1");
         assert_eq!(
             series(&metrics, "route_duration_seconds_count"),
             "*=1 b=1 d=1"

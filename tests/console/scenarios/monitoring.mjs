@@ -44,7 +44,7 @@ const CASES = {
   NodeCertificateExpiring: [['raftgate_peer_certificate_expiry_timestamp_seconds', '0+0x20', '0+0x20'], ['raftgate_admin_certificate_expiry_timestamp_seconds', FAR, SOON]],
   GuardSkipped: [['raftgate_guard_findings', '0+0x20', '1+0x20']],
   ChangeHarmful: [['raftgate_harmed_requests', '0+0x20', '1+0x20']],
-  RouteFailing: [['raftgate_requests_total{route="a",code="200"}', '0+1000x20', '0+1000x20'], ['raftgate_requests_total{route="a",code="502"}', '0+10x20', '0+30x20']],
+  RouteFailing: [['raftgate_request_results_total{route="a",result="succeeded"}', '0+1000x20', '0+1000x20'], ['raftgate_request_results_total{route="a",result="broken"}', '0+10x20', '0+30x20']],
   ProxyErrors: [['raftgate_proxy_errors_total{error="destination_not_found"}', '0+600x20', '0+600x20'], ['raftgate_proxy_errors_total{error="connection_refused"}', '0+1x20', '0+60x20']],
   EndpointExcluded: [['raftgate_endpoint_excluded_timestamp_seconds{reason="ejected"}', '1 stale', '1+0x20']],
   BreakerOpen: [['raftgate_limit_exceeded_total{limit="breaker"}', '5+0x20', '5+9x20']],

@@ -64,7 +64,12 @@ async fn print_absence(client: &Client, arguments: &RequestArguments, found: &Ke
 }
 
 fn status(request: &KeptRequest) -> String {
-    or_dash(Some(request.status).filter(|status| *status > 0))
+    // An older node sends no counted status.
+    or_dash(
+        [request.counted_status, request.status]
+            .into_iter()
+            .find(|status| *status > 0),
+    )
 }
 
 fn target(request: &KeptRequest) -> String {

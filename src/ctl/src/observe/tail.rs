@@ -103,13 +103,26 @@ fn row(request: &Value) -> Vec<String> {
         (Some(result), Some(detail)) => format!("cache {result}, not stored: {detail}"),
         (result, _) => result.map(|it| format!("cache {it}")).unwrap_or_default(),
     };
-    let reason = text("refusal").or(text("error")).unwrap_or(&cache);
+    let grpc_error = request["grpcStatus"].as_u64().filter(|status| *status > 0);
+    let grpc_error = grpc_error.map(|status| format!("gRPC status {status}"));
+    let reason = text("refusal")
+        .or(text("error"))
+        .or(grpc_error.as_deref())
+        .unwrap_or(&cache);
+    let early_end = text("result").filter(|result| matches!(*result, "broken" | "abandoned"));
     let trial = text("trial").map(|id| format!("trial {id}"));
-    let remarks = trial.as_deref().into_iter().chain([reason]);
+    let remarks = trial
+        .as_deref()
+        .into_iter()
+        .chain(early_end)
+        .chain([reason]);
     let cells = [
         or_empty("time").get(11..23).unwrap_or_default(),
         &request["node"].to_string(),
-        &request["status"].to_string(),
+        &request
+            .get("countedStatus")
+            .unwrap_or(&request["status"])
+            .to_string(),
         &milliseconds(request["duration"].as_f64().unwrap_or_default()),
         text("route").unwrap_or("-"),
         text("endpoint").unwrap_or("-"),

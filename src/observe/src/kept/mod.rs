@@ -190,10 +190,10 @@ impl KeptRequests {
         let KeptRequest {
             route,
             consumer,
-            status,
             fault,
             ..
         } = *request;
+        let status = request.counted_status();
         let key = store
             .groups
             .hasher()

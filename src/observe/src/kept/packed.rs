@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use raftgate_model::trial::TrialId;
 
 use super::{Fault, KeptAttempt, KeptRequest};
+use crate::RequestOutcome;
 
 /// The memory of a list node, of reference counts, and of the rounding of short texts.
 const OVERHEAD: usize = 64;
@@ -17,6 +18,7 @@ pub(super) struct Packed {
     revision: u64,
     trial: Option<TrialId>,
     status: u16,
+    outcome: Option<RequestOutcome>,
     bytes: u64,
     seconds: f64,
     rule: Option<u32>,
@@ -36,7 +38,7 @@ impl Packed {
             Fault::Backend => (Fault::Backend, ""),
             Fault::Grpc(status) => (Fault::Grpc(status), ""),
             Fault::ClientLeft => (Fault::ClientLeft, ""),
-            Fault::Slow => (Fault::Slow, ""),
+            Fault::Slow(side) => (Fault::Slow(side), ""),
         };
         let parts = [
             error,
@@ -71,6 +73,7 @@ impl Packed {
             revision: request.revision,
             trial: request.trial,
             status: request.status,
+            outcome: request.outcome,
             bytes: request.bytes,
             seconds: request.seconds,
             rule: request.rule.map(|(index, _)| index),
@@ -128,6 +131,7 @@ impl Packed {
             revision: self.revision,
             trial: self.trial,
             status: self.status,
+            outcome: self.outcome,
             bytes: self.bytes,
             seconds: self.seconds,
             rule: self.rule.map(|index| (index, rule)),

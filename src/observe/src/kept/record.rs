@@ -6,7 +6,7 @@ use raftgate_model::Timestamp;
 use raftgate_model::trial::TrialId;
 use serde::Serialize;
 
-use crate::{AccessEntry, Completed, Requester};
+use crate::{AccessEntry, Completed, RequestOutcome, Requester, Side};
 
 /// The reason why a request is kept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
@@ -22,8 +22,19 @@ pub enum Fault<'a> {
     Grpc(u8),
     /// The client has left before the response.
     ClientLeft,
-    /// The response has begun unusually late.
-    Slow,
+    /// The response has begun unusually late, mostly because of this side.
+    Slow(Side),
+}
+
+impl<'a> Fault<'a> {
+    /// Returns the type of the gateway's error, which may be empty, or `None` for a backend's error.
+    pub fn error(self) -> Option<&'a str> {
+        match self {
+            Fault::Gateway(error) => Some(error),
+            Fault::Backend | Fault::Grpc(_) => None,
+            Fault::Status | Fault::ClientLeft | Fault::Slow(_) => Some(""),
+        }
+    }
 }
 
 /// An attempt to get a response from an endpoint.
@@ -68,6 +79,8 @@ pub struct KeptRequest<'a> {
     pub endpoint: &'a str,
     pub consumer: &'a str,
     pub status: u16,
+    /// The outcome, or `None` for a connection.
+    pub outcome: Option<RequestOutcome>,
     pub fault: Fault<'a>,
     /// The gateway's description of its error.
     pub detail: &'a str,
@@ -88,7 +101,9 @@ impl<'a> KeptRequest<'a> {
             client: entry.client.parse().ok(),
             peer: entry.peer.parse().ok(),
             protocol: entry.protocol,
+            method: entry.method,
             host: &entry.host,
+            path: &entry.path,
             revision: entry.revision,
             kind: entry.kind,
             route: &entry.route,
@@ -105,13 +120,17 @@ impl<'a> KeptRequest<'a> {
         }
     }
 
+    /// Returns the status by which the request is counted and filtered.
+    pub fn counted_status(&self) -> u16 {
+        self.outcome.map_or(self.status, |outcome| outcome.status)
+    }
+
     /// Returns the facts that filters use.
     pub fn filtered(&self) -> (Completed<'a>, Requester<'a>) {
         let KeptRequest {
             route,
             service,
             host,
-            status,
             seconds,
             id,
             client,
@@ -123,7 +142,7 @@ impl<'a> KeptRequest<'a> {
                 route,
                 service,
                 host,
-                status,
+                status: self.counted_status(),
                 seconds,
             },
             Requester {

@@ -19,7 +19,7 @@ use http::Response;
 use raftgate_upstream::write_field;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::super::framing::{FramingChecker, FramingError, Refusal};
+use super::super::framing::{Excerpt, FramingChecker, FramingError, Refusal};
 use super::Downstream;
 use super::io::Watched;
 
@@ -30,6 +30,8 @@ pub(super) struct FramingGuard<I> {
     connection: Rc<Downstream>,
     checker: FramingChecker,
     refusal: Option<Refusal>,
+    /// The facts about a request whose headers are incomplete or rejected.
+    pub(super) excerpt: Option<Box<Excerpt>>,
     /// Checked bytes that did not fit into hyper's buffer because escaping made them longer. Boxed
     /// because this is rare.
     early: Option<Box<Bytes>>,
@@ -55,6 +57,7 @@ impl<I> FramingGuard<I> {
             connection,
             checker,
             refusal,
+            excerpt: None,
             early,
             interim,
             flushed: 0,
@@ -178,6 +181,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for FramingGuard<I> {
             .http1
             .messages_begun
             .set(this.checker.heads() + u64::from(has_begun_next));
+        if has_begun_next {
+            this.checker.extend(&mut this.excerpt, read);
+        } else if this.excerpt.is_some() {
+            this.excerpt = None;
+        }
         match followed {
             Ok(()) => {
                 this.pass(buffer, before);

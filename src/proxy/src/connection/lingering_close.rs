@@ -19,7 +19,9 @@ use super::super::framing::{FramingError, HEAD_LATE, Refusal};
 use super::framing_guard::FramingGuard;
 use super::{Downstream, Phase};
 use crate::exchange::exchange_record::counters::Labels;
+use crate::framing::Excerpt;
 use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
 use crate::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
 
 /// The timeout for writing the last bytes, and for each read after that.
@@ -38,7 +40,7 @@ where
 {
     let response = framed
         .unanswered()
-        .map(|flaw| connection.rejection_response(&flaw));
+        .map(|flaw| connection.rejection_response(&flaw, framed.excerpt.take()));
     let may_have_more = framed.may_have_more();
     finish(connection, framed.io(), response.as_deref(), may_have_more).await;
 }
@@ -50,7 +52,7 @@ where
     I: AsyncRead + AsyncWrite + Unpin,
 {
     if connection.is_head_late() && framed.is_at_rest() {
-        let response = connection.rejection_response(&HEAD_LATE);
+        let response = connection.rejection_response(&HEAD_LATE, framed.excerpt.take());
         return finish(connection, framed.io(), Some(&response), false).await;
     }
     if connection.secured().is_some()
@@ -67,7 +69,7 @@ pub(super) async fn refuse<I>(connection: &Downstream, mut io: I, flaw: Option<F
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    let response = flaw.map(|flaw| connection.rejection_response(&flaw));
+    let response = flaw.map(|flaw| connection.rejection_response(&flaw, None));
     finish(connection, &mut io, response.as_deref(), true).await;
 }
 
@@ -131,10 +133,14 @@ impl Downstream {
 
     /// Returns the serialised error response for a message that never became a request, and records
     /// it in the metrics and the access log.
-    fn rejection_response(&self, flaw: &FramingError) -> Vec<u8> {
+    fn rejection_response(&self, flaw: &FramingError, excerpt: Option<Box<Excerpt>>) -> Vec<u8> {
+        let excerpt = excerpt.unwrap_or_default();
         let error = ProxyError::refused(flaw);
         let (mut headers, body) = error.answer();
-        let request_id = RequestId::Made(self.worker().random_id()).value();
+        let request_id = RequestId::of(&excerpt.headers, HeaderSet::of(&excerpt.headers), || {
+            self.worker().random_id()
+        })
+        .value();
         let revision = self.worker().live.load().revision.0;
         headers.insert(X_REQUEST_ID, request_id.clone());
         if self.listener().options.debug_headers {
@@ -153,7 +159,11 @@ impl Downstream {
             method: "other",
             status: error.status(),
         };
-        self.worker().recorders.counters.handle(labels).record(0.0);
+        self.worker()
+            .recorders
+            .counters
+            .handle(labels)
+            .record_unsuccessful(0.0, error.outcome());
 
         let entry = AccessEntry {
             time: humantime::format_rfc3339_millis(time::wall()).to_string(),
@@ -161,6 +171,9 @@ impl Downstream {
             request_id: String::from_utf8_lossy(request_id.as_bytes()).into_owned(),
             client: self.peer().to_string(),
             peer: self.peer().to_string(),
+            method: excerpt.method,
+            host: excerpt.host(),
+            path: excerpt.path,
             revision,
             status: error.status().as_u16(),
             bytes: body.len() as u64,
@@ -168,7 +181,8 @@ impl Downstream {
             error_detail: Some(error.detail().to_owned()),
             ..AccessEntry::default()
         };
-        self.worker().write_entry(entry, true);
+        self.worker()
+            .write_entry(entry, Some(error.outcome()), true);
         serialize_response(error.status(), headers, &body)
     }
 }

@@ -1,10 +1,11 @@
 //! Connects a client and a backend after a protocol upgrade, until both have closed.
 
+use raftgate_observe::Side;
 use raftgate_upstream::Switched;
 
 use super::Downstream;
 use super::copy::End;
-use super::websocket::{Position, Revocable};
+use super::websocket::{Frames, TunnelBackend};
 use crate::exchange::exchange_record::ExchangeRecord;
 
 /// The backend side of a tunnel, and the record of the exchange that opened it.
@@ -22,25 +23,37 @@ impl Tunnel {
     /// rule's `timeouts.idle`, or else the listener's `stream_idle_timeout`.
     pub(crate) async fn run(mut self: Box<Self>, connection: &Downstream, mut client: impl End) {
         let mut bytes = 0;
-        let position = (self.is_websocket && !connection.exchange.grants.borrow().is_empty())
-            .then_some(Position::Between);
-        let mut backend = Revocable {
+        let mut backend = TunnelBackend {
             backend: &mut self.upstream,
             connection,
-            position,
+            frames: self.is_websocket.then(Frames::default),
         };
         let copied = connection
             .copy(&mut client, &mut backend, &mut |_, down| bytes += down)
             .await;
-        self.record.add_bytes(bytes);
-        if connection.exchange.has_backend_failed.get() && !connection.is_revoked() {
-            self.record.note_broken("connection_terminated");
-        }
+        let has_failed = connection.exchange.has_backend_failed.get();
+        let has_failed = backend
+            .frames
+            .map_or(has_failed, |frames| frames.has_backend_failed(has_failed));
+        let record = &mut self.record;
+        record.add_bytes(bytes);
         match copied {
-            _ if connection.is_revoked() => self.record.note_error("http_request_denied"),
+            _ if connection.is_revoked() => {
+                record.count_error("http_request_denied");
+                record.note_cut_off("http_request_denied", 401, Side::Policy);
+            }
+            _ if has_failed => {
+                record.note_cut_off("connection_terminated", 502, Side::Endpoint);
+                record.note_error_detail(
+                    "the backend ended the connection without closing it in order",
+                );
+            }
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::debug!(%error, "tunnel ended"),
-            None => self.record.note_error("connection_timeout"),
+            None => {
+                record.count_error("connection_timeout");
+                record.note_late_body("connection_timeout");
+            }
         }
     }
 }

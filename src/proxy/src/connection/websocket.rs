@@ -1,4 +1,5 @@
-//! Follows the frames that a backend sends, so that the gateway can close a WebSocket between two of them.
+//! Follows the frames of a WebSocket, so that the gateway can close it between two of them, and knows whether
+//! it has ended in order.
 
 use std::io;
 use std::pin::Pin;
@@ -12,10 +13,13 @@ use super::revocation::REVOKED;
 
 /// The start of a close frame with the code 1008, "policy violation" (RFC 6455 §7.4.1).
 const CLOSE: [u8; 4] = [0x88, 2 + REVOKED.len() as u8, 0x03, 0xf0];
+/// The size of the mask that each of a client's frames has.
+const MASK_BYTES: u64 = 4;
 
-/// A position in a server's frames, which have no mask (RFC 6455 §5.2).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Position {
+/// A position in the frames of one direction (RFC 6455 §5.2).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Position {
+    #[default]
     Between,
     AfterOpcode,
     /// The number of the length's missing bytes, and its value so far.
@@ -26,15 +30,17 @@ pub(super) enum Position {
 
 impl Position {
     /// Moves past the start of `bytes`, at most to the end of the frame, and returns the distance.
-    fn advance(&mut self, bytes: &[u8]) -> usize {
+    fn advance(&mut self, bytes: &[u8], mask_bytes: u64) -> usize {
         let Some(&byte) = bytes.first() else { return 0 };
         let mut count = 1;
         *self = match (*self, byte & 0x7f) {
             (Position::Between, _) => Position::AfterOpcode,
             (Position::AfterOpcode, 126) => Position::Length(2, 0),
             (Position::AfterOpcode, 127) => Position::Length(8, 0),
-            (Position::AfterOpcode, length) => Position::Payload(length.into()),
-            (Position::Length(1, value), _) => Position::Payload(value << 8 | u64::from(byte)),
+            (Position::AfterOpcode, length) => Position::Payload(u64::from(length) + mask_bytes),
+            (Position::Length(1, value), _) => {
+                Position::Payload((value << 8 | u64::from(byte)).saturating_add(mask_bytes))
+            }
             (Position::Length(missing, value), _) => {
                 Position::Length(missing - 1, value << 8 | u64::from(byte))
             }
@@ -50,33 +56,60 @@ impl Position {
     }
 }
 
-/// A tunnel's backend. After a revocation it gets nothing more, and seems to close.
-pub(super) struct Revocable<'a> {
-    pub(super) backend: &'a mut Switched,
-    pub(super) connection: &'a Downstream,
-    /// The position, if a close frame may have to be sent.
-    pub(super) position: Option<Position>,
+/// The state of both directions of a WebSocket.
+#[derive(Debug, Default)]
+pub(super) struct Frames {
+    /// The positions in the backend's frames and in the client's.
+    positions: [Position; 2],
+    /// Whether either side has sent a close frame.
+    is_closed: bool,
+    has_client_ended: bool,
+    has_backend_ended_first: bool,
 }
 
-impl AsyncRead for Revocable<'_> {
+impl Frames {
+    /// Moves past at most one frame at the start of `bytes`, and returns the distance.
+    fn advance(&mut self, bytes: &[u8], is_of_client: bool) -> usize {
+        let position = &mut self.positions[usize::from(is_of_client)];
+        self.is_closed |= *position == Position::Between && bytes.first() == Some(&CLOSE[0]);
+        position.advance(bytes, if is_of_client { MASK_BYTES } else { 0 })
+    }
+
+    /// Returns true if the backend has ended or reset the connection before any close frame.
+    pub(super) fn has_backend_failed(&self, is_reset: bool) -> bool {
+        !self.is_closed && (is_reset || self.has_backend_ended_first)
+    }
+}
+
+/// A tunnel's backend. After a revocation it gets nothing more, and seems to close.
+pub(super) struct TunnelBackend<'a> {
+    pub(super) backend: &'a mut Switched,
+    pub(super) connection: &'a Downstream,
+    /// The frames, if the tunnel is a WebSocket that the gateway has not closed.
+    pub(super) frames: Option<Frames>,
+}
+
+impl AsyncRead for TunnelBackend<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let is_revoked = self.connection.is_revoked();
-        let stops_at = |position: Position| is_revoked && position == Position::Between;
-        if self.position.map_or(is_revoked, stops_at) {
-            if self.position.take().is_some() {
+        let stops_at = |frames: &Frames| is_revoked && frames.positions[0] == Position::Between;
+        if self.frames.as_ref().map_or(is_revoked, stops_at) {
+            if self.frames.take().is_some() {
                 buffer.put_slice(&[&CLOSE, REVOKED.as_bytes()].concat());
             }
             return Poll::Ready(Ok(()));
         }
         let mut end = buffer.filled().len();
         ready!(Pin::new(&mut *self.backend).poll_read(cx, buffer))?;
-        if let Some(position) = &mut self.position {
-            while end < buffer.filled().len() && !stops_at(*position) {
-                end += position.advance(&buffer.filled()[end..]);
+        if let Some(frames) = &mut self.frames {
+            frames.has_backend_ended_first |=
+                end == buffer.filled().len() && !frames.has_client_ended;
+            while end < buffer.filled().len() && !stops_at(frames) {
+                end += frames.advance(&buffer.filled()[end..], false);
             }
             buffer.set_filled(end);
         }
@@ -84,7 +117,7 @@ impl AsyncRead for Revocable<'_> {
     }
 }
 
-impl AsyncWrite for Revocable<'_> {
+impl AsyncWrite for TunnelBackend<'_> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -93,7 +126,12 @@ impl AsyncWrite for Revocable<'_> {
         if self.connection.is_revoked() {
             return Poll::Ready(Ok(bytes.len()));
         }
-        Pin::new(&mut *self.backend).poll_write(cx, bytes)
+        let count = ready!(Pin::new(&mut *self.backend).poll_write(cx, bytes))?;
+        let mut end = 0;
+        while let Some(frames) = self.frames.as_mut().filter(|_| end < count) {
+            end += frames.advance(&bytes[end..count], true);
+        }
+        Poll::Ready(Ok(count))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -101,6 +139,9 @@ impl AsyncWrite for Revocable<'_> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(frames) = &mut self.frames {
+            frames.has_client_ended = true;
+        }
         Pin::new(&mut *self.backend).poll_shutdown(cx)
     }
 }
@@ -120,9 +161,9 @@ mod tests {
             let bytes = [header, &vec![0x88; length + 2000]].concat();
             for step in [1, 3, 1000] {
                 let mut position = Position::Between;
-                let mut end = position.advance(&bytes);
+                let mut end = position.advance(&bytes, 0);
                 while position != Position::Between {
-                    end += position.advance(&bytes[end..end + step]);
+                    end += position.advance(&bytes[end..end + step], 0);
                 }
                 assert_eq!(end, header.len() + length);
             }

@@ -146,7 +146,9 @@ impl Exchange<'_> {
         let target = decision.target?;
         let cause = match result {
             Ok(Reply { head, .. }) => {
-                let status = grpc::http_status(head.headers()).unwrap_or(head.status().as_u16());
+                let status = grpc::status(head.headers())
+                    .and_then(grpc::http_status)
+                    .unwrap_or(head.status().as_u16());
                 decision
                     .failover()?
                     .codes

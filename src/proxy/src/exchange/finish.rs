@@ -1,7 +1,7 @@
 //! The last phase of an exchange, which every response passes, whatever its origin.
 
 use http::header::{ACCEPT, ALT_SVC, CONNECTION, UPGRADE};
-use http::{HeaderValue, Request, Response, StatusCode, Version};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
 use raftgate_model::spec::ContentCoding;
 use raftgate_table::is_grpc;
@@ -23,6 +23,7 @@ use crate::message::headers;
 /// The properties of the request, as the client sent it, that decide the form of the response.
 pub(super) struct Asked {
     is_grpc: bool,
+    is_post: bool,
     is_chunked: bool,
     is_http10: bool,
     accept: Option<HeaderValue>,
@@ -40,6 +41,7 @@ impl Asked {
         let listener = connection.listener();
         Asked {
             is_grpc: is_grpc(request.method(), request.headers()),
+            is_post: request.method() == Method::POST,
             is_chunked: present.has(HeaderSet::TRANSFER_ENCODING),
             is_http10: request.version() == Version::HTTP_10,
             accept: request.headers().get(ACCEPT).cloned(),
@@ -59,8 +61,7 @@ impl Exchange<'_> {
         if self.connection.is_revoked() {
             error = ProxyError::unauthorized(REVOKED);
         }
-        self.record.note_error(error.error());
-        self.record.note_error_detail(error.detail());
+        self.record.note_error(&error);
         if error.status() == StatusCode::PAYLOAD_TOO_LARGE {
             self.connection.count_refusal("body_size");
         }
@@ -134,10 +135,11 @@ impl Exchange<'_> {
             }
             Protocol::Http1 => {}
         }
-        record.note_status(head.status());
-        if asked.is_grpc || web_call.is_some() {
+        // This includes the gRPC-Web calls that a backend serves itself.
+        if asked.is_post {
             record.note_grpc_status(head.headers());
         }
+        record.note_status(head.status());
         if record.watched.is_some() {
             record.note_headers(&mut head);
         }

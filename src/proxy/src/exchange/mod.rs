@@ -40,6 +40,7 @@ use std::convert::Infallible;
 use std::rc::Rc;
 
 use http::{Request, Response, request};
+use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_table::Matched;
 use raftgate_table::decision::{Decision, Ending};
@@ -233,10 +234,14 @@ impl Exchange<'_> {
 
             // Guard and script. Only clients that pass learn about a problem of the backend.
             if policies::are_needed(routed.matched, &decision, &request) {
+                let start = time::now();
                 Box::pin(self.guard(routed, &mut request, &decision, backend.as_mut())).await?;
+                self.record.note_policy_time(start);
             }
             if self.scripts.is_some() {
+                let start = time::now();
                 Box::pin(self.script_request(routed, &mut request, backend.as_ref())).await?;
+                self.record.note_policy_time(start);
                 if let Some((spare, caller)) = spare.as_mut().zip(self.caller.as_ref()) {
                     spare.note_scripted(&caller.of_service_scripts);
                 }

@@ -22,6 +22,7 @@
 //! must not be passed to the checker.
 
 mod chunks;
+mod excerpt;
 mod fields;
 mod head;
 mod octets;
@@ -33,15 +34,13 @@ pub use super::message::framing_error::FramingError;
 pub(super) use super::message::framing_error::{
     HEAD_LATE, HEAD_LONG, PSEUDO_FIELDS, TRAILERS_FIELDS, TRAILERS_LONG,
 };
+pub(super) use excerpt::Excerpt;
 pub(super) use fields::check_head;
+pub(super) use raftgate_model::head_size::{FIELDS_MAX, TARGET_BYTES_MAX};
 
 use chunks::Chunks;
 use head::{Content, Head};
 
-/// The maximum number of headers in a request. The same limit applies separately to trailers.
-pub(super) const FIELDS_MAX: usize = 100;
-/// The maximum size of a request target in bytes.
-pub(super) const TARGET_BYTES_MAX: usize = 8 * 1024;
 /// The number of bytes that percent-encoding adds to one character.
 const ESCAPE_GROWTH: usize = 2;
 
@@ -67,6 +66,8 @@ pub struct FramingChecker {
     /// The number of bytes that the current headers or trailers may still use.
     room: usize,
     heads: u64,
+    /// The offset in the last input at which the current message has begun, if it has begun there.
+    began: Option<usize>,
 }
 
 /// The part of a message that the next byte belongs to.
@@ -90,6 +91,7 @@ impl FramingChecker {
             head_bytes_max,
             room: head_bytes_max,
             heads: 0,
+            began: None,
         }
     }
 
@@ -101,13 +103,13 @@ impl FramingChecker {
     /// withheld completely. For a body that started earlier, the bytes before the error must still
     /// be passed on. After a refusal, all further input is rejected.
     pub fn follow(&mut self, bytes: &[u8]) -> Result<(), Refusal> {
-        let mut began = None;
+        self.began = None;
         let mut at = 0;
         let mut unescaped = 0;
         self.head.unescaped.clear();
         while at < bytes.len() {
             if self.is_between_messages() {
-                began = Some(at);
+                self.began = Some(at);
             }
             match self.step(&bytes[at..]) {
                 Ok(count) => {
@@ -116,7 +118,7 @@ impl FramingChecker {
                     unescaped = self.head.unescaped.places().len();
                 }
                 Err((valid, flaw)) => {
-                    let refusal = self.refuse(began, at + valid, flaw);
+                    let refusal = self.refuse(self.began, at + valid, flaw);
                     self.head.unescaped.truncate(unescaped, refusal.passed);
                     return Err(refusal);
                 }
@@ -141,6 +143,15 @@ impl FramingChecker {
         }
         escaped.extend_from_slice(&passed[at..]);
         Some(escaped)
+    }
+
+    /// Adds the current message's part of `bytes`, which are the last input, to its `excerpt`.
+    #[cold]
+    pub(crate) fn extend(&self, excerpt: &mut Option<Box<Excerpt>>, bytes: &[u8]) {
+        excerpt.take_if(|_| self.began.is_some());
+        excerpt
+            .get_or_insert_default()
+            .add(&bytes[self.began.unwrap_or(0)..]);
     }
 
     /// Returns the number of requests whose headers were complete and accepted.

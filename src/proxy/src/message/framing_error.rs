@@ -3,6 +3,7 @@
 use std::fmt;
 
 use http::StatusCode;
+use raftgate_model::head_size;
 
 /// An error in a request's framing, and the corresponding response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +23,7 @@ impl fmt::Display for FramingError {
 }
 
 macro_rules! framing_errors {
-    ($( $name:ident = $status:ident, $reason:literal, $detail:literal; )+) => {
+    ($( $name:ident = $status:ident, $reason:literal, $detail:expr; )+) => {
         $( pub(in super::super) const $name: FramingError =
             FramingError { status: StatusCode::$status, reason: $reason, detail: $detail }; )+
     };
@@ -41,10 +42,10 @@ framing_errors! {
         "the request line must be a method, a target and a version, separated by single spaces";
     PROTOCOL = BAD_REQUEST, "request_line", "the request line does not end with an HTTP version";
     VERSION = HTTP_VERSION_NOT_SUPPORTED, "version", "the HTTP version must be HTTP/1.1 or HTTP/1.0";
-    TARGET_LONG = URI_TOO_LONG, "target_size", "the request target is longer than 8 KiB";
-    HEAD_LONG = REQUEST_HEADER_FIELDS_TOO_LARGE, "head_size", "the request headers exceed the listener's size limit";
+    TARGET_LONG = URI_TOO_LONG, "target_size", head_size::TARGET_LONG;
+    HEAD_LONG = REQUEST_HEADER_FIELDS_TOO_LARGE, "head_size", head_size::HEAD_LONG;
     HEAD_LATE = REQUEST_TIMEOUT, "head_time", "the request headers did not arrive in time";
-    HEAD_FIELDS = REQUEST_HEADER_FIELDS_TOO_LARGE, "head_size", "the request has more than 100 headers";
+    HEAD_FIELDS = REQUEST_HEADER_FIELDS_TOO_LARGE, "head_size", head_size::HEAD_FIELDS;
     FIELD_SPACE = BAD_REQUEST, "field", "a header name must not be preceded by whitespace";
     FIELD_NAME = BAD_REQUEST, "field", "a header name must be a token followed by a colon";
     FIELD_VALUE = BAD_REQUEST, "field", "a header value contains a control character";

@@ -68,20 +68,26 @@ fn trailers(code: Code, message: &'static str) -> HeaderMap {
     ])
 }
 
-/// Returns the HTTP status that corresponds to the gRPC error in `headers`, if there is one.
-pub(crate) fn http_status(headers: &HeaderMap) -> Option<u16> {
-    match headers.get(GRPC_STATUS)?.as_bytes() {
-        b"0" => None,
-        b"1" => Some(499),
-        b"3" | b"9" | b"11" => Some(400),
-        b"4" => Some(504),
-        b"5" => Some(404),
-        b"6" | b"10" => Some(409),
-        b"7" => Some(403),
-        b"8" => Some(429),
-        b"12" => Some(501),
-        b"14" => Some(503),
-        b"16" => Some(401),
+/// Returns the status in `headers`. An invalid one counts as UNKNOWN.
+pub(crate) fn status(headers: &HeaderMap) -> Option<u8> {
+    let text = headers.get(GRPC_STATUS)?.to_str().unwrap_or_default();
+    Some(text.parse().unwrap_or(Code::Unknown as u8))
+}
+
+/// Returns the HTTP status that corresponds to a gRPC error, or `None` for OK.
+pub(crate) fn http_status(status: u8) -> Option<u16> {
+    match status {
+        0 => None,
+        1 => Some(499),
+        3 | 9 | 11 => Some(400),
+        4 => Some(504),
+        5 => Some(404),
+        6 | 10 => Some(409),
+        7 => Some(403),
+        8 => Some(429),
+        12 => Some(501),
+        14 => Some(503),
+        16 => Some(401),
         _ => Some(500),
     }
 }

@@ -256,7 +256,8 @@ impl Drop for StreamRecord {
         }
         let has_failed = !matches!(self.ending, Ending::Closed | Ending::Drained);
         if has_failed || metrics.tails.is_active() || access_log.borrow().is_some() {
-            self.worker.write_entry(self.entry(&completed), has_failed);
+            self.worker
+                .write_entry(self.entry(&completed), None, has_failed);
         }
     }
 }

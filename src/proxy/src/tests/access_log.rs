@@ -36,7 +36,7 @@ fn the_access_log_describes_a_whole_request() {
             "method": "GET", "host": "a.example", "path": "/p",
         "kind": "Route", "route": "r", "rule": "all", "revision": 1, "service": "s",
             "endpoint": backend.address.to_string(), "status": 200,
-        "bytes": 2, "attempts": 1, "peer": "127.0.0.1", "node": 0, "protocol": "HTTP/1.1",
+        "bytes": 2, "attempts": 1, "result": "succeeded", "peer": "127.0.0.1", "node": 0, "protocol": "HTTP/1.1",
         "userAgent": "curl/8 \"x\"", "referer": "https://b.example/from"
     });
     assert_eq!(line, expected);

@@ -241,3 +241,60 @@ fn an_http_check_sends_its_headers() {
         );
     }
 }
+
+#[test]
+fn an_endpoint_is_ejected_after_five_broken_responses_in_a_row() {
+    let breaking = Backend::with(|_, seen, stream| {
+        let is_whole = seen.bytes.starts_with("GET /whole");
+        let length = if is_whole { 2 } else { 9 };
+        write!(
+            stream,
+            "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\nab"
+        )
+        .is_ok()
+            && is_whole
+    });
+    let spare = Backend::responding(OK);
+    let spec = json!({"endpoints": [{"address": breaking.address, "weight": 1_000_000}, {"address": spare.address}]});
+    let documents = [(Service, "s", spec), (Route, "r", route_to("s"))];
+    let gateway = Gateway::start(ListenerOptions::default(), &documents);
+    for path in [&["/"; 4][..], &["/whole"], &["/"; 5]].concat() {
+        assert!(gateway.get(path).ends_with("ab"));
+        super::gateway::block_until("the end", || gateway.metrics.requests_active.get() == 0);
+    }
+    assert!(gateway.get("/").ends_with("ok"));
+    let excluded = gateway.endpoints.excluded(&gateway.live.load());
+    assert_eq!(excluded[0].2.reason, "the response was broken off");
+}
+
+#[test]
+fn an_active_check_can_require_a_text_in_the_first_64_kib() {
+    let with_text_at = |offset: usize| {
+        Backend::with(move |_, _, stream| {
+            let start = "x".repeat(offset);
+            // The text is split between two chunks.
+            let chunks = format!("{:x}\r\n{start}rea\r\n2\r\ndy\r\n0\r\n\r\n", offset + 3);
+            write!(
+                stream,
+                "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}"
+            )
+            .is_ok()
+        })
+    };
+    let backends = [0, 65_531, 65_532].map(with_text_at);
+    let empty = Backend::responding("HTTP/1.1 204 No Content\r\n\r\n");
+    let check = json!({"active": {"expectedBody": "ready", "unhealthyAfter": 1}});
+    let gateway = gateway(&[&backends[0], &backends[1], &backends[2], &empty], check);
+    let unhealthy = || {
+        let excluded = gateway.endpoints.excluded(&gateway.live.load()).into_iter();
+        let reasons = excluded.map(|(_, id, report)| (id.to_string(), report.reason));
+        std::collections::BTreeMap::from_iter(reasons)
+    };
+    let reason = r#"GET /: the body's first 64 KiB do not contain "ready""#;
+    let expected =
+        [&backends[2], &empty].map(|backend| (backend.address.to_string(), reason.to_owned()));
+    pass_until("the checks", || {
+        backends.iter().all(|backend| backend.seen().len() > 1) && unhealthy().len() == 2
+    });
+    assert_eq!(unhealthy(), expected.into());
+}

@@ -119,7 +119,10 @@ fn a_success_is_kept_only_if_it_is_unusually_slow() {
         client.response();
     }
     let latest = kept(&gateway, 20).remove(0);
-    assert_eq!([&latest["fault"], &latest["path"]], ["Slow", "/5000"]);
+    assert_eq!(
+        [&latest["fault"]["Slow"], &latest["path"]],
+        ["Endpoint", "/5000"]
+    );
 }
 
 #[test]

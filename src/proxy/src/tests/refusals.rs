@@ -218,7 +218,7 @@ pub(super) fn a_refusal_is_counted_and_logged() {
     assert!(line.as_object_mut().unwrap().remove("time").is_some());
     let expected = json!({
         "requestId": field(&response, "x-request-id").unwrap(), "traceId": null, "client": "127.0.0.1",
-            "method": "", "host": "", "path": "",
+            "method": "POST", "host": "a", "path": "/", "result": "refused", "side": "client",
         "kind": "", "route": "", "revision": 1, "service": "", "endpoint": "", "status": 400,
             "bytes": problem.to_string().len() + 1, "duration": 0.0,
         "attempts": 0, "error": "http_request_error", "errorDetail": detail, "peer": "127.0.0.1",

@@ -471,7 +471,7 @@ pub(super) fn late_broken_and_grpc_responses_count_by_their_real_result() {
         // The clients stay connected, so a missing response is counted while it is awaited.
         let mut clients = Vec::from_iter((0..30).map(|_| tried.gateway.connect()));
         for client in &mut clients {
-            client.send("GET / HTTP/1.1\r\nHost: a.example\r\nTE: trailers\r\n\r\n");
+            client.send("POST / HTTP/1.1\r\nHost: a.example\r\nTE: trailers\r\n\r\n");
         }
         block_until("the requests", || {
             old.seen().len() - before + new.connections() >= 30

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use raftgate_base::time;
 use raftgate_model::Timestamp;
-use raftgate_observe::AccessEntry;
 use raftgate_observe::kept::{Fault, KeptRequest};
+use raftgate_observe::{AccessEntry, AccessOptions, RequestOutcome, Tailed};
 
 use super::Worker;
 use crate::listener::Listener;
@@ -22,18 +22,37 @@ pub(crate) struct Handshake<'a> {
 }
 
 impl Worker {
-    /// Passes a connection's entry to the tails and the access log, and keeps it if it has failed.
-    pub(crate) fn write_entry(&self, entry: AccessEntry, has_failed: bool) {
-        let record = KeptRequest::of_connection(&entry, Timestamp::of(time::wall()));
+    /// Passes a connection's entry to the tails and the access log, and keeps it if it has failed. Only a
+    /// malformed request has an `outcome`.
+    pub(crate) fn write_entry(
+        &self,
+        entry: AccessEntry,
+        outcome: Option<RequestOutcome>,
+        has_failed: bool,
+    ) {
+        let record = KeptRequest {
+            outcome,
+            ..KeptRequest::of_connection(&entry, Timestamp::of(time::wall()))
+        };
+        let options = AccessOptions::default();
+        let options = outcome.map_or(options, |outcome| {
+            options.with_outcome(outcome, entry.status)
+        });
         let (completed, requester) = record.filtered();
         for tail in self.metrics.tails.reserve_for(&completed, &requester) {
-            tail.push(&entry);
+            tail.push_with(
+                Tailed {
+                    entry: entry.clone(),
+                    ..Tailed::default()
+                },
+                options,
+            );
         }
         if has_failed {
             self.keep(record);
         }
         if let Some(log) = &*self.recorders.access_log.borrow() {
-            log.record(entry);
+            log.record_with(entry, options);
         }
     }
 

@@ -12,11 +12,11 @@ use http::header::{
 use http::{HeaderMap, HeaderName, Response as Head};
 use raftgate_base::time;
 use raftgate_model::trial::{Media, Outcome, Response, Sender};
+use raftgate_observe::{RequestOutcome, RequestResult};
 use raftgate_table::impact::{Observation, Shapes};
 use raftgate_table::{RequestView, Service};
 
 use super::trials::Participant;
-use crate::message::grpc;
 
 /// The time after which a request without response headers is counted, unless a trial has its own.
 const MISSING_AFTER: Duration = Duration::from_secs(1);
@@ -112,9 +112,14 @@ impl Watched {
         });
     }
 
-    /// Counts the response's headers.
-    pub(crate) fn note_headers(&self, head: &Head<()>, mut sender: Sender, is_retried: bool) {
-        let status = grpc::http_status(head.headers()).unwrap_or(head.status().as_u16());
+    /// Counts the response's headers, with the `status` of the request's outcome so far.
+    pub(crate) fn note_headers(
+        &self,
+        head: &Head<()>,
+        status: u16,
+        mut sender: Sender,
+        is_retried: bool,
+    ) {
         self.describe(|observation| {
             sender = observation
                 .way
@@ -150,10 +155,18 @@ impl Watched {
         });
     }
 
-    /// Counts the error with which a gRPC call has ended.
-    pub(crate) fn note_trailers(&self, trailers: &HeaderMap) {
-        if let Some(status) = grpc::http_status(trailers) {
-            self.note(Response(status));
+    /// Corrects the result if the request has failed after its headers.
+    pub(crate) fn note_end(&self, outcome: RequestOutcome) {
+        let response = match outcome.result {
+            RequestResult::Broken => Response::BROKEN,
+            _ => Response(outcome.status),
+        };
+        let counted = self
+            .outcome
+            .get()
+            .map_or(Response::MISSING, |counted| counted.response);
+        if outcome.status >= 400 && ![Response::MISSING, response].contains(&counted) {
+            self.note(response);
         }
     }
 }

@@ -10,6 +10,7 @@ use raftgate_model::managed::ManagedBy;
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp, units};
 use raftgate_observe::kept::{Fault, KEPT_MILLIS, KeptQuery, KeptReport, KeptRequest};
+use raftgate_observe::{RequestResult, Side};
 
 use super::filters::{filters, parsed};
 use crate::Shared;
@@ -106,6 +107,14 @@ pub(crate) fn of_this_node(shared: &Shared, query: &KeptQuery) -> Result<Report,
     report.ok_or("it keeps no requests; set `requests.memory` in its file")
 }
 
+/// Returns the side that has caused the failure or most of the delay.
+fn side(request: &KeptRequest<'_>) -> Option<Side> {
+    match request.fault {
+        Fault::Slow(side) => Some(side),
+        _ => request.outcome?.side,
+    }
+}
+
 /// Returns the code and the description of the cause.
 fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
     let KeptRequest {
@@ -116,8 +125,7 @@ fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
         seconds,
         ..
     } = *request;
-    // A connection's cause starts with its endpoint.
-    let place = if endpoint.is_empty() || request.method.is_empty() {
+    let place = if endpoint.is_empty() || side(request) != Some(Side::Endpoint) {
         String::new()
     } else {
         format!(" (endpoint {endpoint})")
@@ -136,18 +144,26 @@ fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
             "client_left",
             format!("the client left after {seconds:.1}s, before the response"),
         ),
-        Fault::Slow => {
+        Fault::Slow(side) => {
             let waited = request
                 .attempts
                 .last()
                 .map_or(seconds, |attempt| attempt.start + attempt.seconds);
+            let part = match side {
+                Side::Client => "the client's upload",
+                Side::Policy => "guards and scripts",
+                Side::Gateway => "waiting in the gateway",
+                Side::Endpoint => "the backend",
+            };
             (
                 "slow",
-                format!("slow: the response began after {waited:.1}s"),
+                format!("slow: the response began after {waited:.1}s; {part} took longest"),
             )
         }
         Fault::Gateway(error) => {
-            let is_broken = (100..400).contains(&status) && request.bytes > 0;
+            let is_broken = request
+                .outcome
+                .is_some_and(|outcome| outcome.result == RequestResult::Broken);
             let start = if is_broken { "broken off: " } else { "" };
             let detail = if request.detail.is_empty() {
                 &error.replace('_', " ")
@@ -166,6 +182,8 @@ fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
 
 fn describe(request: KeptRequest<'_>) -> api::KeptRequest {
     let (code, cause) = cause(&request);
+    let side = side(&request);
+    let counted_status = request.counted_status();
     let address = |address: Option<IpAddr>| address.iter().join("");
     let tries = request
         .attempts
@@ -206,6 +224,12 @@ fn describe(request: KeptRequest<'_>) -> api::KeptRequest {
         policies: request.policies.into_iter().map(str::to_owned).collect(),
         tries: tries.collect(),
         status: request.status,
+        counted_status,
+        result: request
+            .outcome
+            .map_or("", |outcome| outcome.result.as_str())
+            .to_owned(),
+        side: side.map_or("", Side::as_str).to_owned(),
         code: code.to_owned(),
         cause,
         bytes: request.bytes,
@@ -216,7 +240,7 @@ fn describe(request: KeptRequest<'_>) -> api::KeptRequest {
 /// Explains why a route from labels has no backend.
 fn with_origin(mut request: api::KeptRequest, state: &State) -> api::KeptRequest {
     let lacks_backend =
-        request.status == 500 && request.service.is_empty() && request.policy.is_empty();
+        request.counted_status == 500 && request.service.is_empty() && request.policy.is_empty();
     let name = Name::new(&request.route).ok().filter(|_| lacks_backend);
     let owner =
         name.and_then(|name| ManagedBy::of(&state.get(&ResourceKey::new(Kind::Route, name))?.spec));

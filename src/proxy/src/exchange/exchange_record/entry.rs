@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raftgate_base::time;
 use raftgate_model::{Name, client_info};
-use raftgate_observe::{AccessEntry, AccessOptions, Requester, Span, Tailed};
+use raftgate_observe::{AccessEntry, AccessOptions, RequestOutcome, Requester, Span, Tailed};
 use raftgate_table::Service;
 
 use super::{ExchangeRecord, LogFields};
@@ -13,9 +13,14 @@ use crate::message::protocol::Protocol;
 impl ExchangeRecord {
     /// Writes the request to the access log, to the tails that want it and, if it is sampled, to its
     /// trace.
-    pub(super) fn write_entry(&mut self, mut fields: Box<LogFields>, duration: f64) {
+    pub(super) fn write_entry(
+        &mut self,
+        mut fields: Box<LogFields>,
+        outcome: RequestOutcome,
+        duration: f64,
+    ) {
         let worker = self.connection.worker();
-        let completed = self.completed(&fields.host, duration);
+        let completed = self.completed(&fields.host, outcome, duration);
         let mut digits = [0; 32];
         let requester = Requester {
             id: self.request_id.text(&mut digits),
@@ -32,7 +37,8 @@ impl ExchangeRecord {
         let state = std::mem::take(&mut fields.trace_state);
         let options = AccessOptions {
             trial: self.served_by(),
-            ..fields.cache
+            grpc_status: self.failure.grpc_status,
+            ..fields.cache.with_outcome(outcome, self.status.as_u16())
         };
         let entry = self.entry(*fields, duration);
         for tail in tails {
@@ -53,6 +59,9 @@ impl ExchangeRecord {
         ) {
             let scheme = client_info::scheme(self.connection.secured().is_some());
             let ended = time::wall();
+            // Under the conventions for server spans, a client error is not a failure.
+            let failure = (outcome.status >= 500)
+                .then(|| self.error.map_or(outcome.status.to_string(), str::to_owned));
             let version = entry.protocol.trim_start_matches("HTTP/");
             traces.record(Span {
                 trace,
@@ -62,7 +71,10 @@ impl ExchangeRecord {
                 scheme,
                 version,
                 pattern,
-                entry: entry.clone(),
+                entry: AccessEntry {
+                    error: failure,
+                    ..entry.clone()
+                },
             });
         }
         if let Some(log) = &*worker.recorders.access_log.borrow() {

@@ -2,29 +2,24 @@
 
 use std::borrow::Cow;
 use std::fmt::Display;
-use std::rc::Rc;
-use std::time::Instant;
+use std::rc::{Rc, Weak};
+use std::time::{Duration, Instant};
 
 use http::header::HOST;
-use http::{HeaderMap, request};
+use http::request;
 use raftgate_base::time;
-use raftgate_model::{Name, Timestamp, hostname};
-use raftgate_observe::ErrorKind;
-use raftgate_observe::kept::{Fault, KeptAttempt, KeptRequest};
+use raftgate_model::{Name, Revision, Timestamp, hostname};
+use raftgate_observe::kept::{KeptAttempt, KeptRequest};
+use raftgate_observe::{ErrorKind, RequestOutcome};
+use raftgate_upstream::{BodyProgress, Endpoint};
 
+use super::ending::Awaited;
 use super::{ExchangeRecord, cut};
-use crate::message::grpc::GRPC_STATUS;
 use crate::message::protocol::Protocol;
 
 const TARGET_BYTES_MAX: usize = 128;
 /// The number of attempts in a record. The last one is always among them.
 const ATTEMPTS_MAX: usize = 8;
-/// The shortest wait for a response's headers that can count as slow.
-pub(super) const SLOW_SECONDS: f64 = 0.5;
-/// The multiple of a route's mean duration from which a wait is unusual.
-const SLOW_FACTOR: f64 = 3.0;
-/// The number of requests from which a route's mean is known.
-const MEAN_REQUESTS_MIN: u64 = 20;
 
 /// The facts. They are cheap to note, because most requests do not need them.
 #[derive(Debug)]
@@ -34,6 +29,19 @@ pub(super) struct FailureFacts {
     host_length: usize,
     length: usize,
     pub(super) endpoint: Option<Rc<str>>,
+    /// The endpoint whose response has looked like a success. A removed endpoint's connections must close,
+    /// so the reference is weak.
+    pub(super) responder: Weak<Endpoint>,
+    /// The progress of the request's body.
+    pub(super) upload: Option<Rc<BodyProgress>>,
+    /// The deadline from `grpc-timeout`, if it is earlier than the route's.
+    pub(super) client_deadline: Option<Instant>,
+    pub(super) awaited: Awaited,
+    /// The time for which the client has left data unread.
+    pub(super) reading: Duration,
+    pub(super) policy_seconds: f64,
+    pub(super) queue_seconds: f64,
+    pub(super) grpc_status: Option<u8>,
     /// The start of the last attempt, unless that has failed.
     pub(super) attempt_started: Option<Instant>,
     /// The status with which the last attempt has responded.
@@ -55,8 +63,9 @@ pub(super) struct Setbacks {
     pub(super) refusal: String,
     /// The groups and consumers that the refusing policy allows.
     pub(super) allowed: String,
-    pub(super) fault: Option<Fault<'static>>,
-    attempts: Vec<KeptAttempt>,
+    /// The outcome that the gateway's error gives the request.
+    pub(super) error: Option<RequestOutcome>,
+    pub(super) attempts: Vec<KeptAttempt>,
 }
 
 impl FailureFacts {
@@ -66,6 +75,14 @@ impl FailureFacts {
             host_length: 0,
             length: 0,
             endpoint: None,
+            responder: Weak::new(),
+            upload: None,
+            client_deadline: None,
+            awaited: Awaited::Nobody,
+            reading: Duration::ZERO,
+            policy_seconds: 0.0,
+            queue_seconds: 0.0,
+            grpc_status: None,
             attempt_started: None,
             attempt_status: None,
             consumer: None,
@@ -103,8 +120,7 @@ impl ExchangeRecord {
     pub(crate) fn note_refused_target(&mut self, head: &request::Parts) {
         let of_header = || hostname::host_of(head.headers.get(HOST)?.to_str().ok()?);
         let host = head.uri.host().or_else(of_header).unwrap_or_default();
-        self.failure
-            .set_target(&host.to_ascii_lowercase(), head.uri.path());
+        self.note_target(&host.to_ascii_lowercase(), head.uri.path());
     }
 
     /// Records the result of the last attempt, which ends now.
@@ -119,7 +135,7 @@ impl ExchangeRecord {
         };
         let endpoint = self.failure.endpoint.as_deref().unwrap_or_default();
         let attempt = KeptAttempt {
-            service: self.completed("", 0.0).service.to_owned(),
+            service: self.service_name().to_owned(),
             endpoint: endpoint.to_owned(),
             start: started
                 .saturating_duration_since(self.started)
@@ -145,54 +161,12 @@ impl ExchangeRecord {
         }
     }
 
-    /// Records the error with which a backend has ended a gRPC call, if there is one.
-    pub(crate) fn note_grpc_status(&mut self, headers: &HeaderMap) {
-        if let Some(status) = headers.get(GRPC_STATUS).filter(|status| *status != "0") {
-            let number = status.to_str().ok().and_then(|text| text.parse().ok());
-            self.failure.setbacks().fault = Some(Fault::Grpc(number.unwrap_or(u8::MAX)));
-        }
-    }
-
-    /// Returns true if the backend's headers have taken much longer than the route's requests usually do.
-    fn is_slow(&self) -> bool {
-        let Some((sent, seconds)) = self.failure.attempt_started.zip(self.upstream_seconds) else {
-            return false;
-        };
-        let waited = sent.saturating_duration_since(self.started).as_secs_f64() + seconds;
-        let durations = self
-            .connection
-            .worker()
-            .recorders
-            .counters
-            .handle(self.labels())
-            .duration;
-        let known = durations.filter(|all| all.get_sample_count() >= MEAN_REQUESTS_MIN);
-        let mean = known.map_or(0.0, |all| {
-            all.get_sample_sum() / all.get_sample_count() as f64
-        });
-        waited >= SLOW_SECONDS.max(SLOW_FACTOR * mean)
-    }
-
-    fn fault(&self) -> Option<Fault<'static>> {
-        let of_status = || match self.status.as_u16() {
-            400.. if self.failure.is_of_backend => Some(Fault::Backend),
-            499 => Some(Fault::ClientLeft),
-            400.. => Some(Fault::Status),
-
-            _ => self.is_slow().then_some(Fault::Slow),
-        };
-        let noted = self
-            .failure
-            .setbacks
-            .as_ref()
-            .and_then(|setbacks| setbacks.fault);
-        self.error.map(Fault::Gateway).or(noted).or_else(of_status)
-    }
-
     /// Keeps the request if it has failed or was slow, and counts an error response.
     #[cold]
-    pub(super) fn keep(&mut self, seconds: f64) {
-        let Some(fault) = self.fault() else { return };
+    pub(super) fn keep(&mut self, outcome: RequestOutcome, seconds: f64) {
+        let Some(fault) = self.fault(outcome) else {
+            return;
+        };
         if self.failure.attempt_started.is_some() {
             self.close_attempt();
         }
@@ -203,7 +177,7 @@ impl ExchangeRecord {
         let (host, path) = target
             .split_at_checked(facts.host_length)
             .unwrap_or((&target, ""));
-        let completed = self.completed(host, seconds);
+        let completed = self.completed(host, outcome, seconds);
         let (policy, refusal) = self.refusal().unwrap_or_default();
         let refusal = match facts
             .setbacks
@@ -239,7 +213,8 @@ impl ExchangeRecord {
             service: completed.service,
             endpoint: facts.endpoint.as_deref().unwrap_or_default(),
             consumer: facts.consumer.as_ref().map_or("", Name::as_str),
-            status: completed.status,
+            status: self.status.as_u16(),
+            outcome: Some(outcome),
             fault,
             detail: &facts.detail,
             policy,
@@ -253,17 +228,17 @@ impl ExchangeRecord {
         };
         let metrics = &self.connection.worker().metrics;
         metrics.kept().add(&request);
-        if request.status >= 400 {
+        if outcome.status >= 400 {
             let kind = ErrorKind {
                 rule: self
                     .rule
                     .as_ref()
                     .map(|rule| (rule.route.clone(), rule.rule_index)),
                 service: self.service.as_ref().map(|service| service.id.name.clone()),
-                status: request.status,
-                error: (!facts.is_of_backend).then(|| self.error.unwrap_or_default()),
+                status: outcome.status,
+                error: fault.error(),
             };
-            metrics.note_error_response(kind, time::now(), &request);
+            metrics.note_error_response(kind, time::now(), Revision(revision));
         }
     }
 }

@@ -1,8 +1,7 @@
 //! Passes the facts about a sampled or tried request on to its shape and its outcome.
 
-use raftgate_model::trial::{Response, Sender};
+use raftgate_model::trial::Sender;
 use raftgate_model::{Kind, Name, ResourceKey};
-use raftgate_observe::kept::Fault;
 use raftgate_table::AttachedPolicy;
 
 use super::ExchangeRecord;
@@ -21,12 +20,13 @@ impl ExchangeRecord {
             set_cookies(&part.cookies, head.headers_mut());
         }
         if let Some(watched) = &self.watched {
+            let status = self.outcome().status;
             watched.describe(|observation| {
                 observation.endpoint = self
                     .failure
                     .endpoint
                     .as_deref()
-                    .filter(|_| self.status.as_u16() >= 400)
+                    .filter(|_| status >= 400)
                     .map(str::to_owned);
             });
             let sender = if self.is_of_backend() {
@@ -34,16 +34,7 @@ impl ExchangeRecord {
             } else {
                 Sender::Gateway
             };
-            watched.note_headers(head, sender, self.attempts > 1);
-        }
-    }
-
-    /// Records that the gateway or the backend has broken the response off.
-    #[cold]
-    pub(crate) fn note_broken(&mut self, error: &'static str) {
-        self.failure.setbacks().fault = Some(Fault::Gateway(error));
-        if let Some(watched) = &self.watched {
-            watched.note(Response::BROKEN);
+            watched.note_headers(head, status, sender, self.attempts > 1);
         }
     }
 

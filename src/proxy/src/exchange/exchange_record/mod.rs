@@ -3,6 +3,8 @@
 
 mod client;
 pub(crate) mod counters;
+mod delays;
+pub(crate) mod ending;
 mod entry;
 mod failure;
 mod judged;
@@ -20,13 +22,15 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 use raftgate_base::time;
 use raftgate_model::Revision;
 use raftgate_model::trial::TrialId;
-use raftgate_observe::{AccessOptions, Completed, Trace};
+use raftgate_observe::{AccessOptions, Completed, RequestOutcome, Trace};
 use raftgate_table::{CompiledRule, Matched, Service, UsualCounter};
 use raftgate_upstream::{Admission, ClientBody, InFlight};
 
 use self::client::Reported;
 use self::counters::{Counters, Labels, method_label};
-use self::failure::{FailureFacts, SLOW_SECONDS};
+use self::delays::SLOW_SECONDS;
+use self::ending::Awaited;
+use self::failure::FailureFacts;
 use self::trace::TraceParent;
 use super::bill::Bill;
 use super::forward::outcome::Outcome;
@@ -244,19 +248,8 @@ impl ExchangeRecord {
     fn record_shape(&mut self) {
         if let Some(shape) = self.shape.take() {
             let sampler = &self.connection.worker().recorders.sampler;
-            sampler.record(*shape, self.status.as_u16(), self.is_of_backend());
+            sampler.record(*shape, self.outcome().status, self.is_of_backend());
         }
-    }
-
-    /// Records the RFC 9209 type of an error that the gateway generated.
-    pub(crate) fn note_error(&mut self, error: &'static str) {
-        self.error = Some(error);
-        self.connection
-            .worker()
-            .metrics
-            .proxy_errors
-            .with_label_values(&[error])
-            .inc();
     }
 
     /// Returns true if the gateway has generated an error.
@@ -288,7 +281,8 @@ impl ExchangeRecord {
 
     /// Records that the client has read all available data and the gateway is waiting for the
     /// backend.
-    pub(crate) fn note_awaiting(&self) {
+    pub(crate) fn note_awaiting(&mut self) {
+        self.note_awaited(Awaited::Source);
         self.connection.note_awaiting_backend();
     }
 
@@ -302,12 +296,23 @@ impl ExchangeRecord {
         self.rule.as_ref().map_or("", |rule| rule.kind().as_str())
     }
 
-    fn completed<'a>(&'a self, host: &'a str, seconds: f64) -> Completed<'a> {
+    fn service_name(&self) -> &str {
+        self.service
+            .as_ref()
+            .map_or("", |service| service.id.name.as_str())
+    }
+
+    fn completed<'a>(
+        &'a self,
+        host: &'a str,
+        outcome: RequestOutcome,
+        seconds: f64,
+    ) -> Completed<'a> {
         Completed {
             route: self.rule.as_ref().map_or("", |rule| rule.route.as_str()),
-            service: self.service.as_ref().map_or("", |it| it.id.name.as_str()),
+            service: self.service_name(),
             host,
-            status: self.status.as_u16(),
+            status: outcome.status,
             seconds,
         }
     }
@@ -322,7 +327,7 @@ impl ExchangeRecord {
         }
     }
 
-    fn count(&self, counters: &Counters, duration: f64) {
+    fn count_success(&self, counters: &Counters, duration: f64) {
         let usual = self
             .rule
             .as_ref()
@@ -390,29 +395,45 @@ impl Drop for ExchangeRecord {
         }
         let connection = Rc::clone(&self.connection);
         let worker = connection.worker();
-        let duration = time::since(self.started).as_secs_f64();
+        let duration = self.seconds();
         worker.metrics.requests_active.dec();
         if self.is_background {
             return;
         }
-        if connection.is_stalled() && self.status.as_u16() < 300 && !self.is_revoked() {
-            self.note_broken("idle_timeout");
+        if connection.is_stalled()
+            && self.status.as_u16() < 300
+            && self.error.is_none()
+            && !self.is_revoked()
+        {
+            self.note_late_body("idle_timeout");
         }
+        let outcome = self.outcome();
         worker.metrics.request_duration.observe(duration);
-        self.count(&worker.recorders.counters, duration);
-        if self.status.as_u16() >= 400 {
+        if outcome.side.is_none() {
+            self.count_success(&worker.recorders.counters, duration);
+            if let Some(endpoint) = self.failure.responder.upgrade() {
+                endpoint.note_whole_response();
+            }
+        } else {
+            let counter = worker.recorders.counters.handle(self.labels());
+            counter.record_unsuccessful(duration, outcome);
             // The client may have left before the response.
             self.record_shape();
+            self.judge_responder(outcome);
+            if let Some(watched) = &self.watched {
+                watched.note_end(outcome);
+            }
         }
-        let has_failed =
-            self.status.as_u16() >= 400 || self.error.is_some() || self.failure.setbacks.is_some();
-        if has_failed || duration >= SLOW_SECONDS {
-            self.keep(duration);
+        if outcome.status >= 400 || duration >= SLOW_SECONDS {
+            self.keep(outcome, duration);
         }
         if let Some(fields) = self.log.take() {
-            self.write_entry(fields, duration);
+            self.write_entry(fields, outcome, duration);
         } else if worker.metrics.tails.is_active() {
-            worker.metrics.tails.skip(&self.completed("", duration));
+            worker
+                .metrics
+                .tails
+                .skip(&self.completed("", outcome, duration));
         }
         connection.end_exchange();
     }

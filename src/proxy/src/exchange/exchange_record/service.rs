@@ -1,18 +1,19 @@
 //! Records the attempts at a service, and passes their outcome to its health checks and its breaker.
 
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use http::{HeaderMap, StatusCode};
 use raftgate_base::time;
 use raftgate_model::Name;
-use raftgate_observe::LogThrottle;
+use raftgate_observe::{LogThrottle, RequestOutcome};
 use raftgate_table::Service;
-use raftgate_upstream::{Admission, Endpoint};
+use raftgate_upstream::{Admission, BodyProgress, Endpoint};
 
 use super::ExchangeRecord;
-use crate::exchange::forward::outcome::{Outcome, PassiveCheck, is_unavailable};
+use super::ending::{Awaited, INCOMPLETE};
+use crate::exchange::forward::outcome::{ClientInfluence, Outcome, PassiveCheck, is_unavailable};
 use crate::exchange::forward::overload::note_outcome;
 
 impl ExchangeRecord {
@@ -30,6 +31,7 @@ impl ExchangeRecord {
         self.end_call(false);
         self.admission = None;
         self.in_flight = None;
+        self.failure.responder = Weak::new();
         self.outcome = Outcome::Failure;
         self.may_be_processed = false;
     }
@@ -48,9 +50,66 @@ impl ExchangeRecord {
         self.failure.endpoint = Some(endpoint.shared_address());
     }
 
-    /// Records the start of that attempt.
-    pub(crate) fn note_attempt_start(&mut self, now: Instant) {
+    /// Records the start of that attempt, and the ways in which the client can affect it.
+    #[inline]
+    pub(crate) fn note_attempt_start(
+        &mut self,
+        now: Instant,
+        upload: Option<Rc<BodyProgress>>,
+        deadline: Option<Instant>,
+    ) {
         self.failure.attempt_started = Some(now);
+        self.failure.upload = upload;
+        self.failure.client_deadline = deadline;
+    }
+
+    pub(super) fn client_influence(&self) -> ClientInfluence<'_> {
+        ClientInfluence {
+            progress: self.failure.upload.as_deref(),
+            deadline: self.failure.client_deadline,
+            started: self.failure.attempt_started.unwrap_or(self.started),
+        }
+    }
+
+    /// Records the endpoint whose response is on its way to the client, unless the attempt has already failed.
+    #[inline]
+    pub(crate) fn note_responder(&mut self, endpoint: &Rc<Endpoint>) {
+        if matches!(self.outcome, Outcome::Success | Outcome::Pending(_)) {
+            self.failure.responder = Rc::downgrade(endpoint);
+        }
+    }
+
+    /// Counts a failure after the headers for the endpoint. Only a broken body brings it closer to an ejection.
+    #[cold]
+    pub(super) fn judge_responder(&self, outcome: RequestOutcome) {
+        let (Some(endpoint), Some(service)) = (self.failure.responder.upgrade(), &self.service)
+        else {
+            return;
+        };
+        let is_failure = self.is_late_failure(outcome);
+        if is_failure {
+            endpoint.count_late_failure();
+        }
+        let table = self.connection.worker().live.load();
+        let check = PassiveCheck {
+            table: Some(&table),
+            ..self.passive_check(service)
+        };
+        if self.error.is_none() && self.failure.awaited == Awaited::Nobody {
+            endpoint.note_whole_response();
+        } else if is_failure && self.error == Some(INCOMPLETE) && !check.is_shielded {
+            endpoint.note_broken_response();
+            check.note_error(&endpoint, &"the response was broken off");
+        }
+    }
+
+    fn passive_check<'a>(&'a self, service: &'a Service) -> PassiveCheck<'a> {
+        PassiveCheck {
+            upstreams: &self.connection.worker().upstreams,
+            service,
+            table: None,
+            is_shielded: self.served_by().is_some() && service.id.trial().is_none(),
+        }
     }
 
     /// Returns the time until the last response's headers arrived.
@@ -72,9 +131,6 @@ impl ExchangeRecord {
 
     /// Counts a gRPC call by the status in the backend's trailers.
     pub(crate) fn note_trailers(&mut self, trailers: &HeaderMap) {
-        if let Some(watched) = &self.watched {
-            watched.note_trailers(trailers);
-        }
         if let Some(bill) = &mut self.bill {
             bill.note_headers(trailers);
         }
@@ -86,14 +142,10 @@ impl ExchangeRecord {
         let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else {
             return;
         };
-        let check = PassiveCheck {
-            upstreams: &self.connection.worker().upstreams,
-            service,
-            table: None,
-            is_shielded: self.served_by().is_some() && service.id.trial().is_none(),
-        };
+        let check = self.passive_check(service);
+        let is_shielded = check.is_shielded;
         check.note_call(endpoint, is_unavailable);
-        if let Some(admission) = self.admission.as_mut().filter(|_| !check.is_shielded) {
+        if let Some(admission) = self.admission.as_mut().filter(|_| !is_shielded) {
             note_outcome(admission, service, is_unavailable);
         }
         self.outcome = if is_unavailable {

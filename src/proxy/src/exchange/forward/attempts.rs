@@ -119,10 +119,14 @@ impl<'a> Attempts<'a> {
         record: &mut ExchangeRecord,
     ) -> Result<Step, ProxyError> {
         let progress = request.body().progress();
-        let attempt = self.begin(endpoint, progress.as_deref(), record);
+        let attempt = self.begin(endpoint, progress.as_ref(), record);
         let deadline = attempt.deadline;
         let opening = endpoint.connection(self.backend.service.spec.connect_timeout, reuse);
-        let upstream = match within(self.connection, deadline, pin!(opening)).await {
+        let opened = within(self.connection, deadline, pin!(opening)).await;
+        if endpoint.may_queue() {
+            record.note_queue_time(attempt.client.started);
+        }
+        let upstream = match opened {
             Some(Ok(upstream)) => upstream,
             Some(Err(failure)) => return self.not_connected(&attempt, request, failure, record),
             None => return self.no_connection_in_time(&attempt, request, record),
@@ -156,18 +160,18 @@ impl<'a> Attempts<'a> {
     fn begin<'e>(
         &mut self,
         endpoint: &'e Rc<Endpoint>,
-        progress: Option<&'e BodyProgress>,
+        progress: Option<&'e Rc<BodyProgress>>,
         record: &mut ExchangeRecord,
     ) -> Attempt<'e> {
         let started = time::now();
-        record.note_attempt_start(started);
+        record.note_attempt_start(started, progress.cloned(), self.client_deadline);
         let timeout = self.rule.timeouts().backend_request;
         Attempt {
             endpoint,
             deadline: earlier(self.total, timeout.map(|timeout| started + timeout)),
             first_started: *self.first_started.get_or_insert(started),
             client: ClientInfluence {
-                progress,
+                progress: progress.map(Rc::as_ref),
                 deadline: self.client_deadline,
                 started,
             },
@@ -505,7 +509,7 @@ impl<'a> Attempts<'a> {
 fn body_error(progress: Option<&BodyProgress>) -> Option<ProxyError> {
     match progress?.state() {
         BodyState::TooLarge => Some(ProxyError::body_too_large()),
-        BodyState::Broken => Some(ProxyError::body_broken()),
+        BodyState::Broken => Some(ProxyError::body_broken(progress)),
         BodyState::Unstarted
         | BodyState::Started
         | BodyState::Awaited

@@ -105,6 +105,7 @@ pub(super) async fn forward(
         count_attempt(upstreams, &endpoint, has_response, record);
         let next = match step? {
             Step::Responded(forwarded) => {
+                record.note_responder(&endpoint);
                 if let Some(session) = session {
                     session.note_responder(&endpoint);
                 }

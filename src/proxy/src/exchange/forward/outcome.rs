@@ -51,13 +51,13 @@ impl ClientInfluence<'_> {
             .map_or(BodyState::Complete, BodyProgress::state)
     }
 
-    fn is_past_deadline(&self) -> bool {
+    pub(crate) fn is_past_deadline(&self) -> bool {
         self.deadline
             .is_some_and(|deadline| time::now() + TIMER_SLACK >= deadline)
     }
 
     /// Returns true if an error response may be the backend's reaction to the client.
-    fn explains_response(&self) -> bool {
+    pub(crate) fn explains_response(&self) -> bool {
         let is_of_upload = match self.upload() {
             BodyState::Broken | BodyState::TooLarge => true,
             BodyState::Started | BodyState::Awaited => time::since(self.started) >= UPLOAD_GRACE,
@@ -96,11 +96,8 @@ pub(crate) fn had_enough_time(since: Instant, started: Instant) -> bool {
 
 /// Returns true for server errors that any client can provoke through its choice of method or HTTP
 /// version.
-pub(crate) fn is_provoked(status: StatusCode) -> bool {
-    matches!(
-        status,
-        StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED
-    )
+pub(crate) fn is_provoked(status: u16) -> bool {
+    matches!(status, 501 | 505)
 }
 
 /// The passive health check of a service, as one request affects it.
@@ -152,7 +149,7 @@ impl<'a> PassiveCheck<'a> {
         self.note_status(endpoint, status);
         match status.is_server_error() {
             false => Outcome::Success,
-            true if is_provoked(status) => Outcome::Excused,
+            true if is_provoked(status.as_u16()) => Outcome::Excused,
             true => Outcome::Failure,
         }
     }

@@ -135,7 +135,7 @@ impl ServiceCall<'_> {
             let error = match timeout_at(deadline, sent).await {
                 Ok(Ok(response)) => {
                     check.note_status(&endpoint, response.status());
-                    *is_excused = is_provoked(response.status());
+                    *is_excused = is_provoked(response.status().as_u16());
                     match in_flight {
                         Some(request) if response.status().is_server_error() && !*is_excused => {
                             upstreams.note_failed_request(request);

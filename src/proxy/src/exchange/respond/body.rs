@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
 use raftgate_model::spec::ContentCoding;
+use raftgate_observe::Side;
 use raftgate_upstream::wire::Trailers;
 use raftgate_upstream::{ExchangeError, UpstreamBody};
 use thiserror::Error;
@@ -18,6 +19,7 @@ use super::compressed_body::CompressedBody;
 use crate::cache::fill::FillingBody;
 use crate::connection::revocation::REVOKED;
 use crate::exchange::exchange_record::ExchangeRecord;
+use crate::exchange::exchange_record::ending::{Awaited, INCOMPLETE};
 use crate::exchange::grpc_web::WebCall;
 use crate::files::body::FileBody;
 use crate::message::grpc;
@@ -341,16 +343,21 @@ impl ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Some(record) = &mut self.record {
             let kind = match error {
-                BodyError::Broken(_) => "http_response_incomplete",
+                BodyError::Broken(_) => INCOMPLETE,
                 BodyError::File(_) | BodyError::Compression(_) => "proxy_internal_error",
                 BodyError::Deadline => "http_response_timeout",
                 BodyError::Revoked => "http_request_denied",
             };
-            record.note_error(kind);
-            record.note_error_detail(&error.to_string());
-            if !matches!(error, BodyError::Revoked) {
-                record.note_broken(kind);
+            match error {
+                BodyError::Broken(_) => record.note_cut_off(kind, 502, Side::Endpoint),
+                BodyError::File(_) | BodyError::Compression(_) => {
+                    record.note_cut_off(kind, 500, Side::Gateway)
+                }
+                BodyError::Deadline => record.note_late_body(kind),
+                BodyError::Revoked => record.note_cut_off(kind, 401, Side::Policy),
             }
+            record.count_error(kind);
+            record.note_error_detail(&error.to_string());
             if let BodyError::Broken(source) = &error {
                 let cause = source.detail();
                 record.note_error_detail(&cause);
@@ -373,6 +380,9 @@ impl ResponseBody {
             } else {
                 grpc::late()
             };
+            if let Some(record) = &mut self.record {
+                record.note_grpc_status(&trailers);
+            }
             return Poll::Ready(Some(Ok(self.encoded(Frame::trailers(trailers)))));
         }
         self.source = BodyKind::Failed(error);
@@ -421,6 +431,9 @@ impl Body for ResponseBody {
             BodyKind::Compressed(body) => Pin::new(body).poll_frame(cx),
             BodyKind::Nothing | BodyKind::Whole(_) | BodyKind::Failed(_) => Poll::Ready(None),
         };
+        if let Some(record) = &mut this.record {
+            record.note_awaited(Awaited::Nobody);
+        }
         match polled {
             Poll::Ready(None) => {
                 this.source = BodyKind::Nothing;
@@ -451,12 +464,18 @@ impl Body for ResponseBody {
                 }
                 if is_last {
                     this.source = BodyKind::Nothing;
+                } else if frame.is_data()
+                    // The end of a body with a length is not polled.
+                    && this.size_hint().exact() != Some(0)
+                    && let Some(record) = &mut this.record
+                {
+                    record.note_partial_body();
                 }
                 Poll::Ready(Some(Ok(this.encoded(frame))))
             }
             Poll::Pending => {
                 this.turn = Turn(0);
-                if let Some(record) = &this.record {
+                if let Some(record) = &mut this.record {
                     record.note_awaiting();
                 }
                 let is_over = this

@@ -21,6 +21,7 @@ use raftgate_model::Name;
 use raftgate_model::client_info::is_spelled_like;
 use raftgate_model::overrides::remove_where;
 use raftgate_model::spec::{PeerCertificate, Script};
+use raftgate_observe::Side;
 use raftgate_script::{Call, Facts, Job, Message, Start, Step};
 use raftgate_table::policy::{ClientCertificate, client_address};
 use raftgate_table::{AttachedPolicy, Attachment, Snapshot};
@@ -29,6 +30,7 @@ use raftgate_upstream::{ClientBody, RequestBody};
 
 use self::bodies::{ReadError, Share};
 use super::exchange_record::ExchangeRecord;
+use super::exchange_record::ending::INCOMPLETE;
 use super::find_rule::body_bytes_max;
 use super::policies::identity::CallerHeaders;
 use super::policies::service_call::{CallError, ServiceCall};
@@ -351,7 +353,8 @@ impl Unread<'_> {
                     .and_then(|it| usize::try_from(it).ok());
                 let body =
                     RequestBody::new(replace(body, ClientBody::Empty), || Trailers::OfHead, None);
-                connection.follow(body.progress(), || false);
+                let progress = body.progress();
+                connection.follow(progress.clone(), || false);
                 let deadline = request_deadline(routed, record);
                 let read = share
                     .read(
@@ -364,7 +367,7 @@ impl Unread<'_> {
                 return read.map_err(|error| match error {
                     ReadError::TooLarge => ProxyError::body_too_large(),
                     ReadError::OverBudget => ProxyError::scripts_busy(),
-                    ReadError::Broken => ProxyError::body_broken(),
+                    ReadError::Broken => ProxyError::body_broken(progress.as_deref()),
                     ReadError::Late => ProxyError::request_timeout(),
                 });
             }
@@ -402,17 +405,20 @@ impl Unread<'_> {
                 StatusCode::BAD_GATEWAY,
                 "http_response_body_size",
                 "the response is larger than the script's maxBody",
+                Side::Policy,
             ),
             ReadError::OverBudget => ProxyError::scripts_busy(),
             ReadError::Broken => ProxyError::unread_response(
                 StatusCode::BAD_GATEWAY,
-                "http_response_incomplete",
+                INCOMPLETE,
                 "the response was truncated",
+                Side::Endpoint,
             ),
             ReadError::Late => ProxyError::unread_response(
                 StatusCode::GATEWAY_TIMEOUT,
                 "http_response_timeout",
                 "the response did not end in time",
+                Side::Endpoint,
             ),
         })
     }

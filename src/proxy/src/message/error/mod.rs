@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use raftgate_model::Name;
+use raftgate_observe::{RequestOutcome, Side};
 
 use super::error_page::Hint;
 
@@ -30,6 +31,8 @@ pub(crate) struct ProxyError {
     status: StatusCode,
     error: &'static str,
     detail: Cow<'static, str>,
+    /// The outcome of a request that ends with this error.
+    outcome: RequestOutcome,
     /// Whether the connection must close because further input cannot be trusted.
     ends_connection: bool,
     /// Whether gRPC clients also get an HTTP error, because the problem is below the gRPC layer.
@@ -50,10 +53,16 @@ impl ProxyError {
         error: &'static str,
         detail: impl Into<Cow<'static, str>>,
     ) -> ProxyError {
+        let side = match error {
+            _ if status.is_server_error() => Side::Gateway,
+            "http_request_denied" => Side::Policy,
+            _ => Side::Client,
+        };
         ProxyError {
             status,
             error,
             detail: detail.into(),
+            outcome: RequestOutcome::of(status.as_u16(), side),
             ends_connection: false,
             is_http_only: false,
             help: Vec::new(),
@@ -61,6 +70,16 @@ impl ProxyError {
             is_for_people: false,
             other_user: None,
         }
+    }
+
+    /// Makes `side` responsible for the error.
+    fn caused_by(mut self, side: Side) -> ProxyError {
+        self.outcome = RequestOutcome::of(self.status.as_u16(), side);
+        self
+    }
+
+    pub(crate) fn outcome(&self) -> RequestOutcome {
+        self.outcome
     }
 
     /// Returns 500 for a rule that cannot be served as configured.

@@ -4,6 +4,8 @@ use http::header::{ALLOW, CONTENT_RANGE, SEC_WEBSOCKET_VERSION};
 use http::{HeaderValue, StatusCode};
 use raftgate_model::path::SlashRefusal;
 use raftgate_model::{MethodRefusal, Revision};
+use raftgate_observe::{CLIENT_LEFT, RequestOutcome, Side};
+use raftgate_upstream::BodyProgress;
 
 use super::ProxyError;
 use crate::message::framing_error::FramingError;
@@ -13,7 +15,7 @@ impl ProxyError {
         ProxyError {
             ends_connection: true,
             is_http_only: true,
-            ..ProxyError::new(status, "http_request_error", detail)
+            ..ProxyError::new(status, "http_request_error", detail).caused_by(Side::Client)
         }
     }
 
@@ -73,9 +75,15 @@ impl ProxyError {
         }
     }
 
-    /// Returns 400 for a truncated or malformed request body.
-    pub(crate) fn body_broken() -> ProxyError {
-        ProxyError::bad_request("the request body is truncated or malformed")
+    /// Returns 400 for a request body that is malformed, or whose client has left.
+    pub(crate) fn body_broken(upload: Option<&BodyProgress>) -> ProxyError {
+        if !upload.is_some_and(BodyProgress::has_client_left) {
+            return ProxyError::bad_request("the request body is truncated or malformed");
+        }
+        ProxyError {
+            outcome: RequestOutcome::of(CLIENT_LEFT, Side::Client),
+            ..ProxyError::bad_request("the client left before the end of its request body")
+        }
     }
 
     /// Returns 504 if the rule's timeout expires while the request body is still arriving, as
@@ -83,6 +91,7 @@ impl ProxyError {
     pub(crate) fn request_incomplete() -> ProxyError {
         let detail = "the request did not complete within timeouts.request";
         ProxyError::new(StatusCode::GATEWAY_TIMEOUT, "http_response_timeout", detail)
+            .caused_by(Side::Client)
     }
 
     /// Returns 408 for a request body that stalled or arrived too slowly (RFC 9110 §15.5.9).
@@ -159,6 +168,7 @@ impl ProxyError {
     pub(crate) fn foreign_destination() -> ProxyError {
         let detail = "the Destination is outside the path of this application";
         ProxyError::new(StatusCode::BAD_GATEWAY, "http_request_denied", detail)
+            .caused_by(Side::Client)
     }
 
     /// Returns an error of a service with `files`.

@@ -4,11 +4,16 @@ use std::time::Duration;
 
 use http::StatusCode;
 use raftgate_model::Name;
+use raftgate_observe::Side;
 use raftgate_upstream::{MissingSocket, NoEndpoint, Refused, SendFailure, TlsProblem};
 
 use super::{ProxyError, retry_after};
 
 impl ProxyError {
+    fn of_endpoint(status: StatusCode, error: &'static str, detail: String) -> ProxyError {
+        ProxyError::new(status, error, detail).caused_by(Side::Endpoint)
+    }
+
     /// Returns 503 for a service whose files this node cannot read.
     pub(crate) fn no_files(name: &Name, cause: &str) -> ProxyError {
         let detail = format!("service {name}: {cause}");
@@ -35,7 +40,7 @@ impl ProxyError {
             NoEndpoint::None => format!("service {name} has no endpoint"),
             NoEndpoint::Unhealthy => format!("service {name} has no healthy endpoint"),
         };
-        ProxyError::new(
+        ProxyError::of_endpoint(
             StatusCode::SERVICE_UNAVAILABLE,
             "destination_unavailable",
             detail,
@@ -70,7 +75,7 @@ impl ProxyError {
 
     /// Returns 504 for a backend that did not send response headers in time.
     pub(crate) fn response_timeout(name: &Name) -> ProxyError {
-        ProxyError::new(
+        ProxyError::of_endpoint(
             StatusCode::GATEWAY_TIMEOUT,
             "http_response_timeout",
             format!("service {name} did not respond in time"),
@@ -82,8 +87,9 @@ impl ProxyError {
         status: StatusCode,
         error: &'static str,
         detail: &'static str,
+        side: Side,
     ) -> ProxyError {
-        ProxyError::new(status, error, detail)
+        ProxyError::new(status, error, detail).caused_by(side)
     }
 
     /// Returns 502 for an upgrade request to a service whose protocol does not support upgrades.
@@ -95,7 +101,7 @@ impl ProxyError {
 
     /// Returns 502 for a backend that switched protocols without an upgrade request.
     pub(crate) fn unexpected_upgrade(name: &Name) -> ProxyError {
-        ProxyError::new(
+        ProxyError::of_endpoint(
             StatusCode::BAD_GATEWAY,
             "http_protocol_error",
             format!("service {name} sent a 101 response without an upgrade request"),
@@ -108,7 +114,7 @@ impl ProxyError {
             "service {name} sent a 101 response that does not match the request: Upgrade or \
              Sec-WebSocket-Accept is missing or wrong"
         );
-        ProxyError::new(StatusCode::BAD_GATEWAY, "http_upgrade_failed", detail)
+        ProxyError::of_endpoint(StatusCode::BAD_GATEWAY, "http_upgrade_failed", detail)
     }
 
     /// Returns 502 for a backend that treated an extended CONNECT as an ordinary request.
@@ -117,7 +123,7 @@ impl ProxyError {
             "service {name} responded with {} and did not switch protocols",
             status.as_u16()
         );
-        ProxyError::new(StatusCode::BAD_GATEWAY, "http_upgrade_failed", detail)
+        ProxyError::of_endpoint(StatusCode::BAD_GATEWAY, "http_upgrade_failed", detail)
     }
 
     /// Returns the error for a failed attempt. The full cause, which contains addresses, goes only
@@ -192,16 +198,22 @@ impl ProxyError {
                 &*source.detail(),
             ),
         };
-        ProxyError::new(status, error, format!("service {name}: {cause}"))
+        // The failures with 503 are those of this node's limits and settings.
+        let side = if status == StatusCode::SERVICE_UNAVAILABLE {
+            Side::Gateway
+        } else {
+            Side::Endpoint
+        };
+        ProxyError::new(status, error, format!("service {name}: {cause}")).caused_by(side)
     }
 
     /// Returns 503 if all retries are exhausted and every attempt failed because its connection
     /// could not be opened or was closed.
     pub(crate) fn unreachable(name: &Name, failure: &SendFailure) -> ProxyError {
-        ProxyError {
-            status: StatusCode::SERVICE_UNAVAILABLE,
-            ..ProxyError::upstream(name, failure)
-        }
+        let mut error = ProxyError::upstream(name, failure);
+        error.status = StatusCode::SERVICE_UNAVAILABLE;
+        error.outcome.status = error.status.as_u16();
+        error
     }
 
     /// Returns the error for a failed TLS handshake with a backend.
@@ -215,6 +227,11 @@ impl ProxyError {
                 "proxy_configuration_error",
             ),
         };
-        ProxyError::new(status, error, format!("service {name}: {problem}"))
+        let side = if problem == TlsProblem::NoAuthorities {
+            Side::Gateway
+        } else {
+            Side::Endpoint
+        };
+        ProxyError::new(status, error, format!("service {name}: {problem}")).caused_by(side)
     }
 }

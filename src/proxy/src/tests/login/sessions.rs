@@ -284,6 +284,10 @@ fn only_admins_see_why_a_user_is_not_allowed() {
             "access_token: {}",
             site.token(None, "realm_access: {roles: [staff]}")
         );
+        site.gateway
+            .metrics
+            .kept()
+            .set_budget(1 << 20, raftgate_model::Timestamp(0));
         let response = site.visit(&site.session(claims));
         check(&response, "403");
         assert!(!response.contains("groups"), "{response}");
@@ -292,7 +296,9 @@ fn only_admins_see_why_a_user_is_not_allowed() {
                 .metrics
                 .error_groups(&Default::default(), time::now())
         };
-        block_until("the record", || !recent().is_empty());
+        block_until("the record", || {
+            recent().iter().any(|group| !group.examples.is_empty())
+        });
         let detail = &recent()[0].examples[0].detail;
         assert!(detail.ends_with(cause), "{detail}");
     }

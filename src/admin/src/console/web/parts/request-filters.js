@@ -6,16 +6,16 @@ import { button, field } from './basics.js';
 
 /** @import { Child } from '../core/dom.js' */
 
-/** The label, parameter, flag and example of each filter. */
+/** The label, parameter and flag of each filter. */
 const FILTERS = /** @type {const} */ ([
-  ['Route', 'route', '--route', 'any'],
-  ['Service', 'service', '--service', 'any'],
-  ['Host', 'host', '--host', 'any'],
-  ['Status', 'status', '--status', '404 or 5xx'],
-  ['Slower than', 'minDuration', '--min-duration', '250ms'],
-  ['Consumer', 'consumer', '--consumer', 'any'],
-  ['Client', 'client', '--client', 'address'],
-  ['Request ID', 'id', '--', 'any'],
+  ['Route', 'route', '--route'],
+  ['Service', 'service', '--service'],
+  ['Host', 'host', '--host'],
+  ['Status, such as 5xx', 'status', '--status'],
+  ['Slower than, such as 1s', 'minDuration', '--min-duration'],
+  ['Consumer', 'consumer', '--consumer'],
+  ['Client address', 'client', '--client'],
+  ['Request ID', 'id', '--'],
 ]);
 
 /**
@@ -25,7 +25,7 @@ const FILTERS = /** @type {const} */ ([
  */
 export function requestFilters(fixed, further) {
   const filter = Object.fromEntries(FILTERS.map(([, name]) => [name, fixed[name] ?? place().parameters[name]]));
-  const fields = FILTERS.map(([label, name, , placeholder]) => !fixed[name] && field(label, { name, placeholder, value: filter[name] ?? '' }));
+  const fields = FILTERS.map(([label, name]) => !fixed[name] && field(label, { name, placeholder: 'any', value: filter[name] ?? '' }));
   const flags = FILTERS.flatMap(([, name, flag]) => (filter[name] ? [flag, filter[name]] : []));
   return { filter, flags, form: h('form.card.filters', { onsubmit: withFields(setParameters) }, fields, further, button('Filter', { type: 'submit' })) };
 }

@@ -59,9 +59,9 @@ async function read(target, signal) {
 
 /** @param {Request} request */
 function requestCell(request) {
-  const { method, host, path, errorDetail, error, policy, refusal, cache, cacheDetail, trial } = request;
+  const { method, host, path, errorDetail, error, policy, refusal, cache, cacheDetail, trial, grpcStatus } = request;
   const text = h('code', { title: host + path }, h('span.muted', `${method} ${host}`), path);
-  const cause = policy ? `${policy}: ${refusal ?? 'refused'}` : (errorDetail ?? error ?? (cache && `cache ${cache}${cacheDetail ? `, not stored: ${cacheDetail}` : ''}`));
+  const cause = policy ? `${policy}: ${refusal ?? 'refused'}` : (errorDetail ?? error ?? (grpcStatus ? `gRPC status ${grpcStatus}` : undefined) ?? (cache && `cache ${cache}${cacheDetail ? `, not stored: ${cacheDetail}` : ''}`));
   const reason = [trial && `trial ${trial}`, cause].filter(Boolean).join(', ');
   return [host ? h('a', { href: explainHref(request) }, text) : text, reason && h('span.small', { title: reason }, reason)];
 }
@@ -70,7 +70,7 @@ function requestCell(request) {
 const requestTable = (requests) =>
   table('Requests', requests, (request) => request.number, [
     { heading: 'Time', class: 'code muted wide time', cell: (request) => clock(request.time, true) + request.time.slice(19, 23) },
-    { heading: 'Status', class: 'status', cell: ({ status }) => statusBadge(status) },
+    { heading: 'Status', class: 'status', cell: ({ status, countedStatus }) => statusBadge(countedStatus ?? status) },
     { heading: 'Request', class: 'request', cell: requestCell },
     { heading: 'Route', class: 'wide route', cell: (request) => request.route && resourceLink(request.kind, request.route) },
     { heading: 'Endpoint', class: 'code muted wide address', cell: (request) => request.endpoint },

@@ -29,7 +29,27 @@ function kept(filter) {
 
 const timeOf = (/** @type {string} */ time) => `${day(time).toLowerCase()} at ${clock(time, true)}`;
 const targetOf = (/** @type {Request} */ { method, protocol, host, path }) => `${method || protocol} ${host}${path}`.trim() || 'Malformed request';
-const statusOf = (/** @type {Request} */ { status }) => (status >= 400 ? statusBadge(status) : badge('warning', status || '–'));
+const statusOf = (/** @type {Request} */ { status, countedStatus }) => {
+  const counted = countedStatus || status;
+  return counted >= 400 ? statusBadge(counted) : badge('warning', counted || '–');
+};
+
+/**
+ * Returns the latest request of each group of equal ones, newest first, with the size of its group.
+ * @param {Request[]} requests
+ */
+function grouped(requests) {
+  /** @type {Map<string, Request & { times: number }>} */
+  const groups = new Map();
+  for (const request of requests.toReversed()) {
+    const { route, service, endpoint, policy, countedStatus, status, code, side } = request;
+    const key = JSON.stringify([targetOf(request), route, service, endpoint, policy, countedStatus, status, code, side]);
+    const group = groups.get(key) ?? { ...request, times: 0 };
+    group.times += 1;
+    groups.set(key, group);
+  }
+  return [...groups.values()];
+}
 
 /** @param {Request} request */
 function requestCell(request) {
@@ -37,14 +57,15 @@ function requestCell(request) {
   return [h('a', { href: href(['requests'], { id: request.requestId }) }, target), h('span.small', { title: request.cause }, request.cause)];
 }
 
-/** @param {Request[]} requests */
+/** @param {(Request & { times: number })[]} requests */
 const requestTable = (requests) =>
   h(
     'div.live-requests',
-    table('Kept requests', requests.toReversed(), (request) => requests.indexOf(request), [
+    table('Kept requests', requests, (request) => requests.indexOf(request), [
       { heading: 'Time', class: 'code muted wide time', cell: (request) => clock(request.time, true) },
       { heading: 'Status', class: 'status', cell: statusOf },
       { heading: 'Request and cause', class: 'request', cell: requestCell },
+      { heading: 'Times', class: 'number status', cell: (request) => count(request.times) },
       { heading: 'Route', class: 'wide route', cell: (request) => request.route && resourceLink(request.kind, request.route) },
       { heading: 'Client', class: 'code muted wide client', cell: (request) => request.consumer || request.client },
       { heading: 'Node', class: 'number muted wide status', cell: (request) => request.node },
@@ -65,6 +86,8 @@ function details(request) {
     ['ID', h('code', request.requestId)],
     ['Time', `${timeOf(request.time)} on node ${request.node}`],
     ['Duration', duration(request.duration)],
+    ['Result', request.result],
+    ['Responsible', request.side],
     ['Client', client === peer ? client : `${client}, through ${peer}`],
     ['Consumer', consumer && resourceLink('Consumer', consumer)],
     ['Listener', request.listener],
@@ -92,7 +115,7 @@ function coverage({ items, matches, dropped, completeSince, nodes, missing }) {
 }
 
 /** @param {Api['KeptRequests']} found */
-const listing = (found) => [found.items.length ? requestTable(found.items) : found.completeSince && empty('check', 'No failed or slow request matches'), coverage(found)];
+const listing = (found) => [found.items.length ? requestTable(grouped(found.items)) : found.completeSince && empty('check', 'No failed or slow request matches'), coverage(found)];
 
 /** @param {Api['KeptRequests']} found */
 const matchesOfId = (found) => (found.items.length <= DETAILED_MAX ? found.items.map(details) : card({ title: 'Requests with this ID' }, listing(found)));
@@ -114,7 +137,7 @@ export function failuresCard(filter) {
 
 export function requestsView() {
   const { since = '' } = place().parameters;
-  const { filter, flags, form } = requestFilters({}, field('In the last', { name: 'since', placeholder: '24h', value: since }));
+  const { filter, flags, form } = requestFilters({}, field('Period, such as 1h', { name: 'since', placeholder: 'any', value: since }));
   const result = kept({ ...filter, since, limit: 100 });
   const actions = [copyButton('Copy as command', () => command(['requests', ...(since ? ['--since', since] : []), ...flags])), button('Refresh', { onclick: () => reload() })];
   const header = pageHeader('Failed requests', { subtitle: 'The failed, broken and unusually slow requests of all nodes, for up to a day.', actions });

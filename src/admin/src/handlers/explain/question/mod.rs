@@ -13,7 +13,7 @@ use raftgate_model::path::{
 };
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_model::spec::FieldError;
-use raftgate_model::{MethodRefusal, Name, Revision, hostname};
+use raftgate_model::{MethodRefusal, Name, Revision, head_size, hostname};
 use raftgate_table::decision::Facts;
 use raftgate_table::policy::client_address;
 use raftgate_table::{OpenListener, RequestView, Snapshot};
@@ -41,6 +41,8 @@ pub(super) struct Question {
     pub(super) sent_path: String,
     /// The limit for a body, if the listener is from the node's file.
     body_bytes_max: Option<u64>,
+    /// The refusal of a target or of headers that are too large.
+    oversize: Option<(StatusCode, &'static str)>,
     pub(super) query: Option<String>,
     pub(super) method: Method,
     pub(super) headers: HeaderMap,
@@ -98,6 +100,12 @@ impl Question {
         let taking = taking(named, listeners, &host);
         let listener = taking.unwrap_or(named);
         let source = source(fields)?;
+        let oversize = oversize(
+            &method,
+            &uri,
+            &headers,
+            local.header_limits.get(&named.name).copied(),
+        );
         set_forwarding_headers(&mut headers, listener, source)?;
         let merged = listener.open.role.merged_path(uri.path());
         let merged = merged.as_deref().unwrap_or(uri.path());
@@ -121,6 +129,7 @@ impl Question {
             has_checked_slash,
             sent_path: uri.path().to_owned(),
             body_bytes_max: local.body_limits.get(&listener.name).copied(),
+            oversize,
             query: uri.query().map(str::to_owned),
             method,
             headers,
@@ -134,7 +143,7 @@ impl Question {
     pub(super) fn refusal(&self) -> Option<(StatusCode, &'static str)> {
         let refusal =
             MethodRefusal::of(&self.method).map(|refusal| (refusal.status(), refusal.detail()));
-        refusal.or((!self.is_accepted).then_some((
+        self.oversize.or(refusal).or((!self.is_accepted).then_some((
             StatusCode::NOT_FOUND,
             "no listener on this address accepts the host",
         )))
@@ -166,6 +175,30 @@ impl Question {
             method: &self.method,
             headers: &self.headers,
         }
+    }
+}
+
+/// Checks the size that the request has in HTTP/1.1.
+fn oversize(
+    method: &Method,
+    uri: &Uri,
+    headers: &HeaderMap,
+    bytes_max: Option<usize>,
+) -> Option<(StatusCode, &'static str)> {
+    let target = uri
+        .path_and_query()
+        .map_or(1, |target| target.as_str().len());
+    let lines = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
+    let bytes = method.as_str().len() + target + "  HTTP/1.1\r\n\r\n".len() + lines.sum::<usize>();
+    let too_large = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+    if target > head_size::TARGET_BYTES_MAX {
+        Some((StatusCode::URI_TOO_LONG, head_size::TARGET_LONG))
+    } else if headers.len() > head_size::FIELDS_MAX {
+        Some((too_large, head_size::HEAD_FIELDS))
+    } else {
+        (bytes > bytes_max?).then_some((too_large, head_size::HEAD_LONG))
     }
 }
 

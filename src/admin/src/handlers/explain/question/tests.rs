@@ -181,3 +181,23 @@ fn errors_name_the_invalid_field() {
         assert_eq!(read(body).expect_err(path)[0].path, path);
     }
 }
+
+#[test]
+fn a_request_beyond_the_size_limits_is_refused() {
+    let status = |target: usize, headers: usize, value: usize| {
+        let uri = format!("/{}", "x".repeat(target - 1)).parse().unwrap();
+        let header = |index| {
+            (
+                format!("x-{index}").parse().unwrap(),
+                "v".repeat(value).parse().unwrap(),
+            )
+        };
+        let headers = HeaderMap::from_iter((0..headers).map(header));
+        oversize(&Method::GET, &uri, &headers, Some(16_384)).map(|(status, _)| status.as_u16())
+    };
+    assert_eq!([status(8192, 100, 1), status(1, 1, 16_359)], [None; 2]);
+    assert_eq!(
+        [status(8193, 0, 1), status(1, 101, 1), status(1, 1, 16_360)],
+        [414, 431, 431].map(Some)
+    );
+}

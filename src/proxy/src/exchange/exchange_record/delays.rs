@@ -1,0 +1,79 @@
+//! Finds the side that has taken most of a request's time.
+
+use std::time::Instant;
+
+use raftgate_base::time;
+use raftgate_observe::Side;
+
+use super::ExchangeRecord;
+
+/// The shortest wait for a response's headers that can count as slow.
+pub(super) const SLOW_SECONDS: f64 = 0.5;
+/// The multiple of a route's mean duration from which a wait is unusual.
+const SLOW_FACTOR: f64 = 3.0;
+/// The number of requests from which a route's mean is known.
+const MEAN_REQUESTS_MIN: u64 = 20;
+
+impl ExchangeRecord {
+    /// Returns the time since the request's headers arrived.
+    pub(super) fn seconds(&self) -> f64 {
+        time::since(self.started).as_secs_f64()
+    }
+
+    /// Adds the time from `start` until now to that of the guards and scripts.
+    pub(crate) fn note_policy_time(&mut self, start: Instant) {
+        self.failure.policy_seconds += time::since(start).as_secs_f64();
+    }
+
+    /// Adds the time from `start` until now to the wait for a connection under `maxConnections`.
+    pub(crate) fn note_queue_time(&mut self, start: Instant) {
+        self.failure.queue_seconds += time::since(start).as_secs_f64();
+    }
+
+    /// Returns the side that has taken most of the time, if the backend's headers have come much later than
+    /// the route's usually do.
+    pub(super) fn slowest_side(&self) -> Option<Side> {
+        let (sent, seconds) = self.failure.attempt_started.zip(self.upstream_seconds)?;
+        let waited = sent.saturating_duration_since(self.started).as_secs_f64() + seconds;
+        if waited < SLOW_SECONDS {
+            return None;
+        }
+        let counters = &self.connection.worker().recorders.counters;
+        let durations = counters.handle(self.labels()).duration;
+        let known = durations.filter(|all| all.get_sample_count() >= MEAN_REQUESTS_MIN);
+        let mean = known.map_or(0.0, |all| {
+            all.get_sample_sum() / all.get_sample_count() as f64
+        });
+        (waited >= SLOW_FACTOR * mean).then(|| self.side_with_most_time(waited))
+    }
+
+    /// Returns the side that has taken most of the request's first `seconds`. The gateway is responsible for
+    /// all time that no other side explains, such as queues and pauses between attempts.
+    pub(super) fn side_with_most_time(&self, seconds: f64) -> Side {
+        let facts = &self.failure;
+        let ended = facts
+            .setbacks
+            .iter()
+            .flat_map(|setbacks| &setbacks.attempts);
+        let current = facts.attempt_started.and(self.upstream_seconds);
+        let attempts = ended
+            .map(|attempt| attempt.seconds)
+            .chain(current)
+            .sum::<f64>()
+            - facts.queue_seconds;
+        let upload = facts
+            .upload
+            .as_ref()
+            .map_or(0.0, |upload| upload.time_waited().as_secs_f64());
+        let parts = [
+            (Side::Gateway, seconds - attempts - facts.policy_seconds),
+            (Side::Policy, facts.policy_seconds),
+            (Side::Client, upload.min(attempts)),
+            (Side::Endpoint, attempts - upload),
+        ];
+        let longest = parts
+            .into_iter()
+            .max_by(|one, other| one.1.total_cmp(&other.1));
+        longest.map_or(Side::Endpoint, |(side, _)| side)
+    }
+}
