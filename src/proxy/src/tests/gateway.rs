@@ -17,6 +17,7 @@ use raftgate_model::{
 };
 use raftgate_observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_table::Live;
+use raftgate_table::impact::Shapes;
 use raftgate_table::policy::{IssuerKeys, LogoutQueue, QueuedLogout};
 pub(super) use raftgate_testing::wait::block_until;
 use raftgate_upstream::EndpointRegistry;
@@ -73,6 +74,7 @@ pub(super) struct Gateway {
     pub(super) endpoints: Arc<EndpointRegistry>,
     pub(super) queued_logouts: tokio::sync::mpsc::Receiver<QueuedLogout>,
     pub(super) issuer_keys: Arc<IssuerKeys>,
+    pub(super) shapes: Arc<Shapes>,
     pub(super) settings: Settings,
     pub(super) membership: MembershipLease,
     pub(super) address: SocketAddr,
@@ -154,6 +156,7 @@ impl Gateway {
         let metrics = Metrics::new();
         let endpoints = Arc::default();
         let issuer_keys = Arc::default();
+        let shapes = Arc::default();
         let (logouts, queued_logouts) = LogoutQueue::new();
         let settings = Settings::default();
         let membership = MembershipLease::default();
@@ -168,7 +171,7 @@ impl Gateway {
             logouts,
             settings: settings.clone(),
             membership: membership.clone(),
-            shapes: Arc::default(),
+            shapes: Arc::clone(&shapes),
             quic_key_file: None,
             workers,
         };
@@ -184,6 +187,7 @@ impl Gateway {
             metrics,
             endpoints,
             issuer_keys,
+            shapes,
             settings,
             membership,
             address,

@@ -15,6 +15,7 @@ mod compression;
 mod connections;
 mod dialogue;
 mod echo;
+mod endings;
 mod error_pages;
 mod faults;
 mod foreign_teams;

@@ -34,6 +34,11 @@ pub(super) fn is_relayed() -> bool {
     IS_RELAYED.get()
 }
 
+/// Makes the plaintext clients of this thread reach the gateways that it starts over HTTP/3.
+pub(super) fn use_relay() {
+    IS_RELAYED.set(true);
+}
+
 /// Returns the role of a listener, with or without HTTP/3.
 fn role(options: &ListenerOptions, address: SocketAddr, role: ListenerRole) -> OpenListener {
     OpenListener::new(&options.name, address, options.hostname.clone(), role)

@@ -8,7 +8,7 @@ macro_rules! over_http3 {
             #[test]
             #[ignore = "long: .ci/run runs it"]
             fn $test() {
-                super::super::IS_RELAYED.set(true);
+                super::super::use_relay();
                 crate::tests::$module::$test();
             }
         )+ } )+
