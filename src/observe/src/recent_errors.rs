@@ -41,7 +41,7 @@ pub struct ErrorExample {
     pub request: String,
     /// The last endpoint that was tried, or an empty text.
     pub endpoint: String,
-    /// The gateway's description of its error, or an empty text.
+    /// The description of the error, or an empty text.
     pub detail: String,
     /// The duration.
     pub seconds: f64,
@@ -162,7 +162,7 @@ impl Metrics {
         };
         let describe = |request: KeptRequest<'_>| {
             let rule = request.rule.map(|(index, _)| index);
-            let error = request.fault.error().map(str::to_owned);
+            let error = request.error().map(str::to_owned);
             let key = (
                 request.route.to_owned(),
                 rule,
@@ -174,15 +174,15 @@ impl Metrics {
                 at: Timestamp(request.millis),
                 request: format!("{} {}{}", request.method, request.host, request.path),
                 endpoint: request.endpoint.to_owned(),
-                detail: request.detail.to_owned(),
+                detail: request.description(),
                 seconds: request.seconds,
             };
             (key, example)
         };
         let found = self
             .kept
-            .find(&query, Timestamp::of(time::wall()), describe);
-        let ranked = found.into_iter().flat_map(|report| report.ranked);
+            .latest(&query, Timestamp::of(time::wall()), describe);
+        let ranked = found.ranked.into_iter();
         ranked.map(|(_, example)| example).into_group_map()
     }
 

@@ -185,6 +185,7 @@ fn details(request: &KeptRequest) -> String {
         ("time", format!("{} on node {}", request.time, request.node)),
         ("request", target(request)),
         ("status", status(request)),
+        ("result", result(request)),
         ("cause", format!("{} [{}]", request.cause, request.code)),
         (
             "client",
@@ -224,6 +225,22 @@ fn details(request: &KeptRequest) -> String {
     lines
         .map(|(name, text)| format!("{name:9} {}", printable(text)))
         .join("\n")
+}
+
+/// Describes the outcome, and names the status that was sent if another one is counted.
+fn result(request: &KeptRequest) -> String {
+    let KeptRequest {
+        result,
+        side,
+        status,
+        counted_status,
+        ..
+    } = request;
+    let sent = (*counted_status > 0 && counted_status != status)
+        .then(|| format!("the response had status {status}"));
+    let side = (!side.is_empty()).then(|| format!("responsible: {side}"));
+    let parts = [Some(result.clone()), side, sent].into_iter().flatten();
+    parts.filter(|part| !part.is_empty()).join("; ")
 }
 
 fn time_spent(request: &KeptRequest) -> String {

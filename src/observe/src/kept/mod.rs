@@ -29,6 +29,8 @@ pub const KEPT_BYTES_DEFAULT: u64 = 8 << 20;
 /// The age at which a request is forgotten.
 pub const KEPT_MILLIS: u64 = 24 * 3_600_000;
 
+/// The memory for the examples of recent errors, if clients cannot search the requests.
+const EXAMPLE_BYTES: usize = 256 << 10;
 /// The memory of a group's share of a sparse map.
 const GROUP_OVERHEAD: usize = 384;
 /// The part of the budget that is freed at one time, because finding the largest group visits all.
@@ -124,6 +126,7 @@ impl Group {
 #[derive(Debug, Default)]
 struct Store {
     budget: usize,
+    is_searchable: bool,
     used: usize,
     started_millis: u64,
     /// The groups by the hash of their facts.
@@ -165,16 +168,21 @@ impl KeptRequests {
         self.0.lock()
     }
 
-    /// Sets the memory in bytes. With 0, all requests are forgotten.
+    /// Sets the memory in bytes. With 0, all requests are forgotten, and later ones serve only as examples.
     pub fn set_budget(&self, bytes: u64, now: Timestamp) {
         let mut store = self.lock();
-        if store.budget == 0 || bytes == 0 {
+        if !store.is_searchable || bytes == 0 {
             *store = Store {
                 started_millis: now.0,
                 ..Store::default()
             };
         }
-        store.budget = bytes as usize;
+        store.is_searchable = bytes > 0;
+        store.budget = if bytes > 0 {
+            bytes as usize
+        } else {
+            EXAMPLE_BYTES
+        };
         if store.used > store.budget {
             store.make_room();
         }
@@ -242,6 +250,17 @@ impl KeptRequests {
         now: Timestamp,
         describe: impl Fn(KeptRequest<'_>) -> T,
     ) -> Option<KeptReport<T>> {
+        let is_searchable = self.lock().is_searchable;
+        is_searchable.then(|| self.latest(query, now, describe))
+    }
+
+    /// Works like [`KeptRequests::find`], and includes the requests that serve only as examples.
+    pub(super) fn latest<T>(
+        &self,
+        query: &KeptQuery,
+        now: Timestamp,
+        describe: impl Fn(KeptRequest<'_>) -> T,
+    ) -> KeptReport<T> {
         let KeptQuery {
             filter, requester, ..
         } = query;
@@ -250,7 +269,7 @@ impl KeptRequests {
             service: None,
             ..filter.routes.clone()
         };
-        let store = Some(self.lock()).filter(|store| store.budget > 0)?;
+        let store = self.lock();
         let groups = store.groups.values().filter(|group| {
             routes.matches(&group.route, "")
                 && filter.has_status(group.status)
@@ -295,14 +314,14 @@ impl KeptRequests {
             .k_smallest_by_key(query.limit, |(rank, record)| {
                 (*rank, Reverse(record.millis))
             });
-        Some(KeptReport {
+        KeptReport {
             ranked: chosen
                 .map(|(rank, record)| (*rank, describe(record.unpack())))
                 .collect(),
             matches: ranked.len(),
             dropped,
             started_at,
-        })
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use raftgate_model::Timestamp;
 use raftgate_model::trial::TrialId;
 use serde::Serialize;
 
-use crate::{AccessEntry, Completed, RequestOutcome, Requester, Side};
+use crate::{AccessEntry, Completed, RequestOutcome, RequestResult, Requester, Side};
 
 /// The reason why a request is kept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
@@ -26,16 +26,10 @@ pub enum Fault<'a> {
     Slow(Side),
 }
 
-impl<'a> Fault<'a> {
-    /// Returns the type of the gateway's error, which may be empty, or `None` for a backend's error.
-    pub fn error(self) -> Option<&'a str> {
-        match self {
-            Fault::Gateway(error) => Some(error),
-            Fault::Backend | Fault::Grpc(_) => None,
-            Fault::Status | Fault::ClientLeft | Fault::Slow(_) => Some(""),
-        }
-    }
-}
+/// The names of the gRPC statuses, from 0 on.
+const GRPC_STATUSES: &str = "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS \
+    PERMISSION_DENIED RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL \
+    UNAVAILABLE DATA_LOSS UNAUTHENTICATED";
 
 /// An attempt to get a response from an endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -123,6 +117,41 @@ impl<'a> KeptRequest<'a> {
     /// Returns the status by which the request is counted and filtered.
     pub fn counted_status(&self) -> u16 {
         self.outcome.map_or(self.status, |outcome| outcome.status)
+    }
+
+    fn is_broken(&self) -> bool {
+        self.outcome
+            .is_some_and(|outcome| outcome.result == RequestResult::Broken)
+    }
+
+    /// Returns the type of the gateway's error, which may be empty, or `None` if the response is a backend's.
+    pub fn error(&self) -> Option<&'a str> {
+        let is_of_endpoint = self
+            .outcome
+            .is_some_and(|outcome| outcome.side == Some(Side::Endpoint));
+        match self.fault {
+            Fault::Gateway(error) => Some(error).filter(|_| !(self.is_broken() && is_of_endpoint)),
+            Fault::Backend | Fault::Grpc(_) => None,
+            Fault::Status | Fault::ClientLeft | Fault::Slow(_) => Some(""),
+        }
+    }
+
+    /// Describes the error, or returns an empty text if its status says everything.
+    pub fn description(&self) -> String {
+        let start = if self.is_broken() { "broken off: " } else { "" };
+        match self.fault {
+            Fault::Grpc(status) => {
+                let name = GRPC_STATUSES
+                    .split(' ')
+                    .nth(status.into())
+                    .unwrap_or("invalid");
+                format!("the call ended with gRPC status {status} ({name})")
+            }
+            Fault::Gateway(error) if self.detail.is_empty() => {
+                [start, &error.replace('_', " ")].concat()
+            }
+            _ => [start, self.detail].concat(),
+        }
     }
 
     /// Returns the facts that filters use.

@@ -11,7 +11,9 @@ use std::time::Duration;
 use http::header::{CONTENT_LENGTH, DATE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use raftgate_base::time;
+use raftgate_model::client_info;
 use raftgate_observe::AccessEntry;
+use raftgate_observe::Tailed;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -181,8 +183,17 @@ impl Downstream {
             error_detail: Some(error.detail().to_owned()),
             ..AccessEntry::default()
         };
+        let listener = self
+            .listener()
+            .of_host(&entry.host)
+            .unwrap_or(&self.listener().options);
+        let tailed = Tailed {
+            scheme: Some(client_info::scheme(self.secured().is_some())),
+            listener: Some(listener.name.clone()),
+            entry,
+        };
         self.worker()
-            .write_entry(entry, Some(error.outcome()), true);
+            .write_entry(tailed, Some(error.outcome()), true);
         serialize_response(error.status(), headers, &body)
     }
 }

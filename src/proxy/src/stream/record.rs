@@ -11,6 +11,7 @@ use raftgate_base::time;
 use raftgate_model::spec::StreamMode;
 use raftgate_model::trial::{Response, Sender};
 use raftgate_model::{Kind, Name, Revision};
+use raftgate_observe::Tailed;
 use raftgate_observe::{AccessEntry, Completed, Counter, Pair};
 use raftgate_table::impact::{Cohort, Observation, Shape};
 use raftgate_table::policy::{Closed, Section};
@@ -256,8 +257,14 @@ impl Drop for StreamRecord {
         }
         let has_failed = !matches!(self.ending, Ending::Closed | Ending::Drained);
         if has_failed || metrics.tails.is_active() || access_log.borrow().is_some() {
-            self.worker
-                .write_entry(self.entry(&completed), None, has_failed);
+            self.worker.write_entry(
+                Tailed {
+                    entry: self.entry(&completed),
+                    ..Tailed::default()
+                },
+                None,
+                has_failed,
+            );
         }
     }
 }

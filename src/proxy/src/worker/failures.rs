@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use raftgate_base::time;
 use raftgate_model::Timestamp;
 use raftgate_observe::kept::{Fault, KeptRequest};
-use raftgate_observe::{AccessEntry, AccessOptions, RequestOutcome, Tailed};
+use raftgate_observe::{AccessOptions, RequestOutcome, Tailed};
 
 use super::Worker;
 use crate::listener::Listener;
@@ -26,33 +26,29 @@ impl Worker {
     /// malformed request has an `outcome`.
     pub(crate) fn write_entry(
         &self,
-        entry: AccessEntry,
+        tailed: Tailed,
         outcome: Option<RequestOutcome>,
         has_failed: bool,
     ) {
         let record = KeptRequest {
             outcome,
-            ..KeptRequest::of_connection(&entry, Timestamp::of(time::wall()))
+            scheme: tailed.scheme.unwrap_or_default(),
+            listener: tailed.listener.as_deref().unwrap_or_default(),
+            ..KeptRequest::of_connection(&tailed.entry, Timestamp::of(time::wall()))
         };
         let options = AccessOptions::default();
         let options = outcome.map_or(options, |outcome| {
-            options.with_outcome(outcome, entry.status)
+            options.with_outcome(outcome, tailed.entry.status)
         });
         let (completed, requester) = record.filtered();
         for tail in self.metrics.tails.reserve_for(&completed, &requester) {
-            tail.push_with(
-                Tailed {
-                    entry: entry.clone(),
-                    ..Tailed::default()
-                },
-                options,
-            );
+            tail.push_with(tailed.clone(), options);
         }
         if has_failed {
             self.keep(record);
         }
         if let Some(log) = &*self.recorders.access_log.borrow() {
-            log.record_with(entry, options);
+            log.record_with(tailed.entry, options);
         }
     }
 

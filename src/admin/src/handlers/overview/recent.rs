@@ -115,8 +115,8 @@ fn reason(client: &Principal, group: &ErrorGroup, example: Option<&ErrorExample>
         client.scope.is_none() || (!it.endpoint.is_empty() && client.sees(&group.service))
     };
     match (&group.error, example.filter(is_visible)) {
+        (_, Some(example)) if !example.detail.is_empty() => example.detail.clone(),
         (None, _) => String::new(),
-        (Some(_), Some(example)) if !example.detail.is_empty() => example.detail.clone(),
         (Some(error), _) => error.replace('_', " "),
     }
 }

@@ -9,8 +9,8 @@ use raftgate_api as api;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp, units};
+use raftgate_observe::Side;
 use raftgate_observe::kept::{Fault, KEPT_MILLIS, KeptQuery, KeptReport, KeptRequest};
-use raftgate_observe::{RequestResult, Side};
 
 use super::filters::{filters, parsed};
 use crate::Shared;
@@ -132,10 +132,7 @@ fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
     };
     let (code, text) = match request.fault {
         Fault::Backend => ("backend", format!("the backend responded with {status}")),
-        Fault::Grpc(status) => (
-            "grpc_status",
-            format!("the call ended with gRPC status {status}"),
-        ),
+        Fault::Grpc(_) => ("grpc_status", request.description()),
         Fault::Status => (
             "own_response",
             format!("the gateway responded with {status}, without a backend"),
@@ -160,18 +157,7 @@ fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
                 format!("slow: the response began after {waited:.1}s; {part} took longest"),
             )
         }
-        Fault::Gateway(error) => {
-            let is_broken = request
-                .outcome
-                .is_some_and(|outcome| outcome.result == RequestResult::Broken);
-            let start = if is_broken { "broken off: " } else { "" };
-            let detail = if request.detail.is_empty() {
-                &error.replace('_', " ")
-            } else {
-                request.detail
-            };
-            (error, [start, detail].concat())
-        }
+        Fault::Gateway(error) => (error, request.description()),
     };
     if policy.is_empty() {
         (code, text + &place)

@@ -81,7 +81,10 @@ pub(super) fn of_routes(
         let exists = name.contains(':') || state.get(&key).is_some();
         let is_cause = |harm: &&Harm| {
             (harm.is_blamed || harm.endpoints.is_some())
-                && harm.symptom == Symptom::Status(Class::ServerError)
+                && matches!(
+                    harm.symptom,
+                    Symptom::Status(Class::ServerError) | Symptom::Broken
+                )
                 && harm.routes.contains(name)
         };
         exists.then(|| {

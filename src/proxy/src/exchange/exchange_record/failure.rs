@@ -9,7 +9,7 @@ use http::header::HOST;
 use http::request;
 use raftgate_base::time;
 use raftgate_model::{Name, Revision, Timestamp, hostname};
-use raftgate_observe::kept::{KeptAttempt, KeptRequest};
+use raftgate_observe::kept::{Fault, KeptAttempt, KeptRequest};
 use raftgate_observe::{ErrorKind, RequestOutcome};
 use raftgate_upstream::{BodyProgress, Endpoint};
 
@@ -229,6 +229,11 @@ impl ExchangeRecord {
         let metrics = &self.connection.worker().metrics;
         metrics.kept().add(&request);
         if outcome.status >= 400 {
+            let error = if let Fault::Gateway(error) = fault {
+                error
+            } else {
+                ""
+            };
             let kind = ErrorKind {
                 rule: self
                     .rule
@@ -236,7 +241,7 @@ impl ExchangeRecord {
                     .map(|rule| (rule.route.clone(), rule.rule_index)),
                 service: self.service.as_ref().map(|service| service.id.name.clone()),
                 status: outcome.status,
-                error: fault.error(),
+                error: request.error().map(|_| error),
             };
             metrics.note_error_response(kind, time::now(), Revision(revision));
         }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use http::{HeaderMap, StatusCode};
 use raftgate_base::time;
 use raftgate_model::Name;
-use raftgate_observe::{LogThrottle, RequestOutcome};
+use raftgate_observe::{LogThrottle, RequestOutcome, Side};
 use raftgate_table::Service;
 use raftgate_upstream::{Admission, BodyProgress, Endpoint};
 
@@ -135,7 +135,17 @@ impl ExchangeRecord {
             bill.note_headers(trailers);
         }
         self.note_grpc_status(trailers);
+        self.note_body_end();
         self.end_call(self.failure.setbacks.is_some() && is_unavailable(trailers));
+    }
+
+    /// Records that the backend has ended its body. A gRPC call without a status has then failed.
+    #[inline]
+    pub(crate) fn note_body_end(&mut self) {
+        if matches!(self.outcome, Outcome::Pending(_)) && self.failure.grpc_status.is_none() {
+            self.note_cut_off("http_protocol_error", 502, Side::Endpoint);
+            self.note_error_detail("the call ended without a gRPC status");
+        }
     }
 
     pub(super) fn end_call(&mut self, is_unavailable: bool) {

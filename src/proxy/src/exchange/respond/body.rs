@@ -325,6 +325,14 @@ impl ResponseBody {
         }
     }
 
+    #[inline]
+    fn end(&mut self) {
+        self.source = BodyKind::Nothing;
+        if let Some(record) = &mut self.record {
+            record.note_body_end();
+        }
+    }
+
     fn add_bytes(&mut self, bytes: usize) {
         if let Some(record) = &mut self.record {
             record.add_bytes(bytes);
@@ -436,7 +444,7 @@ impl Body for ResponseBody {
         }
         match polled {
             Poll::Ready(None) => {
-                this.source = BodyKind::Nothing;
+                this.end();
                 Poll::Ready(None)
             }
             Poll::Ready(Some(Err(error))) => this.fail(error, cx),
@@ -463,7 +471,7 @@ impl Body for ResponseBody {
                     }
                 }
                 if is_last {
-                    this.source = BodyKind::Nothing;
+                    this.end();
                 } else if frame.is_data()
                     // The end of a body with a length is not polled.
                     && this.size_hint().exact() != Some(0)

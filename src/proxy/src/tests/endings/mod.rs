@@ -67,6 +67,8 @@ const CALL_HEAD: Step = Fields(
     false,
     &[(":status", "200"), ("content-type", "application/grpc")],
 );
+/// A DATA frame that ends the first stream.
+const EMPTY_END: &[u8] = &[0, 0, 0, DATA, END, 0, 0, 0, 1];
 const CLOSE_FRAME: &[u8] = b"\x88\x02\x03\xe8";
 
 macro_rules! status {
@@ -154,6 +156,9 @@ const CASES: &[(&str, &str, &[Step], &str)] = &[
     ("gRPC", "", call_fails!("13"), "failed endpoint 500 Grpc:13 grpc=13, counted"),
     ("gRPC", "", call_fails!("14"), "failed endpoint 503 Grpc:14 grpc=14, excluded"),
     ("gRPC", "", &[Accept, CALL_HEAD, Headers, ResetStream], "broken endpoint 502 http_response_incomplete, excluded"),
+    ("gRPC", "", &[Accept, CALL_HEAD, Headers, Fields(true, &[("x-a", "b")])],
+        "broken endpoint 502 http_protocol_error, counted"),
+    ("gRPC", "", &[Accept, CALL_HEAD, Headers, Send(EMPTY_END)], "broken endpoint 502 http_protocol_error, counted"),
     ("gRPC", "timeout", &[Accept, CALL_HEAD, Headers, Wait],
         "broken endpoint 504 http_response_timeout grpc=4, counted"),
     ("gRPC with a deadline", "", &[Accept, CALL_HEAD, Headers, Wait],

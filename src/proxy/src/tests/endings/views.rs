@@ -140,6 +140,10 @@ impl Observed {
             Some(kept) => {
                 assert_eq!(text(&kept["outcome"]["result"]).to_lowercase(), result);
                 assert_eq!(text(&kept["outcome"]["side"]).to_lowercase(), side);
+                assert!(
+                    kept["listener"] == "default" && kept["scheme"] != "",
+                    "{kept}"
+                );
                 let fault = kept["fault"].to_string().replace(['"', '{', '}'], "");
                 description += &format!(" {}", fault.trim_start_matches("Gateway:"));
             }
