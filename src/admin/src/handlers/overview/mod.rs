@@ -1,7 +1,7 @@
 //! The calls that combine the views of all members: status, traffic, live requests and audit lines.
 //!
 //! Health and traffic are not replicated, and members do disagree about them. A call therefore
-//! sends a query to every member ([`crate::members`]), and lists the silent ones in `missing`. No quorum is
+//! sends a query to every member ([`crate::queries`]), and lists the silent ones in `missing`. No quorum is
 //! needed, and no query is sent unless a client is waiting for it.
 
 pub(crate) mod audit;
