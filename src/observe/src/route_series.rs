@@ -47,7 +47,7 @@ struct Series {
     unsuccessful: Arc<Unsuccessful>,
     /// The requests that `raftgate_request_results_total` includes.
     counted: u64,
-    /// Those of them that came after the previous traffic sample, by class of status.
+    /// The counted requests since the previous traffic sample, by class of status.
     unsampled: [u64; 4],
 }
 
