@@ -27,12 +27,19 @@ pub fn host_of(text: &str) -> Option<&str> {
             &text[..address.len() + 2]
         }
         None => {
-            let in_name = |byte: u8| {
-                byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
+            const IN_NAME: [bool; 256] = {
+                let mut table = [false; 256];
+                let mut byte = 0_u8;
+                while byte < 128 {
+                    table[byte as usize] =
+                        byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
+                    byte += 1;
+                }
+                table
             };
             &text[..text
                 .bytes()
-                .position(|byte| !in_name(byte))
+                .position(|byte| !IN_NAME[usize::from(byte)])
                 .unwrap_or(text.len())]
         }
     };

@@ -10,7 +10,7 @@ use raftgate_model::{Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::kept::{KeptQuery, KeptRequest};
-use super::{Metrics, RequesterFilter, RouteFilter, TailFilter};
+use super::{CLIENT_LEFT, Metrics, RequesterFilter, RouteFilter, TailFilter};
 use itertools::Itertools as _;
 
 /// The length of one period. It is the longest time that counts as recent traffic.
@@ -162,7 +162,7 @@ impl Metrics {
         };
         let describe = |request: KeptRequest<'_>| {
             let rule = request.rule.map(|(index, _)| index);
-            let error = request.error().map(str::to_owned);
+            let error = request.fault.error(request.outcome).map(str::to_owned);
             let key = (
                 request.route.to_owned(),
                 rule,
@@ -229,7 +229,13 @@ impl Metrics {
     pub fn error_origins(&self, now: Instant) -> Vec<(String, String, ErrorOrigins)> {
         let periods = self.error_periods(now);
         let mut sums: HashMap<_, ErrorOrigins> = HashMap::new();
-        for (kind, totals) in periods.groups.iter().flatten() {
+        // Neither the gateway nor a backend has responded to a client that has left.
+        let responses = periods
+            .groups
+            .iter()
+            .flatten()
+            .filter(|(kind, _)| kind.status != CLIENT_LEFT);
+        for (kind, totals) in responses {
             let route = kind.rule.as_ref().map_or("", |(name, _)| name.as_str());
             let origins = sums
                 .entry((route, kind.service.as_ref().map_or("", Name::as_str)))

@@ -4,6 +4,7 @@ use std::io;
 
 use itertools::Itertools as _;
 use raftgate_api::TailNotice;
+use raftgate_observe::kept::describe_grpc_status;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -104,7 +105,7 @@ fn row(request: &Value) -> Vec<String> {
         (result, _) => result.map(|it| format!("cache {it}")).unwrap_or_default(),
     };
     let grpc_error = request["grpcStatus"].as_u64().filter(|status| *status > 0);
-    let grpc_error = grpc_error.map(|status| format!("gRPC status {status}"));
+    let grpc_error = grpc_error.map(describe_grpc_status);
     let reason = text("refusal")
         .or(text("error"))
         .or(grpc_error.as_deref())

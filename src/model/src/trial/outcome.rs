@@ -267,6 +267,10 @@ impl Symptom {
     /// Describes requests with this symptom, of which `example` is one, as in `get 404`.
     pub fn describe(self, example: &Outcome) -> String {
         let text = match self {
+            // Only a gRPC call starts like a success, with a media type, and ends with such a status.
+            Symptom::Status(Class::ServerError) if example.media.is_some() => {
+                return format!("get a gRPC error that counts as {}", example.response.0);
+            }
             Symptom::Status(_) => return format!("get {}", example.response.0),
             Symptom::Slow => {
                 return format!("get a slow response ({:.1}s)", example.millis() / 1000.0);

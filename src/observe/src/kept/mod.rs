@@ -20,7 +20,7 @@ use raftgate_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use self::packed::Packed;
-pub use self::record::{Fault, KeptAttempt, KeptRequest};
+pub use self::record::{Fault, KeptAttempt, KeptRequest, describe_grpc_status};
 
 use super::{Metrics, RequesterFilter, RouteFilter, TailFilter};
 

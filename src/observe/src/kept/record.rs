@@ -26,6 +26,26 @@ pub enum Fault<'a> {
     Slow(Side),
 }
 
+impl<'a> Fault<'a> {
+    /// Returns the type of the gateway's error, which may be empty, or `None` if the response is a backend's.
+    pub fn error(self, outcome: Option<RequestOutcome>) -> Option<&'a str> {
+        let broken_by = outcome
+            .filter(|outcome| outcome.result == RequestResult::Broken)
+            .and_then(|outcome| outcome.side);
+        match self {
+            Fault::Gateway(error) => Some(error).filter(|_| broken_by != Some(Side::Endpoint)),
+            Fault::Backend | Fault::Grpc(_) => None,
+            Fault::Status | Fault::ClientLeft | Fault::Slow(_) => Some(""),
+        }
+    }
+}
+
+/// Describes a gRPC status by its number and its name.
+pub fn describe_grpc_status(status: u64) -> String {
+    let name = GRPC_STATUSES.split(' ').nth(status as usize);
+    format!("gRPC status {status} ({})", name.unwrap_or("invalid"))
+}
+
 /// The names of the gRPC statuses, from 0 on.
 const GRPC_STATUSES: &str = "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS \
     PERMISSION_DENIED RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL \
@@ -124,29 +144,14 @@ impl<'a> KeptRequest<'a> {
             .is_some_and(|outcome| outcome.result == RequestResult::Broken)
     }
 
-    /// Returns the type of the gateway's error, which may be empty, or `None` if the response is a backend's.
-    pub fn error(&self) -> Option<&'a str> {
-        let is_of_endpoint = self
-            .outcome
-            .is_some_and(|outcome| outcome.side == Some(Side::Endpoint));
-        match self.fault {
-            Fault::Gateway(error) => Some(error).filter(|_| !(self.is_broken() && is_of_endpoint)),
-            Fault::Backend | Fault::Grpc(_) => None,
-            Fault::Status | Fault::ClientLeft | Fault::Slow(_) => Some(""),
-        }
-    }
-
     /// Describes the error, or returns an empty text if its status says everything.
     pub fn description(&self) -> String {
         let start = if self.is_broken() { "broken off: " } else { "" };
         match self.fault {
-            Fault::Grpc(status) => {
-                let name = GRPC_STATUSES
-                    .split(' ')
-                    .nth(status.into())
-                    .unwrap_or("invalid");
-                format!("the call ended with gRPC status {status} ({name})")
-            }
+            Fault::Grpc(status) => format!(
+                "the call ended with {}",
+                describe_grpc_status(status.into())
+            ),
             Fault::Gateway(error) if self.detail.is_empty() => {
                 [start, &error.replace('_', " ")].concat()
             }

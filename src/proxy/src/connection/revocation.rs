@@ -21,6 +21,8 @@ pub(super) enum Standing {
     Noticed,
     /// The exchange tells its client. If it has not ended by the next check, it is closed.
     Revoked,
+    /// The exchange has outlasted its listener's drain, and is closed.
+    Outlasted,
 }
 
 impl Downstream {
@@ -33,6 +35,17 @@ impl Downstream {
     #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
         self.exchange.standing.get() == Standing::Revoked
+    }
+
+    /// Closes the connection at the end of its listener's drain.
+    pub(crate) fn end_drain(&self) {
+        self.exchange.standing.set(Standing::Outlasted);
+        self.is_stalled.set(true);
+        self.close();
+    }
+
+    pub(crate) fn has_outlasted_drain(&self) -> bool {
+        self.exchange.standing.get() == Standing::Outlasted
     }
 
     pub(crate) fn check_grants(&self, table: &Snapshot) {
@@ -56,7 +69,7 @@ impl Downstream {
                 self.is_stalled.set(true);
                 self.wake();
             }
-            Standing::Revoked => self.close(),
+            Standing::Revoked | Standing::Outlasted => self.close(),
         }
     }
 

@@ -233,15 +233,22 @@ impl RequestId {
 
 #[inline]
 fn hexadecimal(number: u128) -> [u8; 32] {
-    let digit = |number: u8| number + if number < 10 { b'0' } else { b'a' - 10 };
     let mut digits = [0_u8; 32];
-    for (pair, byte) in digits
-        .as_chunks_mut::<2>()
+    let words = number.to_be_bytes();
+    for (eight, word) in digits
+        .as_chunks_mut::<8>()
         .0
         .iter_mut()
-        .zip(number.to_be_bytes())
+        .zip(words.as_chunks::<4>().0)
     {
-        *pair = [digit(byte >> 4), digit(byte & 15)];
+        // Move each nibble into its own byte, and convert all eight together.
+        let mut spread = u64::from(u32::from_be_bytes(*word));
+        spread = (spread | spread << 16) & 0x0000_ffff_0000_ffff;
+        spread = (spread | spread << 8) & 0x00ff_00ff_00ff_00ff;
+        spread = (spread | spread << 4) & 0x0f0f_0f0f_0f0f_0f0f;
+        let letters = ((spread + 0x0606_0606_0606_0606) >> 4) & 0x0101_0101_0101_0101;
+        *eight =
+            (spread + 0x3030_3030_3030_3030 + letters * u64::from(b'a' - b'9' - 1)).to_be_bytes();
     }
     digits
 }
@@ -251,6 +258,13 @@ mod tests {
     use raftgate_testing::headers::{map, text};
 
     use super::*;
+
+    #[test]
+    fn an_id_is_its_number_in_hexadecimal() {
+        for number in [0, u128::MAX, 0x0123_4567_89ab_cdef_9a0f_f0a9_fedc_ba98] {
+            assert_eq!(hexadecimal(number), format!("{number:032x}").as_bytes());
+        }
+    }
 
     #[test]
     fn removes_hop_by_hop_headers() {

@@ -284,17 +284,35 @@ fn an_active_check_can_require_a_text_in_the_first_64_kib() {
     let backends = [0, 65_531, 65_532].map(with_text_at);
     let empty = Backend::responding("HTTP/1.1 204 No Content\r\n\r\n");
     let check = json!({"active": {"expectedBody": "ready", "unhealthyAfter": 1}});
-    let gateway = gateway(&[&backends[0], &backends[1], &backends[2], &empty], check);
+    let compressed = Backend::responding(
+        "HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 1\r\n\r\nx",
+    );
+    let gateway = gateway(
+        &[
+            &backends[0],
+            &backends[1],
+            &backends[2],
+            &empty,
+            &compressed,
+        ],
+        check,
+    );
     let unhealthy = || {
         let excluded = gateway.endpoints.excluded(&gateway.live.load()).into_iter();
         let reasons = excluded.map(|(_, id, report)| (id.to_string(), report.reason));
         std::collections::BTreeMap::from_iter(reasons)
     };
     let reason = r#"GET /: the body's first 64 KiB do not contain "ready""#;
-    let expected =
-        [&backends[2], &empty].map(|backend| (backend.address.to_string(), reason.to_owned()));
+    let advice =
+        "GET /: the body is compressed; send `Accept-Encoding: identity` in the check's headers";
+    let expected = [
+        (&backends[2], reason),
+        (&empty, reason),
+        (&compressed, advice),
+    ]
+    .map(|(backend, reason)| (backend.address.to_string(), reason.to_owned()));
     pass_until("the checks", || {
-        backends.iter().all(|backend| backend.seen().len() > 1) && unhealthy().len() == 2
+        backends.iter().all(|backend| backend.seen().len() > 1) && unhealthy().len() == 3
     });
     assert_eq!(unhealthy(), expected.into());
 }

@@ -133,7 +133,9 @@ impl Connections {
             } else {
                 DRAIN_GRACE
             };
-            if is_over || (drained_for >= grace && connection.is_idle()) {
+            if is_over {
+                connection.end_drain();
+            } else if drained_for >= grace && connection.is_idle() {
                 connection.close();
             }
         }

@@ -127,7 +127,7 @@ impl Watched {
                 .as_ref()
                 .map_or(sender, |_| Sender::Policy)
         });
-        let media = match status {
+        let media = match head.status().as_u16() {
             101 => Some(Media::Stream),
             200..204 => text(head.headers(), CONTENT_TYPE).map(Media::of),
             _ => None,

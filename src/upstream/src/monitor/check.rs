@@ -5,7 +5,7 @@ use std::error::Error;
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{HeaderMap, Request, Response, Version};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -69,6 +69,15 @@ pub(super) async fn check(endpoint: &Endpoint, settings: &Check) -> Result<(), S
                 let Some(text) = &settings.expected_body else {
                     return Ok(());
                 };
+                if response
+                    .headers()
+                    .get(CONTENT_ENCODING)
+                    .is_some_and(|coding| coding != "identity")
+                {
+                    return Err(format!(
+                        "GET {path}: the body is compressed; send `Accept-Encoding: identity` in the check's headers"
+                    ));
+                }
                 let found = search(response.into_body(), text).await;
                 found.map_err(|problem| format!("GET {path}: {problem}"))
             }

@@ -122,7 +122,7 @@ impl HostNames {
     }
 
     /// Stores the result of a lookup. Returns true if it differs from the previous one.
-    pub(super) fn set(&self, name: &HostName, resolution: Resolution) -> bool {
+    pub(crate) fn set(&self, name: &HostName, resolution: Resolution) -> bool {
         let is_changed = match (&*name.resolution.borrow(), &resolution) {
             (Resolution::Addresses(known), Resolution::Addresses(found)) => known != found,
             (Resolution::Failed(known), Resolution::Failed(found)) => known != found,

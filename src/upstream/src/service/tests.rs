@@ -212,3 +212,27 @@ fn light_and_starting_endpoints_get_the_share_of_their_weight_at_any_load() {
         assert!((2.0..9.0).contains(&new), "{policy} {concurrency}: {new}");
     }
 }
+
+#[test]
+fn a_refused_connection_is_blamed_on_a_name_that_has_vanished() {
+    let all = upstreams();
+    let name = all.registry.names.name("shop.example");
+    let addresses = [std::net::Ipv4Addr::LOCALHOST.into()];
+    all.registry.names.set(
+        &name,
+        crate::monitor::host_name::Resolution::Addresses(addresses.into()),
+    );
+    let spec = parse_service(&json!({"endpoints": [{"address": "shop.example:1"}]}))
+        .unwrap()
+        .spec;
+    let service = Arc::new(Service {
+        spec,
+        ..Service::clone(&service(&json!({}), &[]))
+    });
+    let endpoint = endpoint(&all, &service, 0);
+    let failure = || endpoint.not_connected(std::io::ErrorKind::ConnectionRefused.into());
+    assert!(matches!(failure(), crate::SendFailure::Refused { .. }));
+    name.is_missing
+        .store(true, std::sync::atomic::Ordering::Relaxed);
+    assert!(matches!(failure(), crate::SendFailure::Resolve { .. }));
+}

@@ -148,7 +148,7 @@ fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
                 .map_or(seconds, |attempt| attempt.start + attempt.seconds);
             let part = match side {
                 Side::Client => "the client's upload",
-                Side::Policy => "guards and scripts",
+                Side::Policy => &format!("the policies ({})", request.policies.join(", ")),
                 Side::Gateway => "waiting in the gateway",
                 Side::Endpoint => "the backend",
             };

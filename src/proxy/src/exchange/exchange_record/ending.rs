@@ -125,6 +125,17 @@ impl ExchangeRecord {
         }
     }
 
+    /// Records that the worker has ended the exchange, because it was idle or has outlasted a drain.
+    #[cold]
+    pub(super) fn note_stall(&mut self) {
+        if self.connection.has_outlasted_drain() {
+            self.note_cut_off("connection_terminated", 503, Side::Gateway);
+            self.note_error_detail("the listener closed, and its drain_timeout passed");
+        } else if self.status.as_u16() < 300 && !self.is_revoked() {
+            self.note_late_body("idle_timeout");
+        }
+    }
+
     fn end_with(&mut self, error: &'static str, outcome: RequestOutcome) {
         self.error = Some(error);
         self.failure.setbacks().error = Some(outcome);

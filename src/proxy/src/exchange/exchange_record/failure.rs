@@ -26,8 +26,8 @@ const ATTEMPTS_MAX: usize = 8;
 pub(super) struct FailureFacts {
     /// The start of the host and the path.
     target: [u8; TARGET_BYTES_MAX],
-    host_length: usize,
-    length: usize,
+    host_length: u8,
+    length: u8,
     pub(super) endpoint: Option<Rc<str>>,
     /// The endpoint whose response has looked like a success. A removed endpoint's connections must close,
     /// so the reference is weak.
@@ -47,18 +47,18 @@ pub(super) struct FailureFacts {
     /// The status with which the last attempt has responded.
     pub(super) attempt_status: Option<u16>,
     pub(super) consumer: Option<Name>,
-    pub(super) policies: Vec<Name>,
-    pub(super) detail: String,
+    pub(super) policies: Box<[Name]>,
     /// Whether the status is the backend's.
     pub(super) is_of_backend: bool,
-    /// Whether `detail` is a cause for admins, which the client's response must not replace.
-    pub(super) has_cause: bool,
     pub(super) setbacks: Option<Box<Setbacks>>,
 }
 
 /// The facts that a successful request lacks.
 #[derive(Debug, Default)]
 pub(super) struct Setbacks {
+    pub(super) detail: String,
+    /// Whether `detail` is a cause for admins, which the client's response must not replace.
+    pub(super) has_cause: bool,
     pub(super) policy: Option<Name>,
     pub(super) refusal: String,
     /// The groups and consumers that the refusing policy allows.
@@ -86,10 +86,8 @@ impl FailureFacts {
             attempt_started: None,
             attempt_status: None,
             consumer: None,
-            policies: Vec::new(),
-            detail: String::new(),
+            policies: Box::default(),
             is_of_backend: false,
-            has_cause: false,
             setbacks: None,
         }
     }
@@ -99,16 +97,18 @@ impl FailureFacts {
     }
 
     pub(super) fn set_target(&mut self, host: &str, path: &str) {
-        self.host_length = host.len().min(TARGET_BYTES_MAX);
-        self.length = (host.len() + path.len()).min(TARGET_BYTES_MAX);
-        let (of_host, of_path) = self.target[..self.length].split_at_mut(self.host_length);
+        let host_length = host.len().min(TARGET_BYTES_MAX);
+        let length = (host.len() + path.len()).min(TARGET_BYTES_MAX);
+        self.host_length = host_length as u8;
+        self.length = length as u8;
+        let (of_host, of_path) = self.target[..length].split_at_mut(host_length);
         of_host.copy_from_slice(&host.as_bytes()[..of_host.len()]);
         of_path.copy_from_slice(&path.as_bytes()[..of_path.len()]);
     }
 
     fn target(&self) -> Cow<'_, str> {
-        match str::from_utf8(&self.target[..self.length]) {
-            Ok(target) if self.length < TARGET_BYTES_MAX => target.into(),
+        match str::from_utf8(&self.target[..self.length.into()]) {
+            Ok(target) if target.len() < TARGET_BYTES_MAX => target.into(),
             _ => String::from_utf8_lossy(&self.target) + "…",
         }
     }
@@ -175,17 +175,15 @@ impl ExchangeRecord {
         let facts = &self.failure;
         let target = facts.target();
         let (host, path) = target
-            .split_at_checked(facts.host_length)
+            .split_at_checked(facts.host_length.into())
             .unwrap_or((&target, ""));
         let completed = self.completed(host, outcome, seconds);
         let (policy, refusal) = self.refusal().unwrap_or_default();
-        let refusal = match facts
-            .setbacks
-            .as_ref()
-            .filter(|setbacks| !setbacks.allowed.is_empty())
-        {
-            Some(setbacks) => &format!("{refusal}; it allows {}", setbacks.allowed),
-            None => refusal,
+        let no_setbacks = Setbacks::default();
+        let setbacks = facts.setbacks.as_deref().unwrap_or(&no_setbacks);
+        let refusal = match setbacks.allowed.as_str() {
+            "" => refusal,
+            allowed => &format!("{refusal}; it allows {allowed}"),
         };
         let mut digits = [0; 32];
         let request = KeptRequest {
@@ -216,24 +214,16 @@ impl ExchangeRecord {
             status: self.status.as_u16(),
             outcome: Some(outcome),
             fault,
-            detail: &facts.detail,
+            detail: &setbacks.detail,
             policy,
             refusal: &cut(refusal),
-            attempts: facts
-                .setbacks
-                .as_ref()
-                .map_or(&[], |setbacks| &setbacks.attempts),
+            attempts: &setbacks.attempts,
             bytes: self.bytes,
             seconds,
         };
         let metrics = &self.connection.worker().metrics;
         metrics.kept().add(&request);
         if outcome.status >= 400 {
-            let error = if let Fault::Gateway(error) = fault {
-                error
-            } else {
-                ""
-            };
             let kind = ErrorKind {
                 rule: self
                     .rule
@@ -241,7 +231,7 @@ impl ExchangeRecord {
                     .map(|rule| (rule.route.clone(), rule.rule_index)),
                 service: self.service.as_ref().map(|service| service.id.name.clone()),
                 status: outcome.status,
-                error: request.error().map(|_| error),
+                error: fault.error(request.outcome),
             };
             metrics.note_error_response(kind, time::now(), Revision(revision));
         }

@@ -259,8 +259,9 @@ impl ExchangeRecord {
 
     /// Records a human-readable cause for the gateway's error.
     pub(crate) fn note_error_detail(&mut self, detail: &str) {
-        if !self.failure.has_cause {
-            self.failure.detail = cut(detail);
+        let setbacks = self.failure.setbacks();
+        if !setbacks.has_cause {
+            setbacks.detail = cut(detail);
         }
         if let Some(log) = &mut self.log {
             log.error_detail = Some(detail.to_owned());
@@ -400,12 +401,8 @@ impl Drop for ExchangeRecord {
         if self.is_background {
             return;
         }
-        if connection.is_stalled()
-            && self.status.as_u16() < 300
-            && self.error.is_none()
-            && !self.is_revoked()
-        {
-            self.note_late_body("idle_timeout");
+        if connection.is_stalled() && self.error.is_none() {
+            self.note_stall();
         }
         let outcome = self.outcome();
         worker.metrics.request_duration.observe(duration);

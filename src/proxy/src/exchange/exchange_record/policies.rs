@@ -102,9 +102,10 @@ impl ExchangeRecord {
 
     /// Records why a policy has refused the request, in more detail than its client may see.
     pub(crate) fn note_refusal_cause(&mut self, cause: String) {
-        self.failure.detail = super::cut(&cause);
-        self.failure.has_cause = true;
-        self.failure.setbacks().refusal = cause;
+        let setbacks = self.failure.setbacks();
+        setbacks.detail = super::cut(&cause);
+        setbacks.has_cause = true;
+        setbacks.refusal = cause;
     }
 
     /// Records that a policy or its script has ended the exchange.

@@ -56,6 +56,8 @@ enum Step {
     Flood,
     /// The client reads all that arrives.
     Drain,
+    /// The node begins to stop.
+    Stop,
     Pass(u64),
     /// Time passes until the exchange has ended.
     Wait,
@@ -69,6 +71,7 @@ const CALL_HEAD: Step = Fields(
 );
 /// A DATA frame that ends the first stream.
 const EMPTY_END: &[u8] = &[0, 0, 0, DATA, END, 0, 0, 0, 1];
+const RESET_WITHOUT_ERROR: &[u8] = &[0, 0, 4, RST_STREAM, 0, 0, 0, 0, 1, 0, 0, 0, 0];
 const CLOSE_FRAME: &[u8] = b"\x88\x02\x03\xe8";
 
 macro_rules! status {
@@ -112,6 +115,11 @@ const CASES: &[(&str, &str, &[Step], &str)] = &[
     ("HEAD", "", &[Accept, Send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n")], "succeeded - 200"),
     ("GET", "", &[Accept, Send(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na"), Headers, Send(b"b")],
         "succeeded - 200"),
+    ("GET", "", &[Accept, Send(b"HTTP/1.0 200 OK\r\n\r\na"), Headers, Close], "succeeded - 200"),
+    ("GET", "", &[Accept, Send(b"HTTP/1.1 304 X\r\nContent-Length: 9\r\n\r\n")], "succeeded - 304"),
+    ("GET", "", &[Accept, Send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n"), Headers, Close],
+        "broken endpoint 502 http_response_incomplete, excluded"),
+    ("GET", "", &[Accept, PARTIAL, Headers, Stop, Wait], "broken gateway 503 connection_terminated"),
     ("GET", "", &[Accept, status!(302)], "succeeded - 302"),
     ("GET", "", &[Accept, status!(404)], "refused endpoint 404 Backend"),
     ("GET", "", &[Accept, status!(500)], "failed endpoint 500 Backend, counted"),
@@ -149,6 +157,11 @@ const CASES: &[(&str, &str, &[Step], &str)] = &[
         "succeeded - 200 Slow:Client"),
     ("GET", "slow guard", &[Accept, OK_STEP], "succeeded - 200 Slow:Policy"),
     ("gRPC", "", call_ends!("0"), "succeeded - 200 grpc=0"),
+    ("gRPC", "", &[Accept, CALL_HEAD, Headers, Fields(true, &[("grpc-status", "0")]), Send(RESET_WITHOUT_ERROR)],
+        "succeeded - 200 grpc=0"),
+    ("gRPC", "", &[Accept, CALL_HEAD, Headers, Leave], "abandoned client 200"),
+    ("gRPC", "", call_ends!("1"), "abandoned client 499 Grpc:1 grpc=1"),
+    ("gRPC", "", call_ends!("10"), "refused endpoint 409 Grpc:10 grpc=10"),
     ("gRPC", "", call_ends!("5"), "refused endpoint 404 Grpc:5 grpc=5"),
     ("gRPC", "", call_ends!("13"), "failed endpoint 500 Grpc:13 grpc=13, counted"),
     ("gRPC", "", call_ends!("14"), "failed endpoint 503 Grpc:14 grpc=14, excluded"),
@@ -406,6 +419,7 @@ impl Run {
             }
             Drain if self.is_http2 => drop(self.client.outcome(1)),
             Drain => drop(self.client.stream.read_to_end(&mut Vec::new())),
+            Stop => drop(self.observed.gateway.drain()),
             Pass(millis) => pass(millis),
             Wait => {
                 let metrics = &self.observed.gateway.metrics;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use raftgate_base::time;
-use raftgate_model::trial::Response;
+use raftgate_model::trial::{Class, Response, Symptom};
 use raftgate_model::{Kind, Name, Timestamp};
 use raftgate_observe::kept::KeptQuery;
 use raftgate_observe::{AccessLog, Metrics, RequesterFilter, RouteFilter, TailFilter};
@@ -150,7 +150,7 @@ impl Observed {
             None => assert!(status < 400, "{line} is not kept"),
         }
         if !route.is_empty() {
-            self.check_route(result, status);
+            self.check_route(result, status, &description);
         }
         if !line["grpcStatus"].is_null() {
             description += &format!(" grpc={}", line["grpcStatus"]);
@@ -159,7 +159,7 @@ impl Observed {
     }
 
     /// Checks the views that only know routes: `top`, the recent errors and the judge.
-    fn check_route(&self, result: &str, status: u16) {
+    fn check_route(&self, result: &str, status: u16, description: &str) {
         let metrics = &self.gateway.metrics;
         let now = Timestamp::of(time::wall());
         drop(metrics.sample_traffic(now));
@@ -182,10 +182,35 @@ impl Observed {
             Vec::from_iter((status >= 400).then_some((status, 1, 1)))
         );
 
+        let mut origins = metrics.error_origins(time::now()).into_iter();
+        let origins = origins
+            .find(|(route, ..)| route == "r")
+            .map(|(.., origins)| origins)
+            .unwrap_or_default();
+        let is_of_backend = ["broken endpoint", "Backend", "Grpc"]
+            .iter()
+            .any(|word| description.contains(word));
+        let expected = match status {
+            ..400 | 499 => [0, 0],
+            _ => [u64::from(!is_of_backend), u64::from(is_of_backend)],
+        };
+        assert_eq!(
+            [origins.gateway, origins.backend].map(|counts| counts[0] + counts[1]),
+            expected
+        );
+
         let mut observations = self.gateway.shapes.take_observations().unwrap().into_iter();
         let last =
             observations.rfind(|observation| observation.cohort.audience().contains("a.example"));
-        let judged = last.unwrap().outcome.response;
+        let judged = last.unwrap().outcome;
+        if description.starts_with("failed") {
+            let words = Symptom::Status(Class::ServerError).describe(&judged);
+            assert!(
+                words.contains("gRPC") || !description.contains("Grpc"),
+                "{words}"
+            );
+        }
+        let judged = judged.response;
         let expected = match (result, status) {
             ("broken", _) => [Response::BROKEN; 2],
             ("abandoned", 499) => [Response::MISSING, Response(499)],

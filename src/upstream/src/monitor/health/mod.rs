@@ -17,9 +17,10 @@
 #[cfg(test)]
 mod tests;
 
+mod exclusion;
 mod recent;
+mod verdict;
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
@@ -27,12 +28,15 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::backoff::Backoff;
 use raftgate_base::time;
-use raftgate_model::spec::{ActiveCheck, PassiveCheck};
+use raftgate_model::spec::PassiveCheck;
 use raftgate_table::ServiceId;
 
+pub(super) use self::exclusion::ExcludedEndpoints;
+pub use self::exclusion::{Exclusion, ExclusionReport};
 pub use self::recent::RecentRequests;
 
 use self::recent::Window;
+use self::verdict::{CheckResult, CheckState};
 use crate::addresses::EndpointId;
 
 /// The delay between the first failure and the first probe. It doubles after each failed probe.
@@ -55,73 +59,6 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 fn stamp(time: Instant) -> u64 {
     u64::try_from(time.saturating_duration_since(*EPOCH).as_millis()).unwrap_or(u64::MAX - 1) + 1
-}
-
-/// The reason why an endpoint gets no requests. If several apply, the last variant takes
-/// precedence.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Exclusion {
-    /// The endpoint has not passed its first check.
-    Unchecked,
-    /// Too many consecutive requests failed.
-    Ejected,
-    /// No connection can be opened.
-    Unreachable,
-    /// The endpoint is failing its active checks.
-    Unhealthy,
-}
-
-impl Exclusion {
-    const ALL: [Exclusion; 4] = [
-        Exclusion::Unhealthy,
-        Exclusion::Unreachable,
-        Exclusion::Ejected,
-        Exclusion::Unchecked,
-    ];
-
-    fn bit(self) -> u8 {
-        1 << self as u8
-    }
-
-    /// Returns the name used in the admin API and in metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Exclusion::Unchecked => "unchecked",
-            Exclusion::Ejected => "ejected",
-            Exclusion::Unreachable => "unreachable",
-            Exclusion::Unhealthy => "unhealthy",
-        }
-    }
-}
-
-/// A human-readable description of an exclusion.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExclusionReport {
-    /// The kind of exclusion.
-    pub exclusion: Exclusion,
-    /// The time at which the exclusion began.
-    pub since: SystemTime,
-    /// The failure that caused the exclusion.
-    pub reason: String,
-    /// The time at which the exclusion expires, or `None` if it has no expiry.
-    pub until: Option<SystemTime>,
-}
-
-/// An index of the excluded endpoints, so that they can be listed without scanning all endpoints.
-#[derive(Debug, Default)]
-pub(super) struct ExcludedEndpoints(Mutex<HashMap<usize, Weak<EndpointHealth>>>);
-
-impl ExcludedEndpoints {
-    fn lock(&self) -> MutexGuard<'_, HashMap<usize, Weak<EndpointHealth>>> {
-        self.0.lock()
-    }
-
-    /// Returns all excluded endpoints, in no particular order.
-    pub(super) fn all(&self) -> Vec<Arc<EndpointHealth>> {
-        let mut excluded = self.lock();
-        excluded.retain(|_, health| health.strong_count() > 0);
-        excluded.values().filter_map(Weak::upgrade).collect()
-    }
 }
 
 /// The endpoint that a health record belongs to, and the index that lists the endpoint while it is
@@ -192,23 +129,6 @@ struct Ejected {
     until: Instant,
 }
 
-/// The state of the active checks.
-#[derive(Debug, Default)]
-struct CheckState {
-    verdict: Option<CheckResult>,
-    /// The number of consecutive checks that contradict the verdict.
-    contrary: u32,
-}
-
-#[derive(Debug)]
-enum CheckResult {
-    /// No check has succeeded yet. The endpoint still gets requests if no other endpoint is
-    /// available.
-    Unchecked(SystemTime),
-    Healthy,
-    Unhealthy(SystemTime, String),
-}
-
 impl EndpointHealth {
     /// Creates the health record of an endpoint.
     pub(super) fn of(
@@ -231,16 +151,6 @@ impl EndpointHealth {
                 ..EndpointHealth::default()
             }
         })
-    }
-
-    /// Excludes the endpoint until it passes a check, unless checks have already given a verdict.
-    pub(super) fn await_check(&self) {
-        let mut details = self.lock();
-        details
-            .check
-            .verdict
-            .get_or_insert_with(|| CheckResult::Unchecked(time::wall()));
-        self.publish(&details);
     }
 
     fn lock(&self) -> MutexGuard<'_, Details> {
@@ -526,55 +436,6 @@ impl EndpointHealth {
         details.ejections = (0, None);
         self.errors.store(0, Ordering::Relaxed);
         self.note_whole_response();
-        self.publish(&details);
-    }
-
-    /// Records the result of an active check. If the verdict changed, returns whether the endpoint
-    /// is now healthy.
-    pub(crate) fn note_check(
-        &self,
-        check: &ActiveCheck,
-        result: Result<(), String>,
-    ) -> Option<bool> {
-        let mut details = self.lock();
-        let state = &mut details.check;
-        let (is_contrary, needed) = match (&state.verdict, &result) {
-            (None | Some(CheckResult::Unchecked(_)), Ok(())) => (true, 1),
-            (None | Some(CheckResult::Unchecked(_)), Err(_)) => (true, check.unhealthy_after),
-            (Some(CheckResult::Healthy), Ok(())) | (Some(CheckResult::Unhealthy(..)), Err(_)) => {
-                (false, 0)
-            }
-            (Some(CheckResult::Healthy), Err(_)) => (true, check.unhealthy_after),
-            (Some(CheckResult::Unhealthy(..)), Ok(())) => (true, check.healthy_after),
-        };
-        state.contrary = if is_contrary { state.contrary + 1 } else { 0 };
-        if let (Some(CheckResult::Unhealthy(_, known)), Err(reason)) = (&mut state.verdict, &result)
-        {
-            known.clone_from(reason);
-        }
-        if !is_contrary || state.contrary < needed {
-            return None;
-        }
-        let is_healthy = result.is_ok();
-        let is_change = state.verdict.is_some() || !is_healthy;
-        state.contrary = 0;
-        state.verdict = Some(match result {
-            Ok(()) => CheckResult::Healthy,
-            Err(reason) => CheckResult::Unhealthy(time::wall(), reason),
-        });
-        self.publish(&details);
-        is_change.then_some(is_healthy)
-    }
-
-    /// Returns true if active checks have found the endpoint healthy.
-    pub(crate) fn is_checked_healthy(&self) -> bool {
-        matches!(self.lock().check.verdict, Some(CheckResult::Healthy))
-    }
-
-    /// Discards the verdict, because the endpoint no longer has active checks.
-    pub(crate) fn forget_checks(&self) {
-        let mut details = self.lock();
-        details.check = CheckState::default();
         self.publish(&details);
     }
 

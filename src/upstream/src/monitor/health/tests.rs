@@ -3,6 +3,8 @@
 use raftgate_base::time;
 use raftgate_model::spec::CheckRequest;
 
+use raftgate_model::spec::ActiveCheck;
+
 use super::*;
 
 fn seconds(count: u64) -> Duration {

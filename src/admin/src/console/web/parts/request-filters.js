@@ -12,7 +12,7 @@ const FILTERS = /** @type {const} */ ([
   ['Service', 'service', '--service'],
   ['Host', 'host', '--host'],
   ['Status, such as 5xx', 'status', '--status'],
-  ['Slower than, such as 1s', 'minDuration', '--min-duration'],
+  ['Minimum duration', 'minDuration', '--min-duration'],
   ['Consumer', 'consumer', '--consumer'],
   ['Client address', 'client', '--client'],
   ['Request ID', 'id', '--'],
