@@ -380,6 +380,9 @@ spec:
                     type: array
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              waitForEndpoint:
+                description: 'The time for which a request waits if no endpoint is usable or accepts a connection, instead of failing immediately. Type: duration, 1s to 5m.'
+                type: string
             required:
             - targetRefs
             type: object
@@ -428,7 +431,7 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader fallback retryBuffer credentials grpcWeb loadBalancing connectTimeout healthCheck limits breaker",
+        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader fallback retryBuffer waitForEndpoint credentials grpcWeb loadBalancing connectTimeout healthCheck limits breaker",
         "spec.breaker": "errorPercent window minRequests openFor probes",
         "spec.credentials": "headers allowRegistrations forHealthCheck",
         "spec.credentials.headers": "*",

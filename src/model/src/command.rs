@@ -163,6 +163,9 @@ impl CommandBody {
             CommandBody::ChangeStatus(changes) if crate::usage::Entry::is_in(changes) => {
                 crate::limits::QUOTA_LEVEL
             }
+            CommandBody::ChangeStatus(changes) if crate::drain::Claim::read(changes).is_some() => {
+                crate::limits::DRAIN_LEVEL
+            }
             CommandBody::ChangeStatus(_) => ACME_LEVEL,
             CommandBody::Attributed(attributed) => {
                 attributed.body.feature_level().max(ACCESS_LEVEL)

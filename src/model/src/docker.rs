@@ -45,6 +45,9 @@ pub struct Container {
     pub strips_prefix: bool,
     /// The policies of its routes.
     pub policies: Vec<Name>,
+    /// The `waitForEndpoint` of its service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait: Option<String>,
     /// The host and port at which all nodes reach it, while it may get requests.
     pub address: Option<(String, Option<u16>)>,
     /// Whether that port is published on all addresses of its machine.

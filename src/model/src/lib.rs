@@ -19,6 +19,7 @@ pub mod clock;
 mod command;
 mod digest;
 pub mod docker;
+pub mod drain;
 mod endpoints;
 pub mod folding;
 pub mod head_size;

@@ -55,11 +55,15 @@ use std::time::Duration;
 /// | 44 | units of usage; `includeUsage`, `fallback.replacePrefix`, `credentials.forHealthCheck` and `useVipAddress` |
 /// | 45 | a `Discovery` of type Docker |
 /// | 46 | an active check's `expectedBody` |
+/// | 47 | marks on endpoints; a service's `waitForEndpoint` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    47
+    48
 } else {
-    46
+    47
 };
+
+/// The feature level required for [marks](crate::drain), and for a service's `waitForEndpoint`.
+pub const DRAIN_LEVEL: u32 = 47;
 
 /// The feature level required for an active check's `expectedBody`.
 pub const EXPECTED_BODY_LEVEL: u32 = 46;

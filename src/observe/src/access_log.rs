@@ -119,6 +119,9 @@ pub struct AccessOptions {
     /// The status with which a gRPC call ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc_status: Option<u8>,
+    /// The seconds for which the request has waited for an endpoint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_duration: Option<f64>,
 }
 
 impl AccessOptions {

@@ -92,6 +92,12 @@ impl KnownBug {
         selected() == "reception-unnoticed"
     }
 
+    /// Returns true if a drain does not wait for the requests that are still in a guard.
+    #[doc(hidden)]
+    pub fn drain_skips_guards() -> bool {
+        selected() == "drain-skips-guards"
+    }
+
     /// Returns true if a node keeps serving a trial without the leader (I14).
     #[doc(hidden)]
     #[inline]

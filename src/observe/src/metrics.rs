@@ -137,8 +137,8 @@ families! {
     /// Times that new connections had to wait because a listener had reached `connections_max`.
     connections_held_back: Counter = "raftgate_connections_held_back_total";
     /// Client connections and HTTP/2 streams closed because of a limit or a protocol error.
-    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, revoked, or the HTTP/2 error code
-    /// of GOAWAY: enhance_your_calm (flood), compression_error, flow_control_error,
+    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, revoked, endpoint_drained, or the HTTP/2
+    /// error code of GOAWAY: enhance_your_calm (flood), compression_error, flow_control_error,
     /// frame_size_error, protocol_error, stream_closed, internal_error, other.
     connections_ended: CounterVec = "raftgate_connections_ended_total" ["reason"];
     /// HTTP/2 and HTTP/3 streams reset by the gateway, by error code (RFC 9113 §7): refused_stream
@@ -229,6 +229,10 @@ families! {
     fallbacks_in_use: Gauge = "raftgate_fallbacks_in_use";
     /// Requests that a service has passed to its fallback.
     fallbacks: CounterVec = "raftgate_fallbacks_total" ["service"];
+    /// Requests, calls and connections that are waiting for an endpoint.
+    waiting_requests: Gauge = "raftgate_waiting_requests";
+    /// Ended waits for an endpoint. `result` is released, timed_out, abandoned, or full (too many were waiting).
+    waits: CounterVec = "raftgate_waits_total" ["service", "result"];
     /// Retries and fallbacks that were impossible. `reason` is body, method, retry_after, deadline or budget.
     retries_skipped: CounterVec = "raftgate_retries_skipped_total" ["service", "reason"];
     /// Consumers' keys and passwords that are in use, and expire within 7 days.

@@ -77,6 +77,7 @@ mod generated;
 mod guards;
 mod identity_templates;
 pub mod impact;
+mod in_use;
 mod index;
 mod listeners;
 mod live;

@@ -18,6 +18,8 @@ pub(super) struct AllOptions {
     by_service: OrdMap<Name, Arc<ServiceOptions>>,
     /// The services that have each service as their fallback.
     fronts: OrdMap<Name, OrdSet<Name>>,
+    /// The services with `waitForEndpoint`.
+    waiting: OrdSet<Name>,
     /// The zone of each address, for the services with `preferZone`.
     pub(super) zones: OrdMap<Name, Arc<BTreeMap<String, String>>>,
 }
@@ -36,11 +38,14 @@ impl AllOptions {
                 .clone()
                 .map(|zones| (name.clone(), Arc::new(zones))),
         );
+        self.waiting
+            .extend(options.wait_for_endpoint.map(|_| name.clone()));
         self.by_service.insert(name.clone(), options);
     }
 
     pub(super) fn remove(&mut self, name: &Name) {
         self.zones.remove(name);
+        self.waiting.remove(name);
         let options = self.by_service.remove(name);
         if let Some(fallback) = options.as_ref().and_then(|it| it.fallback_service()) {
             let rest = self
@@ -61,6 +66,13 @@ impl Snapshot {
     pub fn service_options(&self, name: &Name) -> Option<&Arc<ServiceOptions>> {
         let all = &self.service_options.by_service;
         (!all.is_empty()).then(|| all.get(name))?
+    }
+
+    /// Returns true if any service has `waitForEndpoint`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_waiting_services(&self) -> bool {
+        !self.service_options.waiting.is_empty()
     }
 
     /// Returns the zone of each address, for the services with `preferZone`.

@@ -8,6 +8,7 @@ use super::{Effect, State, digest_of_resource};
 use crate::clock::Tick;
 use crate::command::{Command, CommandBody, IdempotencyKey, Operation, Precondition, Transaction};
 use crate::digest::SetHash;
+use crate::drain::Claim;
 use crate::history::{Change, ChangeCounts, HistoryEntry, Version};
 use crate::idempotency::Lookup;
 use crate::ids::{Revision, Timestamp};
@@ -89,6 +90,7 @@ impl State {
             }
             CommandBody::ChangeStatus(changes) => {
                 let effect = usage::Entry::read(changes).map(|entry| entry.effect(&self.status));
+                let effect = effect.or_else(|| Some(Claim::read(changes)?.effect(&self.status)));
                 let changed = self.status.apply(effect.as_ref().unwrap_or(changes));
                 self.applied_without_revision(changed)
             }

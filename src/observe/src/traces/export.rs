@@ -20,7 +20,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use super::message::Encoder;
+use super::message::later_attributes;
 use super::{Span, TraceOptions, TracesError, environment};
+use crate::AccessOptions;
 use crate::{CounterVec, LogThrottle, Metrics};
 
 /// The maximum number of spans per message.
@@ -68,14 +70,15 @@ impl ExportTask {
         })
     }
 
-    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Span>) {
+    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<(Span, AccessOptions)>) {
         let mut batch = Vec::new();
         while let Some(first) = queue.recv().await {
             let gather = async {
                 let mut next = Some(first);
                 let mut bytes = 0;
-                while let Some(span) = next {
-                    let span = self.encoder.span(span);
+                while let Some((span, options)) = next {
+                    let mut span = self.encoder.span(span);
+                    span.attributes.extend(later_attributes(options));
                     bytes += span.encoded_len();
                     batch.push(span);
                     next = if batch.len() < BATCH_MAX && bytes < BATCH_BYTES {

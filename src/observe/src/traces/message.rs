@@ -109,6 +109,14 @@ impl Encoder {
     }
 }
 
+/// Returns the attributes for the fields that the released [`Span`] lacks.
+pub(super) fn later_attributes(options: crate::AccessOptions) -> Option<KeyValue> {
+    Some(attribute(
+        "raftgate.wait_duration",
+        Value::DoubleValue(options.wait_duration?),
+    ))
+}
+
 /// Returns the error for a failed span. Under the conventions for server spans, a client error
 /// (4xx) is not a failure, but an aborted response is.
 fn failure(entry: &AccessEntry) -> Option<String> {

@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 use self::export::ExportTask;
 use super::access_log::AccessEntry;
 use super::metrics::{CounterVec, Metrics};
+use crate::AccessOptions;
 
 /// The maximum number of queued spans.
 const QUEUE_CAPACITY: usize = 4096;
@@ -93,7 +94,7 @@ pub struct Span {
 /// remaining spans and exits when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Traces {
-    spans: mpsc::Sender<Span>,
+    spans: mpsc::Sender<(Span, AccessOptions)>,
     /// The sampling threshold for the lower 63 bits of a trace ID. This matches OpenTelemetry's
     /// `TraceIdRatioBased`, so services with the same rate sample the same traces.
     sampled_below: u64,
@@ -133,7 +134,13 @@ impl Traces {
 
     /// Queues a span, or counts it as dropped if the queue is full.
     pub fn record(&self, span: Span) {
-        if self.spans.try_send(span).is_err() {
+        self.record_with(span, AccessOptions::default());
+    }
+
+    /// Works like [`Traces::record`], with the request's later fields.
+    #[doc(hidden)]
+    pub fn record_with(&self, span: Span, options: AccessOptions) {
+        if self.spans.try_send((span, options)).is_err() {
             self.dropped.with_label_values(&["overflow"]).inc();
         }
     }

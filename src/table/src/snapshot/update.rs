@@ -70,7 +70,7 @@ impl Snapshot {
         self.acme = current.acme.clone();
     }
 
-    pub(super) fn add(&mut self, resource: &Resource) {
+    pub(crate) fn add(&mut self, resource: &Resource) {
         if let Some(route) = self.insert_compiled(resource, compile(resource, &self.keyring)) {
             self.add_route(route);
         }

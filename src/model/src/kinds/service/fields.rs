@@ -66,6 +66,7 @@ pub(crate) fn spec() -> Type {
         options::files_field(),
         failover::field(),
         failover::buffer_field(),
+        options::wait_field(),
         credentials::field(),
         Field::new(
             "grpcWeb",

@@ -1,11 +1,14 @@
 //! The settings of a service from feature level 21 on, which the released `ServiceSpec` lacks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
 use super::{balancing, credentials, failover};
-use crate::limits::{APPLICATIONS_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL, SITES_LEVEL};
+use crate::limits::{
+    APPLICATIONS_LEVEL, DRAIN_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL, SITES_LEVEL,
+};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::document::Document;
 use crate::schema::report::Report;
@@ -21,7 +24,8 @@ const PROXY_VERSIONS: [(&str, ProxyVersion); 2] =
 /// The `protocol` of a service that receives whole connections.
 pub(super) const TCP: &str = "tcp";
 /// The fields that describe servers, which a service with `files` does not have.
-const OF_SERVERS: [&str; 10] = [
+const OF_SERVERS: [&str; 11] = [
+    "waitForEndpoint",
     "endpoints",
     "discovery",
     "protocol",
@@ -66,6 +70,8 @@ pub struct ServiceOptions {
     pub zones: Option<BTreeMap<String, String>>,
     /// The field `healthCheck.active.expectedBody`.
     pub expected_body: Option<String>,
+    /// The field `waitForEndpoint`.
+    pub wait_for_endpoint: Option<Duration>,
 }
 
 /// A version of the PROXY protocol.
@@ -184,6 +190,14 @@ pub(super) fn close_when_down_field() -> Field {
     Field::new("closeWhenDown", Type::Bool, doc)
         .harmless()
         .since(SITES_LEVEL)
+}
+
+pub(super) fn wait_field() -> Field {
+    let doc = "The time for which a request waits if no endpoint is usable or accepts a connection, \
+               instead of failing immediately.";
+    Field::new("waitForEndpoint", Type::duration("1s", "5m"), doc)
+        .harmless()
+        .since(DRAIN_LEVEL)
 }
 
 pub(super) fn alt_names_field() -> Field {
@@ -364,6 +378,7 @@ pub(crate) fn parse(
         field.fail(report, "does not apply to `protocol` tcp");
     }
     let failover = object.optional("fallback", |field| failover::parse(field, report));
+    let wait_for_endpoint = object.optional("waitForEndpoint", |field| field.duration(report));
     let kept_bytes_max = object.optional("retryBuffer", |field| failover::buffer(field, report));
     let credentials = object.optional("credentials", |field| credentials::parse(field, report))?;
     if let Some(field) = object
@@ -437,6 +452,7 @@ pub(crate) fn parse(
         translates_grpc_web,
         zones,
         expected_body,
+        wait_for_endpoint: wait_for_endpoint?,
         has_sockets,
         is_tcp,
         proxy_protocol: proxy_protocol?,

@@ -1,0 +1,146 @@
+//! Finds the endpoints to which a table can send anything.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raftgate_model::spec::{Endpoint, Filter};
+use raftgate_model::{Name, Operation, Resource};
+
+use crate::{CompiledRule, Service, Snapshot};
+
+/// A service that can get requests, and whether they can belong to sessions.
+type Reached<'t> = (&'t Service, bool);
+
+/// Returns the addresses of a service that can get requests. Sessions also stay at an endpoint without a weight.
+fn addresses((service, has_sessions): Reached<'_>) -> impl Iterator<Item = &str> {
+    let is_used = move |endpoint: &&Endpoint| {
+        endpoint.weight > 0 || (has_sessions && endpoint.priority < Endpoint::UNREADY)
+    };
+    service
+        .endpoints()
+        .iter()
+        .filter(is_used)
+        .map(|endpoint| endpoint.address.as_str())
+}
+
+impl Snapshot {
+    /// Returns the backends of a rule with their fallbacks, and its mirrors.
+    fn reached_by<'t>(&'t self, rule: &'t CompiledRule) -> impl Iterator<Item = Reached<'t>> {
+        let has_sessions = rule.rule.session_persistence().is_some();
+        let backends = rule
+            .rule
+            .backend_refs
+            .iter()
+            .filter(move |backend| backend.weight > 0 || has_sessions);
+        let chains = backends
+            .filter_map(|backend| self.service(&backend.name))
+            .flat_map(|first| self.with_fallbacks(first));
+        let mirrors = rule.rule.filters.iter().filter_map(|filter| match filter {
+            Filter::RequestMirror(mirror) => Some((&**self.service(&mirror.service)?, false)),
+            _ => None,
+        });
+        chains
+            .map(move |service| (service, has_sessions))
+            .chain(mirrors)
+    }
+
+    /// Returns the authorization services, and the services that scripts may call.
+    fn called_services(&self) -> impl Iterator<Item = Reached<'_>> {
+        let of_guards = self
+            .all_policies()
+            .filter_map(|policy| Some(&policy.spec.external_auth.as_ref()?.service));
+        let scripts = self
+            .policies
+            .modifiers
+            .values()
+            .filter_map(|options| options.script.as_ref());
+        let of_scripts =
+            scripts.flat_map(|script| script.services.iter().chain(script.service_names.values()));
+        of_guards
+            .chain(of_scripts)
+            .filter_map(|name| Some((&**self.service(name)?, false)))
+    }
+
+    /// Returns the service and the address of each endpoint to which this table or one of its trials can send
+    /// anything. This reads all routes.
+    #[doc(hidden)]
+    pub fn endpoints_in_use(&self) -> BTreeSet<(&Name, &str)> {
+        let mut used = BTreeSet::new();
+        for table in self.with_trials() {
+            let rules = table
+                .all_rules()
+                .chain(table.stream_routes().map(|(_, rule)| rule));
+            let reached = rules
+                .flat_map(|rule| table.reached_by(rule))
+                .chain(table.called_services());
+            let distinct = BTreeMap::from_iter(
+                reached.map(|reached| ((&reached.0.id.name, reached.1), reached)),
+            );
+            for ((name, _), reached) in distinct {
+                used.extend(addresses(reached).map(|address| (name, address)));
+            }
+        }
+        used
+    }
+
+    /// Returns true if a request of `rule` can be sent to an endpoint, or be mirrored to it.
+    #[doc(hidden)]
+    pub fn may_send(&self, rule: &CompiledRule, service: &str, address: &str) -> bool {
+        has_endpoint(self.reached_by(rule), service, address)
+    }
+
+    /// Returns true if a policy can call an endpoint.
+    #[doc(hidden)]
+    pub fn may_call(&self, service: &str, address: &str) -> bool {
+        has_endpoint(self.called_services(), service, address)
+    }
+
+    /// Returns a copy in which the resources that `operations` put are replaced. The copy has no dynamic endpoints
+    /// for them, and must not serve requests.
+    #[doc(hidden)]
+    pub fn with_resources(&self, operations: &[Operation]) -> Snapshot {
+        let mut table = self.clone();
+        for operation in operations {
+            let key = operation.key();
+            table.remove(key);
+            if let Some(spec) = operation.spec() {
+                let revision = self.revision.next();
+                table.add(&Resource {
+                    key: key.clone(),
+                    created_revision: revision,
+                    revision,
+                    updated_at: Default::default(),
+                    spec: spec.clone(),
+                });
+            }
+        }
+        table
+    }
+
+    /// Returns the version of `service` in this table, if a request that `former` has prepared for the service can
+    /// also be sent to that version's endpoints.
+    #[doc(hidden)]
+    pub fn successor_of(&self, service: &Service, former: &Snapshot) -> Option<&Arc<Service>> {
+        let name = &service.id.name;
+        let table = self.table_of(&service.id);
+        let newer = table.service(name)?;
+        let options = [table, former].map(|table| table.service_options(name));
+        let [new_options, old_options] = options.map(|options| {
+            options
+                .map(|own| (&own.credentials, &own.alt_names, own.proxy_protocol))
+                .filter(|own| own.0.is_some() || !own.1.is_empty() || own.2.is_some())
+        });
+        let is_same = newer.id == service.id
+            && newer.spec.protocol == service.spec.protocol
+            && newer.spec.tls == service.spec.tls
+            && newer.spec.policies == service.spec.policies
+            && new_options == old_options;
+        is_same.then_some(newer)
+    }
+}
+
+fn has_endpoint<'t>(all: impl Iterator<Item = Reached<'t>>, service: &str, address: &str) -> bool {
+    all.filter(|(own, _)| own.id.name.as_str() == service)
+        .flat_map(addresses)
+        .any(|own| own == address)
+}
