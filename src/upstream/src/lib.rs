@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `service`, `balance` | a service's endpoints, and endpoint selection |
 //! | `addresses` | resolves endpoint hostnames to addresses |
+//! | `census` | the counts of what is open at endpoints, for drains |
 //! | `endpoint` | one endpoint and its connections |
 //! | `monitor` | background work: name lookups and health checks |
 //! | `overload` | per-service limits and circuit breakers |
@@ -33,6 +34,7 @@
 mod addresses;
 pub mod balance;
 mod body;
+pub mod census;
 pub mod dns;
 mod endpoint;
 mod error;
@@ -58,6 +60,7 @@ pub use self::monitor::health::{Exclusion, ExclusionReport, RecentRequests};
 pub use body::{BodyError, BodyProgress, BodyState, RequestBody, Stream};
 pub use error::{Delivery, ExchangeError, SendError, SendFailure};
 pub use http1::{Http1Error, Switched, write_field};
+pub use monitor::probe::Probe;
 pub use monitor::{EndpointMonitor, EndpointRegistry, EndpointStatus};
 pub use overload::{Admission, Refused, ServiceLoad};
 pub use servers::{
@@ -65,5 +68,6 @@ pub use servers::{
     LoginError, OpenIdClient, Tokens, token_lifetime,
 };
 pub use service::InFlight;
+pub use service::marks::MarkList;
 pub use service::{NoEndpoint, Upstreams};
 pub use tls::{ServerProtocol, TlsClients, TlsProblem};

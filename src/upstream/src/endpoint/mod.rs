@@ -47,6 +47,7 @@ use self::wait_queue::WaitQueue;
 use super::addresses::{EndpointId, ResolvedEndpoint, Target};
 use super::balance::{PeakLatency, stable_hash};
 use super::body::RequestBody;
+use super::census::Place;
 use super::error::{ExchangeError, SendError, SendFailure};
 use super::http1::Http1;
 use super::http2::{self, Http2Pool};
@@ -84,7 +85,7 @@ pub struct Endpoint {
     id: EndpointId,
     /// The name of the endpoint in errors and logs.
     pub(super) label: Box<str>,
-    shared_address: Rc<str>,
+    place: Rc<Place>,
     /// The [`stable_hash`] of the label.
     hash: u64,
     latency: Cell<Option<PeakLatency>>,
@@ -124,7 +125,10 @@ impl Endpoint {
             hash: stable_hash(label.as_bytes()),
             latency: Cell::new(None),
             label: label.into(),
-            shared_address: Rc::from(&*id.address),
+            place: Rc::new(Place {
+                service: connects.service.to_string(),
+                address: id.address.to_string(),
+            }),
             target: target.clone(),
             health,
             load,
@@ -146,11 +150,11 @@ impl Endpoint {
         endpoint
     }
 
-    /// Returns the address for a record, which must not keep a removed endpoint's connections.
+    /// Returns the service and the address for a record, which must not keep a removed endpoint's connections.
     #[doc(hidden)]
     #[inline]
-    pub fn shared_address(&self) -> Rc<str> {
-        Rc::clone(&self.shared_address)
+    pub fn place(&self) -> &Rc<Place> {
+        &self.place
     }
 
     /// Returns `host:port` as written in the service's spec.
@@ -234,11 +238,15 @@ impl Endpoint {
     /// Closes the idle connections if a request is waiting because of `maxConnections`.
     pub(super) fn make_room(&self) {
         if self.is_crowded() {
-            while self.oldest().is_some() {
-                self.close_oldest();
-            }
-            self.shared.sweep(time::now(), Duration::ZERO);
+            self.close_all_idle();
         }
+    }
+
+    pub(super) fn close_all_idle(&self) {
+        while self.oldest().is_some() {
+            self.close_oldest();
+        }
+        self.shared.sweep(time::now(), Duration::ZERO);
     }
 
     /// Returns true if the balancer prefers the service's other endpoints to this one.
@@ -320,6 +328,14 @@ impl Endpoint {
     /// background probe then checks whether the endpoint is reachable.
     pub fn give_up(self: &Rc<Self>, connect_timeout: Duration) {
         if self.exclusion() != Some(Exclusion::Unreachable) && !self.is_probed.replace(true) {
+            self.probe(connect_timeout);
+        }
+    }
+
+    /// Finds out now whether the endpoint has recovered, because requests are waiting for it.
+    pub(super) fn hurry(self: &Rc<Self>, connect_timeout: Duration) {
+        self.health.hurry.notify_one();
+        if self.exclusion() == Some(Exclusion::Unreachable) && !self.is_probed.replace(true) {
             self.probe(connect_timeout);
         }
     }

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
 use raftgate_base::pb::health::{self, ServingStatus};
-use raftgate_model::spec::{ActiveCheck, CheckRequest, HeaderValue, socket_path};
+use raftgate_model::spec::{ActiveCheck, CheckRequest, HeaderValue, ServiceOptions, socket_path};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -32,6 +32,15 @@ const SEARCHED_BYTES: usize = 64 * 1024;
 pub(super) struct Check {
     pub(super) policy: Arc<ActiveCheck>,
     pub(super) expected_body: Option<String>,
+}
+
+impl Check {
+    pub(super) fn of(policy: &Arc<ActiveCheck>, options: Option<&ServiceOptions>) -> Check {
+        Check {
+            policy: Arc::clone(policy),
+            expected_body: options.and_then(|options| options.expected_body.clone()),
+        }
+    }
 }
 
 /// Checks `endpoint` once. The error is a human-readable reason.

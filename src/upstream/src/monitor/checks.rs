@@ -148,7 +148,8 @@ async fn run(
         }
         // Add jitter, so that nodes that started together do not keep checking at the same time.
         let interval = policy.interval.mul_f64(0.9 + 0.2 * fastrand::f64());
-        tokio::time::sleep(interval.saturating_sub(elapsed)).await;
+        let _ =
+            tokio::time::timeout(interval.saturating_sub(elapsed), health.hurry.notified()).await;
     }
 }
 

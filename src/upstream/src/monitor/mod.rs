@@ -11,12 +11,14 @@
 //! | `host_name` | hostnames and their addresses |
 //! | `follow` | looks up a name again when its TTL expires |
 //! | `checks`, `check` | schedules health checks, and runs one check |
+//! | `probe` | checks an endpoint once, for a deploy |
 
 mod check;
 mod checks;
 mod follow;
 pub(super) mod health;
 pub(super) mod host_name;
+pub(super) mod probe;
 pub(super) mod registry;
 
 use std::collections::{HashMap, HashSet};
@@ -39,9 +41,8 @@ use self::host_name::HostName;
 pub use self::registry::{EndpointRegistry, EndpointStatus};
 
 use self::check::Check;
-use super::addresses::{EndpointId, ResolvedEndpoint, Target, resolve};
-use super::endpoint::idle::IdleBudget;
-use super::endpoint::{Connects, Endpoint};
+use self::probe::{Checker, Job};
+use super::addresses::{EndpointId, Target, resolve};
 use super::service::{Key, key_of};
 use super::tls::TlsClients;
 use crate::dns::Resolver;
@@ -52,6 +53,8 @@ const SYSTEM_LOOKUPS_MAX: usize = 128;
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between processing successive changes to the table or to hostnames.
 const CHANGES_INTERVAL: Duration = Duration::from_millis(20);
+/// The number of probes that can wait for the monitor's thread.
+const PROBES_MAX: usize = 256;
 /// The maximum time for which the first round of checks may delay readiness.
 const FIRST_ROUND_MAX: Duration = Duration::from_secs(1);
 
@@ -80,6 +83,8 @@ impl EndpointMonitor {
         let new_names = registry.new_names.lock().take();
         let new_names =
             new_names.ok_or_else(|| io::Error::other("the registry already has a monitor"))?;
+        let (prober, probes) = mpsc::channel(PROBES_MAX);
+        registry.prober.get_or_init(|| prober);
         let resolver = Resolver::from_system();
         if has_checks(live.load().monitored_services()) {
             registry.set_first_round(Some(time::now() + FIRST_ROUND_MAX));
@@ -97,11 +102,14 @@ impl EndpointMonitor {
             drop(started.send(Ok(())));
             let monitor = Monitor {
                 live,
-                registry,
-                clients,
-                connects,
+                registry: Arc::clone(&registry),
+                checker: Rc::new(Checker {
+                    registry,
+                    clients,
+                    connects,
+                    budget: Rc::default(),
+                }),
                 resolvers: Rc::new(Resolvers::new(resolver)),
-                budget: Rc::default(),
                 pace: Rc::default(),
                 table: MonitoredServices::default(),
                 services: HashMap::new(),
@@ -110,7 +118,7 @@ impl EndpointMonitor {
             runtime.block_on(async {
                 tokio::select! {
                     _ = stopped => {}
-                    () = monitor.run(new_names) => {}
+                    () = monitor.run(new_names, probes) => {}
                 }
             });
             // Operating system lookups cannot be cancelled, so do not wait for them.
@@ -143,10 +151,8 @@ impl Drop for EndpointMonitor {
 struct Monitor {
     live: Arc<Live>,
     registry: Arc<EndpointRegistry>,
-    clients: Arc<TlsClients>,
-    connects: CounterVec,
+    checker: Rc<Checker>,
     resolvers: Rc<Resolvers>,
-    budget: Rc<IdleBudget>,
     pace: Rc<Pace>,
     /// The services of the most recently processed table.
     table: MonitoredServices,
@@ -167,7 +173,11 @@ struct MonitoredService {
 }
 
 impl Monitor {
-    async fn run(mut self, mut new_names: mpsc::UnboundedReceiver<Weak<HostName>>) {
+    async fn run(
+        mut self,
+        mut new_names: mpsc::UnboundedReceiver<Weak<HostName>>,
+        mut probes: mpsc::Receiver<Job>,
+    ) {
         let mut published = self.live.published();
         let mut name_changes = self.registry.names.subscribe();
         let mut files = tokio::time::interval(FILES_INTERVAL);
@@ -177,6 +187,10 @@ impl Monitor {
             tokio::select! {
                 Some(name) = new_names.recv() => {
                     spawn_local(follow(name, Arc::clone(&self.registry.names), Rc::clone(&self.resolvers)));
+                }
+                Some((probe, result)) = probes.recv() => {
+                    let checker = Rc::clone(&self.checker);
+                    spawn_local(async move { result.send(checker.probe(&probe).await) });
                 }
                 changed = published.changed() => {
                     if changed.is_err() {
@@ -314,7 +328,6 @@ impl Monitor {
         let known = self.services.remove(&key);
         let table = self.live.load();
         let options = table.table_of(&service.id).service_options(name).cloned();
-        let proxy_protocol = options.as_ref().and_then(|it| it.proxy_protocol);
         let is_same = known.as_ref().is_some_and(|known| {
             has_same_checks(&known.service, service)
                 && known.options == options
@@ -328,47 +341,20 @@ impl Monitor {
         let mut running = known.map(|known| known.checks).unwrap_or_default();
         let mut checks = HashMap::new();
         if let Some(policy) = &service.spec.health_check().active {
-            let client = service
-                .spec
-                .tls
-                .as_ref()
-                .map(|tls| self.clients.client(service, tls, certificate));
-            let count = |result| self.connects.with_label_values(&[name.as_str(), result]);
-            let connects = Connects {
-                service: name.clone(),
-                opened: count("opened"),
-                failed: count("failed"),
-            };
             for endpoint in resolved {
                 let endpoint_checks = match running.remove(&endpoint.id).filter(|_| is_same) {
                     Some(endpoint_checks) => endpoint_checks,
                     None => {
                         let health = self.registry.health(service, &endpoint.id);
-                        let checked = ResolvedEndpoint {
-                            id: endpoint.id.clone(),
-                            priority: 0,
-                            target: at_port(endpoint.target, policy.port),
-                            weight: endpoint.weight,
-                        };
-                        let protocol = service.spec.protocol;
-                        let checked = Endpoint::new(
-                            &checked,
-                            protocol,
-                            client.as_ref(),
-                            &self.budget,
-                            &connects,
-                            Arc::default(),
-                            None,
-                        );
-                        checked.announce_checks(proxy_protocol.filter(|_| policy.port.is_none()));
                         EndpointChecks::start(
-                            checked,
-                            Check {
-                                policy: Arc::clone(policy),
-                                expected_body: options
-                                    .as_ref()
-                                    .and_then(|options| options.expected_body.clone()),
-                            },
+                            self.checker.endpoint(
+                                service,
+                                certificate,
+                                options.as_deref(),
+                                &endpoint,
+                                policy,
+                            ),
+                            Check::of(policy, options.as_deref()),
                             health,
                             Rc::clone(&self.pace),
                             Rc::clone(&first_results),

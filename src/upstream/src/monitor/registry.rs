@@ -1,18 +1,20 @@
 //! The state of endpoints, shared by the proxy's workers, the admin API and the monitor.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_table::{Service, ServiceId, Snapshot};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::health::{EndpointHealth, ExcludedEndpoints, ExclusionReport, Owner};
 use super::host_name::{HostName, HostNames};
+use super::probe::{Job, Probe};
 use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
+use crate::census::{Census, Question, UseReport};
 use crate::overload::ServiceLoad;
 
 /// The health records of one service's endpoints.
@@ -52,6 +54,10 @@ pub struct EndpointRegistry {
     first_round: Mutex<Option<Instant>>,
     /// The receiver of new hostnames, until the monitor takes it.
     pub(super) new_names: Mutex<Option<mpsc::UnboundedReceiver<Weak<HostName>>>>,
+    /// The monitor's queue of probes.
+    pub(super) prober: OnceLock<mpsc::Sender<Job>>,
+    /// This process's proxy, and that of the old process during a restart.
+    processes: Mutex<Vec<Weak<dyn Census>>>,
 }
 
 raftgate_base::unwind_safe!(EndpointRegistry);
@@ -68,7 +74,41 @@ impl EndpointRegistry {
             ejecting: Mutex::default(),
             first_round: Mutex::default(),
             new_names: Mutex::new(Some(new_names)),
+            prober: OnceLock::new(),
+            processes: Mutex::default(),
         }
+    }
+
+    /// Includes a process in [`EndpointRegistry::census`], until it is dropped.
+    #[doc(hidden)]
+    pub fn add_process(&self, process: Weak<dyn Census>) {
+        self.processes.lock().push(process);
+    }
+
+    /// Returns the report of all processes of this node, or `None` if one cannot count.
+    #[doc(hidden)]
+    pub async fn census(&self, question: Question) -> Option<UseReport> {
+        let processes = Vec::from_iter(self.processes.lock().iter().filter_map(Weak::upgrade));
+        let mut sum = UseReport::default();
+        for process in processes {
+            sum.add(process.ask(question.clone()).await?);
+        }
+        Some(sum)
+    }
+
+    /// Probes an endpoint on the monitor's thread.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the endpoint is not ready.
+    #[doc(hidden)]
+    pub async fn probe(&self, probe: Probe) -> Result<(), String> {
+        let (sender, result) = oneshot::channel();
+        let probed = async {
+            self.prober.get()?.send((probe, sender)).await.ok()?;
+            result.await.ok()
+        };
+        probed.await.ok_or("the node's proxy is not running")?
     }
 
     /// Sets the paths of the Unix sockets to which new connections may be opened.
@@ -172,7 +212,11 @@ impl EndpointRegistry {
     }
 
     /// Returns the health of an endpoint if a record exists.
-    fn known_health(&self, service: &ServiceId, id: &EndpointId) -> Option<Arc<EndpointHealth>> {
+    pub(super) fn known_health(
+        &self,
+        service: &ServiceId,
+        id: &EndpointId,
+    ) -> Option<Arc<EndpointHealth>> {
         let services = self.services.lock();
         services.get(service)?.get(id)?.upgrade()
     }

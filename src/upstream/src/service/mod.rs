@@ -1,6 +1,7 @@
 //! A worker's runtime state for the services to which it has sent requests.
 
 mod in_flight;
+pub(super) mod marks;
 mod policy;
 mod runtime;
 mod starts;
@@ -55,6 +56,7 @@ pub struct Upstreams {
     names_seen: Cell<u64>,
     connects: CounterVec,
     failures: RecentFailures,
+    marks: marks::Marks,
 }
 
 impl Upstreams {
@@ -74,6 +76,7 @@ impl Upstreams {
             names_seen: Cell::default(),
             connects,
             failures: RecentFailures::default(),
+            marks: marks::Marks::default(),
         }
     }
 
@@ -152,6 +155,12 @@ impl Upstreams {
         self.with_runtime(service, certificate, |runtime| runtime.pinned(hash))
     }
 
+    /// Switches to this version of a service, for the calls that only name it.
+    #[doc(hidden)]
+    pub fn follow(&self, service: &Arc<Service>, certificate: Option<&Arc<Certificate>>) {
+        self.with_runtime(service, certificate, |_| ());
+    }
+
     fn with_runtime<T>(
         &self,
         service: &Arc<Service>,
@@ -210,12 +219,20 @@ impl Upstreams {
                 .get(&key_of(&fallback.id))
                 .filter(|runtime| std::ptr::eq(&*runtime.service, fallback));
             has_files
-                || runtime.map_or(!fallback.endpoints().is_empty(), |runtime| {
-                    runtime.weighted().any(|(_, endpoint)| {
-                        runtime.probe(endpoint);
-                        !endpoint.is_excluded()
-                    })
-                })
+                || runtime.map_or_else(
+                    || {
+                        fallback.endpoints().iter().any(|endpoint| {
+                            self.marked_for(fallback.id.name.as_str(), &endpoint.address)
+                                .is_none()
+                        })
+                    },
+                    |runtime| {
+                        runtime.weighted().any(|(_, endpoint)| {
+                            runtime.probe(endpoint);
+                            !endpoint.is_excluded()
+                        })
+                    },
+                )
         })
     }
 

@@ -49,7 +49,16 @@ impl Runtime {
         known: &[Rc<Endpoint>],
         all: &Upstreams,
     ) -> Runtime {
-        let (resolved, names) = resolve(service.endpoints(), &all.registry.names);
+        let (mut resolved, names) = resolve(service.endpoints(), &all.registry.names);
+        for endpoint in &mut resolved {
+            if all
+                .marked_for(service.id.name.as_str(), &endpoint.id.address)
+                .is_some()
+            {
+                endpoint.weight = 0;
+                endpoint.priority |= spec::Endpoint::UNREADY;
+            }
+        }
         let endpoints = endpoints_for(&resolved, service, certificate, known, all);
         let healths = endpoints.iter().map(|endpoint| endpoint.health());
         all.registry.note_in_use(&service.id, healths);
@@ -134,6 +143,18 @@ impl Runtime {
         if !is_same {
             self.replace_by(next);
         }
+    }
+
+    /// Applies the current marks. An unused endpoint may have been replaced, so its idle connections close.
+    pub(super) fn rebuild(&mut self, all: &Upstreams) {
+        let unused = izip!(&self.weights, &self.endpoints).filter(|(weight, _)| **weight == 0);
+        unused.for_each(|(_, endpoint)| endpoint.close_all_idle());
+        self.replace_by(Runtime::new(
+            &self.service,
+            self.certificate.as_ref(),
+            &self.endpoints,
+            all,
+        ));
     }
 
     fn replace_by(&mut self, mut next: Runtime) {

@@ -102,6 +102,8 @@ pub(crate) struct EndpointHealth {
     /// Whether any worker has balanced over the endpoint.
     is_used: AtomicBool,
     details: Mutex<Details>,
+    /// The signal for an early active check.
+    pub(crate) hurry: tokio::sync::Notify,
 }
 
 #[derive(Debug, Default)]

@@ -1,9 +1,8 @@
 //! Tests probes, ejections and the verdicts of active checks.
 
 use raftgate_base::time;
-use raftgate_model::spec::CheckRequest;
-
 use raftgate_model::spec::ActiveCheck;
+use raftgate_model::spec::CheckRequest;
 
 use super::*;
 

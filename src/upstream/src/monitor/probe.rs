@@ -1,0 +1,186 @@
+//! Finds out once whether an endpoint is ready, and builds the connections that checks and probes use.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use raftgate_base::time;
+use raftgate_model::spec::{self, ActiveCheck, CheckRequest, ServiceOptions};
+use raftgate_observe::CounterVec;
+use raftgate_table::{Certificate, Service};
+use tokio::sync::oneshot;
+
+use super::check::{Check, check};
+use super::{EndpointRegistry, at_port};
+use crate::addresses::{ResolvedEndpoint, resolve};
+use crate::endpoint::idle::IdleBudget;
+use crate::endpoint::{Connects, Endpoint};
+use crate::tls::TlsClients;
+
+/// The time limit of a probe that is not the service's own check.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A request to probe one endpoint of a service, which need not be in the live table.
+#[derive(Debug)]
+pub struct Probe {
+    /// The service.
+    pub service: Arc<Service>,
+    /// The service's client certificate.
+    pub certificate: Option<Arc<Certificate>>,
+    /// The service's later settings.
+    pub options: Option<Arc<ServiceOptions>>,
+    /// The endpoint's address.
+    pub address: String,
+    /// A path that must give 2xx, in addition to the service's own check.
+    pub path: Option<String>,
+    /// Whether the endpoint is marked, so that an earlier ejection no longer says anything about it.
+    pub is_marked: bool,
+}
+
+/// A probe, and the receiver of its result.
+pub(super) type Job = (Probe, oneshot::Sender<Result<(), String>>);
+
+impl Probe {
+    /// Returns the checks that the endpoint must pass.
+    fn checks(&self) -> Vec<Check> {
+        let own = self.service.spec.health_check().active.as_ref();
+        let options = self.options.as_deref();
+        let host = own.and_then(|own| match &own.request {
+            CheckRequest::Http { host, .. } => host.clone(),
+            _ => None,
+        });
+        let get = |path: &str, statuses| CheckRequest::Http {
+            path: path.into(),
+            host,
+            expected_statuses: Box::new([statuses]),
+        };
+        let further = match (&self.path, own) {
+            (Some(path), _) => Some(get(path, 200..=299)),
+            (None, Some(_)) => None,
+            (None, None) if options.is_some_and(|options| options.is_tcp) => {
+                Some(CheckRequest::Tcp)
+            }
+            // A server may accept connections before its application runs.
+            (None, None) => Some(get("/", 200..=499)),
+        };
+        let further = further.map(|request| Check {
+            policy: Arc::new(ActiveCheck {
+                request,
+                headers: Box::default(),
+                port: None,
+                interval: TIMEOUT,
+                timeout: TIMEOUT,
+                healthy_after: 1,
+                unhealthy_after: 1,
+            }),
+            expected_body: None,
+        });
+        own.map(|own| Check::of(own, options))
+            .into_iter()
+            .chain(further)
+            .collect()
+    }
+}
+
+/// The parts from which the monitor builds the endpoints that it checks.
+pub(super) struct Checker {
+    pub(super) registry: Arc<EndpointRegistry>,
+    pub(super) clients: Arc<TlsClients>,
+    pub(super) connects: CounterVec,
+    pub(super) budget: Rc<IdleBudget>,
+}
+
+impl Checker {
+    /// Returns an endpoint without a health record, whose connections go to the port of `check`.
+    pub(super) fn endpoint(
+        &self,
+        service: &Arc<Service>,
+        certificate: Option<&Arc<Certificate>>,
+        options: Option<&ServiceOptions>,
+        resolved: &ResolvedEndpoint,
+        check: &ActiveCheck,
+    ) -> Rc<Endpoint> {
+        let name = &service.id.name;
+        let client = service
+            .spec
+            .tls
+            .as_ref()
+            .map(|tls| self.clients.client(service, tls, certificate));
+        let count = |result| self.connects.with_label_values(&[name.as_str(), result]);
+        let connects = Connects {
+            service: name.clone(),
+            opened: count("opened"),
+            failed: count("failed"),
+        };
+        let checked = ResolvedEndpoint {
+            id: resolved.id.clone(),
+            target: at_port(resolved.target.clone(), check.port),
+            ..*resolved
+        };
+        let protocol = service.spec.protocol;
+        let endpoint = Endpoint::new(
+            &checked,
+            protocol,
+            client.as_ref(),
+            &self.budget,
+            &connects,
+            Arc::default(),
+            None,
+        );
+        endpoint.announce_checks(
+            options
+                .and_then(|options| options.proxy_protocol)
+                .filter(|_| check.port.is_none()),
+        );
+        endpoint
+    }
+
+    /// Probes all IP addresses of an endpoint, and returns the first reason why one is not ready.
+    pub(super) async fn probe(&self, probe: &Probe) -> Result<(), String> {
+        let listed = [spec::Endpoint {
+            address: probe.address.clone(),
+            weight: 1,
+            priority: 0,
+        }];
+        let (_, names) = resolve(&listed, &self.registry.names);
+        for name in &names {
+            // The check reports a failed lookup.
+            drop(tokio::time::timeout(probe.service.spec.connect_timeout, name.resolved()).await);
+        }
+        let (resolved, _names) = resolve(&listed, &self.registry.names);
+        try_join_all(resolved.iter().map(|one| self.probe_one(probe, one)))
+            .await
+            .map(drop)
+    }
+
+    async fn probe_one(&self, probe: &Probe, resolved: &ResolvedEndpoint) -> Result<(), String> {
+        let run = async |settings: Check| {
+            let (certificate, options) = (probe.certificate.as_ref(), probe.options.as_deref());
+            let endpoint = self.endpoint(
+                &probe.service,
+                certificate,
+                options,
+                resolved,
+                &settings.policy,
+            );
+            check(&endpoint, &settings).await
+        };
+        try_join_all(probe.checks().into_iter().map(run)).await?;
+        // The balancer must agree, or requests would still avoid the endpoint.
+        let Some(health) = self.registry.known_health(&probe.service.id, &resolved.id) else {
+            return Ok(());
+        };
+        health.note_opened(time::now());
+        if probe.is_marked {
+            health.reset_ejections();
+        }
+        health.report(time::now()).map_or(Ok(()), |report| {
+            health.hurry.notify_one();
+            Err(format!(
+                "it responds, but still counts as {}",
+                report.exclusion.as_str()
+            ))
+        })
+    }
+}
