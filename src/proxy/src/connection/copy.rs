@@ -170,7 +170,7 @@ impl Downstream {
                 [Poll::Ready(_), Poll::Ready(_)] => {
                     Some(down.error.take().or(up.error.take()).map_or(Ok(()), Err))
                 }
-                _ if self.is_stalled() && !self.is_revoked() => None,
+                _ if self.is_stalled() && self.must_end().is_none() => None,
                 _ => return Poll::Pending,
             })
         })

@@ -23,6 +23,15 @@ fn idle_limit(
     }
 }
 
+/// The guard of [`Downstream::keep_active`].
+pub(crate) struct Active<'a>(&'a Downstream);
+
+impl Drop for Active<'_> {
+    fn drop(&mut self) {
+        self.0.exchange.is_waiting.set(false);
+    }
+}
+
 impl Downstream {
     /// Replaces the listener's `stream_idle_timeout` for the current exchange and its tunnel.
     pub(in super::super) fn set_idle_timeout(&self, timeout: Duration) {
@@ -30,17 +39,24 @@ impl Downstream {
         self.exchange.idle_millis.set(NonZeroU32::new(millis));
     }
 
+    /// Suspends the idle timeout until the result is dropped.
+    pub(crate) fn keep_active(&self) -> Active<'_> {
+        self.exchange.is_waiting.set(true);
+        Active(self)
+    }
+
     /// Closes the connection or stream if a timeout has expired.
     ///
     /// A stalled exchange is notified first, so that it can still send an error response. An idle
     /// HTTP/2 connection gets a GOAWAY first.
     pub(in super::super) fn check_deadlines(&self, now: Instant) {
-        if self
-            .exchange
-            .progress
-            .borrow()
-            .as_ref()
-            .is_some_and(|progress| progress.has_moved())
+        if self.exchange.is_waiting.get()
+            || self
+                .exchange
+                .progress
+                .borrow()
+                .as_ref()
+                .is_some_and(|progress| progress.has_moved())
         {
             self.since.set(now);
         }

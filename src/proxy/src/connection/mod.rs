@@ -146,6 +146,8 @@ struct ExchangeState {
     /// The credentials of the current exchange.
     grants: RefCell<Box<[Grant]>>,
     standing: Cell<Standing>,
+    /// Whether the exchange waits for an endpoint, so that it is not idle.
+    is_waiting: Cell<bool>,
 }
 
 impl Downstream {
@@ -276,9 +278,9 @@ impl Downstream {
         self.exchanges_ended.set(self.exchanges_ended.get() + 1);
         self.enter(Phase::Idle);
         self.exchange.progress.replace(None);
+        self.exchange.standing.take();
         if !self.exchange.grants.borrow().is_empty() {
             self.exchange.grants.take();
-            self.exchange.standing.take();
         }
     }
 

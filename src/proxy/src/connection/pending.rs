@@ -61,6 +61,10 @@ impl Arrival {
         Some(Arrival(Registration::new(&Rc::new(connection))))
     }
 
+    pub(crate) fn connection(&self) -> &Rc<Downstream> {
+        &self.0.connection
+    }
+
     /// Copies bytes until both sides have closed. Returns `None` if they were idle for too long.
     pub(crate) async fn copy(
         &self,

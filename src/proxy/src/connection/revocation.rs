@@ -1,6 +1,6 @@
-//! Ends the exchanges and connections whose credential is no longer valid.
+//! Ends the exchanges and connections whose credential is no longer valid, or whose endpoint is drained.
 //!
-//! Once a second, the worker checks each exchange that has a credential, and moves a revoked one to its
+//! Once a second, the worker checks each exchange that has a credential or is ending, and moves it to its
 //! next [`Standing`].
 
 use raftgate_table::Snapshot;
@@ -12,17 +12,42 @@ use crate::listener::Listener;
 /// The reason that a client gets.
 pub(crate) const REVOKED: &str = "the credential is no longer valid";
 
-/// The state of an exchange's credentials.
+/// The reason why the gateway ends an exchange that is working.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Its credential is no longer valid.
+    Revoked,
+    /// It is a stream at a drained endpoint, and ends in the way that makes its client reconnect.
+    Drained,
+    /// It is an ordinary request that has outlasted a forced drain of its endpoint.
+    Forced,
+    /// It has outlasted its listener's drain.
+    Outlasted,
+}
+
+impl Cause {
+    /// Returns the reason that a client gets.
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Cause::Revoked => REVOKED,
+            Cause::Drained => "the endpoint is being replaced",
+            Cause::Forced => "the endpoint was drained by force",
+            Cause::Outlasted => "the listener closed, and its drain_timeout passed",
+        }
+    }
+}
+
+/// The state of an exchange that may have to end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Standing {
     #[default]
     Valid,
-    /// An ordinary request may still finish.
+    /// The credential is revoked, but an ordinary request may still finish.
     Noticed,
-    /// The exchange tells its client. If it has not ended by the next check, it is closed.
-    Revoked,
-    /// The exchange has outlasted its listener's drain, and is closed.
-    Outlasted,
+    /// The exchange tells its client.
+    Ending(Cause),
+    /// The exchange is closed if it has not ended by the next check.
+    Overdue(Cause),
 }
 
 impl Downstream {
@@ -31,21 +56,29 @@ impl Downstream {
         self.exchange.grants.replace(grants);
     }
 
-    /// Returns true if the current exchange must end.
+    /// Returns the reason why the current exchange must end, if it must.
     #[inline]
-    pub(crate) fn is_revoked(&self) -> bool {
-        self.exchange.standing.get() == Standing::Revoked
+    pub(crate) fn must_end(&self) -> Option<Cause> {
+        match self.exchange.standing.get() {
+            Standing::Valid | Standing::Noticed => None,
+            Standing::Ending(cause) | Standing::Overdue(cause) => Some(cause),
+        }
     }
 
-    /// Closes the connection at the end of its listener's drain.
-    pub(crate) fn end_drain(&self) {
-        self.exchange.standing.set(Standing::Outlasted);
+    /// Ends the current exchange, unless it is already ending.
+    pub(crate) fn end_exchange_for(&self, cause: Cause) {
+        if self.must_end().is_some() {
+            return;
+        }
+        match cause {
+            Cause::Revoked => self.count_end("revoked"),
+            Cause::Drained | Cause::Forced => self.count_end("endpoint_drained"),
+            Cause::Outlasted => {}
+        }
+        self.exchange.standing.set(Standing::Ending(cause));
+        // This ends the wait for a response, without blaming the backend.
         self.is_stalled.set(true);
-        self.close();
-    }
-
-    pub(crate) fn has_outlasted_drain(&self) -> bool {
-        self.exchange.standing.get() == Standing::Outlasted
+        self.wake();
     }
 
     pub(crate) fn check_grants(&self, table: &Snapshot) {
@@ -63,13 +96,13 @@ impl Downstream {
             }
             Standing::Valid => {}
             Standing::Noticed => {
-                self.count_end("revoked");
-                self.exchange.standing.set(Standing::Revoked);
-                // This ends the wait for a response, without blaming the backend.
-                self.is_stalled.set(true);
-                self.wake();
+                self.end_exchange_for(Cause::Revoked);
+                self.exchange
+                    .standing
+                    .set(Standing::Overdue(Cause::Revoked));
             }
-            Standing::Revoked | Standing::Outlasted => self.close(),
+            Standing::Ending(cause) => self.exchange.standing.set(Standing::Overdue(cause)),
+            Standing::Overdue(_) => self.close(),
         }
     }
 

@@ -38,10 +38,7 @@ impl Tunnel {
         let record = &mut self.record;
         record.add_bytes(bytes);
         match copied {
-            _ if connection.is_revoked() => {
-                record.count_error("http_request_denied");
-                record.note_cut_off("http_request_denied", 401, Side::Policy);
-            }
+            _ if let Some(cause) = connection.must_end() => record.note_ended_for(cause),
             _ if has_failed => {
                 record.note_cut_off("connection_terminated", 502, Side::Endpoint);
                 record.note_error_detail(

@@ -9,10 +9,10 @@ use raftgate_upstream::Switched;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Downstream;
-use super::revocation::REVOKED;
+use super::revocation::Cause;
 
-/// The start of a close frame with the code 1008, "policy violation" (RFC 6455 §7.4.1).
-const CLOSE: [u8; 4] = [0x88, 2 + REVOKED.len() as u8, 0x03, 0xf0];
+/// The first byte of a close frame.
+const CLOSE: u8 = 0x88;
 /// The size of the mask that each of a client's frames has.
 const MASK_BYTES: u64 = 4;
 
@@ -71,7 +71,7 @@ impl Frames {
     /// Moves past at most one frame at the start of `bytes`, and returns the distance.
     fn advance(&mut self, bytes: &[u8], is_of_client: bool) -> usize {
         let position = &mut self.positions[usize::from(is_of_client)];
-        self.is_closed |= *position == Position::Between && bytes.first() == Some(&CLOSE[0]);
+        self.is_closed |= *position == Position::Between && bytes.first() == Some(&CLOSE);
         position.advance(bytes, if is_of_client { MASK_BYTES } else { 0 })
     }
 
@@ -81,7 +81,19 @@ impl Frames {
     }
 }
 
-/// A tunnel's backend. After a revocation it gets nothing more, and seems to close.
+/// Returns a close frame with the code "policy violation" or "service restart" (RFC 6455 §7.4.1).
+fn close_frame(cause: Cause) -> Vec<u8> {
+    let code: u16 = if cause == Cause::Revoked { 1008 } else { 1012 };
+    let reason = cause.text().as_bytes();
+    [
+        &[CLOSE, 2 + reason.len() as u8],
+        &code.to_be_bytes(),
+        reason,
+    ]
+    .concat()
+}
+
+/// A tunnel's backend. Once the gateway ends the tunnel, it gets nothing more, and seems to close.
 pub(super) struct TunnelBackend<'a> {
     pub(super) backend: &'a mut Switched,
     pub(super) connection: &'a Downstream,
@@ -95,11 +107,12 @@ impl AsyncRead for TunnelBackend<'_> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let is_revoked = self.connection.is_revoked();
-        let stops_at = |frames: &Frames| is_revoked && frames.positions[0] == Position::Between;
-        if self.frames.as_ref().map_or(is_revoked, stops_at) {
+        let cause = self.connection.must_end();
+        let stops_at =
+            |frames: &Frames| cause.is_some() && frames.positions[0] == Position::Between;
+        if let Some(cause) = cause.filter(|_| self.frames.as_ref().is_none_or(stops_at)) {
             if self.frames.take().is_some() {
-                buffer.put_slice(&[&CLOSE, REVOKED.as_bytes()].concat());
+                buffer.put_slice(&close_frame(cause));
             }
             return Poll::Ready(Ok(()));
         }
@@ -123,7 +136,7 @@ impl AsyncWrite for TunnelBackend<'_> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.connection.is_revoked() {
+        if self.connection.must_end().is_some() {
             return Poll::Ready(Ok(bytes.len()));
         }
         let count = ready!(Pin::new(&mut *self.backend).poll_write(cx, bytes))?;

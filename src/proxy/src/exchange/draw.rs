@@ -66,6 +66,11 @@ impl Ticket {
     }
 }
 
+/// Returns a request's random number for one trial. It stays the same if the request is matched again.
+fn drawn(seed: u32, trial: TrialId) -> u32 {
+    fastrand::Rng::with_seed(u64::from(seed) << 32 | u64::from(trial.0)).u32(..)
+}
+
 fn loads_page(headers: &HeaderMap) -> bool {
     match headers.get("sec-fetch-mode") {
         Some(mode) => mode == "navigate",
@@ -98,6 +103,9 @@ pub(super) fn find_among_trials(
 ) -> Found {
     let worker = connection.worker();
     let now = time::now();
+    if record.trial_seed == 0 {
+        record.trial_seed = worker.random() as u32;
+    }
     let current = Arc::clone(table).answer_among(routes, request);
     let has_sessions = rule_of(&current).is_some_and(|it| it.rule.session_persistence().is_some());
     let has_session = |found: &Found| {
@@ -113,7 +121,10 @@ pub(super) fn find_among_trials(
         let is_page = loads_page(request.headers);
         let sent = Ticket::of_cookie(request.headers, tried.trial.id);
         let ticket = Ticket {
-            number: sent.map_or_else(|| worker.random() as u32, |sent| sent.number),
+            number: sent.map_or_else(
+                || drawn(record.trial_seed, tried.trial.id),
+                |sent| sent.number,
+            ),
             share: sent.filter(|_| !is_page).map_or(share, |sent| sent.share),
         };
         if ticket.group().is_none() && !is_page && !has_sessions && !tried.has_sessions() {

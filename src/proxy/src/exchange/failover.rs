@@ -27,8 +27,8 @@ use crate::message::upgrade::Upgrade;
 
 /// A copy of the client's request. Its body fills while the first service reads the original.
 pub(super) struct Spare {
-    head: request::Parts,
-    body: RequestBody,
+    pub(super) head: request::Parts,
+    pub(super) body: RequestBody,
     present: HeaderSet,
     upgrade: Option<Upgrade>,
 }
@@ -51,17 +51,31 @@ impl Spare {
     pub(super) fn keep(decision: &Decision<'_>, request: &mut Incoming) -> Option<Box<Spare>> {
         decision.failover()?;
         let bytes_max = decision.target?.options?.kept_bytes_max;
+        let spare = Spare::of(request, bytes_max);
+        request.body = as_received(spare.body.again()?);
+        Some(Box::new(spare))
+    }
+
+    /// Copies a request, and takes its body. The copy keeps up to `bytes_max` of what its readers have read.
+    pub(super) fn of(request: &mut Incoming, bytes_max: Option<usize>) -> Spare {
         let original = std::mem::replace(&mut request.body, ClientBody::Empty);
         let trailers = || Trailers::of_request(&request.head.headers, |_| false);
-        let kept = RequestBody::new(original, trailers, None).keep_up_to(Keep::Long, bytes_max);
-        let again = kept.again();
-        request.body = as_received(kept);
-        Some(Box::new(Spare {
+        Spare {
+            body: RequestBody::new(original, trailers, None).keep_up_to(Keep::Long, bytes_max),
             head: request.head.clone(),
-            body: again?,
             present: request.present,
             upgrade: request.upgrade.clone(),
-        }))
+        }
+    }
+
+    /// Returns the request once more, unless a part of its body is gone.
+    pub(super) fn again(&self) -> Option<Incoming> {
+        Some(Incoming {
+            head: self.head.clone(),
+            body: as_received(self.body.again()?),
+            present: self.present,
+            upgrade: self.upgrade.clone(),
+        })
     }
 }
 
@@ -134,6 +148,20 @@ impl Exchange<'_> {
         Box::pin(async move { self.call_service(&next.dispatch, next.request).await })
     }
 
+    /// Records the policies that the request has passed, so that their limits count it only once.
+    #[cold]
+    pub(super) fn count_passed(&mut self, decision: &Decision<'_>) {
+        for attached in decision
+            .policies
+            .iter()
+            .filter(|attached| attached.spec().is_some())
+        {
+            if !self.counted.contains(&attached.name) {
+                self.counted.push(attached.name.clone());
+            }
+        }
+    }
+
     /// Returns the request for the fallback, if `result` calls for that.
     #[cold]
     pub(super) fn fail_over<'a>(
@@ -193,14 +221,18 @@ impl Exchange<'_> {
             .with_label_values(&[name.as_str()])
             .inc();
         worker.live.troubles().note_fallback(name, cause);
+        if let Some(wait) = self
+            .record
+            .wait
+            .as_mut()
+            .filter(|_| result.is_ok() && !spare.head.method.is_idempotent())
+        {
+            // The service has received the request, and must not get it again.
+            wait.body = None;
+        }
         self.record.leave_service();
         self.scripts = None;
-        self.counted = decision
-            .policies
-            .iter()
-            .filter(|attached| attached.spec().is_some())
-            .map(|attached| attached.name.clone())
-            .collect();
+        self.count_passed(decision);
         let Spare {
             head,
             body,

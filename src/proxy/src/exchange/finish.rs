@@ -1,6 +1,6 @@
 //! The last phase of an exchange, which every response passes, whatever its origin.
 
-use http::header::{ACCEPT, ALT_SVC, CONNECTION, UPGRADE};
+use http::header::{ACCEPT, ALT_SVC, CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
 use raftgate_model::spec::ContentCoding;
@@ -12,13 +12,14 @@ use super::exchange_record::ExchangeRecord;
 use super::grpc_web::Inflater;
 use super::respond::body::ResponseBody;
 use super::respond::{Content, Reply, error_response, show_error_page, trailers_after};
-use crate::connection::revocation::REVOKED;
+use crate::connection::revocation::Cause;
 use crate::connection::tunnel::Tunnel;
 use crate::connection::{Downstream, Protocol};
 use crate::listener::offer::alt_svc;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
+use crate::worker::uses::Kind;
 
 /// The properties of the request, as the client sent it, that decide the form of the response.
 pub(super) struct Asked {
@@ -58,8 +59,10 @@ impl Asked {
 impl Exchange<'_> {
     /// Records an error, and builds its response.
     pub(super) fn error_reply(&mut self, mut error: ProxyError, asked: &Asked) -> Reply {
-        if self.connection.is_revoked() {
-            error = ProxyError::unauthorized(REVOKED);
+        match self.connection.must_end() {
+            Some(cause @ Cause::Revoked) => error = ProxyError::unauthorized(cause.text()),
+            Some(cause) => error = ProxyError::drained(cause.text()),
+            None => {}
         }
         self.record.note_error(&error);
         if error.status() == StatusCode::PAYLOAD_TOO_LARGE {
@@ -140,6 +143,13 @@ impl Exchange<'_> {
             record.note_grpc_status(head.headers());
         }
         record.note_status(head.status());
+        record.with_use(|entry| {
+            entry.note_response(kind_of(
+                &content,
+                &head,
+                asked.is_grpc || web_call.is_some(),
+            ))
+        });
         if record.watched.is_some() {
             record.note_headers(&mut head);
         }
@@ -180,18 +190,42 @@ fn into_body(
             ResponseBody::filling(body, deadline.map(Into::into), record).compressed(coding)
         }
         Content::Tunnel(upstream) => {
-            // Over HTTP/2, which has no `Upgrade`, every tunnel is a WebSocket.
-            let is_websocket = head
-                .headers()
-                .get(UPGRADE)
-                .is_none_or(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
             connection.set_tunnel(Tunnel {
                 upstream,
-                is_websocket,
+                is_websocket: is_websocket(head),
                 record,
             });
             ResponseBody::none()
         }
+    }
+}
+
+/// Returns true if a tunnel is a WebSocket. Over HTTP/2, which has no `Upgrade`, every tunnel is one.
+fn is_websocket(head: &Response<()>) -> bool {
+    head.headers()
+        .get(UPGRADE)
+        .is_none_or(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// Returns the way in which a drain of its endpoint treats a response.
+#[inline]
+fn kind_of(content: &Content, head: &Response<()>, is_grpc: bool) -> Kind {
+    let has_events = || {
+        let media = head
+            .headers()
+            .get(CONTENT_TYPE)
+            .and_then(|media| media.as_bytes().get(..17));
+        media.is_some_and(|media| media.eq_ignore_ascii_case(b"text/event-stream"))
+    };
+    match content {
+        Content::Tunnel(_) if is_websocket(head) => Kind::WebSocket,
+        Content::Tunnel(_) => Kind::Connection,
+        Content::Backend { body, .. }
+            if body.size_hint().exact().is_none() && (is_grpc || has_events()) =>
+        {
+            Kind::Stream
+        }
+        _ => Kind::Request,
     }
 }
 

@@ -9,7 +9,8 @@
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `prepare`; `serve_file`, `cached` or `forward`; `respond` |
 //! | finish | show an error page, add the gateway's headers, compress | `finish` |
 //!
-//! If a service fails and has a fallback, [`Exchange::call_service`] runs again (`failover`).
+//! If a service fails and has a fallback, [`Exchange::call_service`] runs again (`failover`). If it
+//! has no endpoint for now, the request may wait, and then starts again with the match (`wait`).
 //!
 //! Bodies are streamed in both directions independently of these phases. The exchange ends, and is
 //! counted, logged and traced (`exchange_record`), when its [`ResponseBody`] is dropped.
@@ -35,6 +36,7 @@ pub(super) mod prepare;
 pub(super) mod respond;
 mod scripts;
 mod serve_file;
+mod wait;
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -130,7 +132,7 @@ struct Exchange<'c> {
     /// The request's view of the cache, if its rule has one.
     cache: Option<Box<Lookup>>,
     web_call: Option<WebCall>,
-    /// The policies that the request has passed on its way to a service that has failed.
+    /// The policies that the request has passed on its way to a service that has not served it.
     counted: Vec<Name>,
 }
 
@@ -191,6 +193,9 @@ impl Exchange<'_> {
 
             // Match.
             let matched = self.find_rule(&request.head, &admitted)?;
+            if wait::is_possible(connection.worker(), &matched) {
+                return Box::pin(self.serve_or_wait(&admitted, matched, request)).await;
+            }
             let routed = Routed {
                 connection,
                 admitted: &admitted,
@@ -264,7 +269,7 @@ impl Exchange<'_> {
                 drop(reply);
                 return self.call_fallback(next).await;
             }
-            let reply = reply?;
+            let reply = reply.inspect_err(|_| self.count_passed(&decision))?;
             self.record.note_served();
             let Some(scripts) = self.scripts.take() else {
                 return Ok(reply);

@@ -61,6 +61,11 @@ pub(crate) fn unauthenticated(message: &'static str) -> HeaderMap {
     trailers(Code::Unauthenticated, message)
 }
 
+/// Returns the trailers for a call that its client should repeat.
+pub(crate) fn unavailable(message: &'static str) -> HeaderMap {
+    trailers(Code::Unavailable, message)
+}
+
 fn trailers(code: Code, message: &'static str) -> HeaderMap {
     HeaderMap::from_iter([
         (GRPC_STATUS, HeaderValue::from(code as u16)),

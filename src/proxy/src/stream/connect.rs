@@ -14,9 +14,12 @@ use raftgate_upstream::{
 
 use super::Client;
 use super::record::{Ending, StreamRecord};
+use crate::connection::Downstream;
 use crate::exchange::forward::overload::{admit, note_outcome};
 use crate::exchange::prepare::first_report::await_first_report;
 use crate::worker::Worker;
+use crate::worker::uses::{Kind, Use};
+use crate::worker::waiting::Waiter;
 
 /// The maximum number of endpoints that are tried for one connection.
 const ATTEMPTS_MAX: usize = 3;
@@ -26,15 +29,17 @@ pub(super) struct Backend {
     pub(super) stream: Switched,
     /// The service and the hash of the endpoint, if the connection ends when that is down.
     pub(super) watched: Option<(Name, u64)>,
+    _counted: Use,
     _in_flight: Option<InFlight>,
     _admission: Option<Box<Admission>>,
 }
 
 pub(super) async fn connect(
-    worker: &Worker,
+    downstream: &Rc<Downstream>,
     client: Client<'_>,
     record: &mut StreamRecord,
 ) -> Result<Backend, Ending> {
+    let worker = downstream.worker();
     let table = worker.live.load();
     record.revision = table.revision;
     let matched = table
@@ -43,6 +48,8 @@ pub(super) async fn connect(
     record.sample(&client, matched.as_ref());
     let matched = matched.ok_or(Ending::NoRoute)?;
     record.note_rule(&matched.rule);
+    let counted = Use::new(worker, Some(downstream), Kind::Connection);
+    counted.with(|entry| entry.note_match(&matched));
     let mut service = choose_service(worker, &matched)?;
     record.service = Some(service.id.name.clone());
     let connection = policy::Connection {
@@ -74,7 +81,28 @@ pub(super) async fn connect(
             .map_err(|_| Ending::Limited)?,
         None => None,
     };
-    let opened = open(worker, &table, &service, &client, record).await;
+    let mut turn = None;
+    let opened = loop {
+        let opened = open(worker, &table, &service, &client, record, &counted).await;
+        if !matches!(opened, Err(Ending::NoBackend(_) | Ending::ConnectFailed(_)))
+            || worker.wait_limit(&table, &service).is_none()
+        {
+            break opened;
+        }
+        counted.with(|entry| entry.place = None);
+        let waiter = Waiter {
+            matched: &matched,
+            service: &service,
+            connection: downstream,
+            client: client.address(),
+            deadline: None,
+        };
+        if worker.wait_for_endpoint(waiter, &mut turn).await.is_err() {
+            break opened;
+        }
+        service = worker.version_for_retry(&service, &table, false);
+    };
+    counted.with(|entry| entry.note_response(Kind::Connection));
     if let Some(admission) = admission
         .as_mut()
         .filter(|_| !matches!(opened, Err(Ending::Limited)))
@@ -89,6 +117,7 @@ pub(super) async fn connect(
         watched: options
             .filter(|it| it.closes_when_down)
             .map(|_| (service.id.name.clone(), endpoint)),
+        _counted: counted,
         _in_flight: in_flight,
         _admission: admission.map(Box::new),
     })
@@ -111,6 +140,7 @@ async fn open(
     service: &Arc<Service>,
     client: &Client<'_>,
     record: &mut StreamRecord,
+    counted: &Use,
 ) -> Result<(Switched, u64, Option<InFlight>), Ending> {
     let upstreams = &worker.upstreams;
     let certificate = table.client_certificate(service);
@@ -137,6 +167,7 @@ async fn open(
                 })
             })?;
         record.note_try(endpoint.address());
+        counted.with(|entry| entry.place = Some(Rc::clone(endpoint.place())));
         let in_flight = Upstreams::begin_request(service, &endpoint);
         let may_encrypt = client.mode == StreamMode::Terminate;
         let opened = endpoint

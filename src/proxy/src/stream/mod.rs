@@ -122,7 +122,7 @@ pub(crate) async fn serve(
     let mut record = StreamRecord::begin(worker, &client);
     let passing = async {
         // Boxed, so that an open connection does not keep the memory of this step.
-        let connected = Box::pin(connect::connect(worker, client, &mut record)).await;
+        let connected = Box::pin(connect::connect(arrival.connection(), client, &mut record)).await;
         record.note_start(connected.as_ref().err());
         let mut backend = match connected {
             Ok(backend) => backend,

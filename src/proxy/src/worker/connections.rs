@@ -12,6 +12,7 @@ use raftgate_table::Snapshot;
 
 use super::DRAIN_GRACE;
 use crate::connection::Downstream;
+use crate::connection::revocation::Cause;
 
 /// The delay before freed memory can be returned to the system. mimalloc retains freed memory for
 /// one second.
@@ -134,7 +135,8 @@ impl Connections {
                 DRAIN_GRACE
             };
             if is_over {
-                connection.end_drain();
+                connection.end_exchange_for(Cause::Outlasted);
+                connection.close();
             } else if drained_for >= grace && connection.is_idle() {
                 connection.close();
             }

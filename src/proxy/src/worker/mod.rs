@@ -9,6 +9,8 @@ pub(crate) mod failures;
 pub(crate) mod sampler;
 pub(crate) mod succession;
 pub(crate) mod trials;
+pub(crate) mod uses;
+pub(crate) mod waiting;
 pub(crate) mod watched;
 pub(super) mod workers;
 
@@ -32,7 +34,8 @@ use raftgate_table::policy::{Checks, LogoutQueue};
 use raftgate_table::{Live, OpenListener};
 use raftgate_table::{Service, Snapshot};
 use raftgate_upstream::balance::Points;
-use raftgate_upstream::{EndpointRegistry, TlsClients, Upstreams};
+use raftgate_upstream::census::UseReport;
+use raftgate_upstream::{EndpointRegistry, MarkList, TlsClients, Upstreams};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -75,6 +78,7 @@ pub(super) struct Setup {
     pub(super) logouts: LogoutQueue,
     pub(super) cache: Arc<SharedStore>,
     pub(super) shapes: Arc<raftgate_table::impact::Shapes>,
+    pub(super) waiting: Arc<waiting::Shares>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
     /// The command channels of all workers.
@@ -112,6 +116,10 @@ pub(super) enum Command {
     Outdate(oneshot::Sender<()>),
     /// End all exchanges that have a credential, and drop the sender.
     Revoke(oneshot::Sender<()>),
+    /// Count or drain what is open at endpoints.
+    Census(Arc<uses::Prepared>, oneshot::Sender<UseReport>),
+    /// Apply the marks of the process that has replaced this one, and drop the sender.
+    SetMarks(MarkList, oneshot::Sender<()>),
 }
 
 /// Starts a worker thread. The returned receiver completes when the worker has stopped.
@@ -155,6 +163,8 @@ pub(super) struct Worker {
     pub(super) renewals: Arc<Renewals>,
     pub(super) logouts: LogoutQueue,
     pub(super) revision_waiters: RevisionWaiters,
+    pub(super) uses: uses::Uses,
+    waiting: waiting::Waiting,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
     pub(super) trials: trials::WorkerTrials,
@@ -211,11 +221,38 @@ impl Worker {
             .follow_zones(service, table, || self.settings.get().local.zone.clone());
     }
 
+    /// Returns the version of a service from whose endpoints a further attempt chooses. That is the current one,
+    /// unless it has no endpoints or needs another request than `table` has prepared. A request that
+    /// [is barred](uses::Entry::is_barred) never returns to its own endpoints.
+    pub(crate) fn version_for_retry(
+        &self,
+        own: &Arc<Service>,
+        table: &Snapshot,
+        is_barred: bool,
+    ) -> Arc<Service> {
+        let current = self.live.load();
+        let has_endpoints =
+            |newer: &&Arc<Service>| newer.endpoints().iter().any(|endpoint| endpoint.weight > 0);
+        match current
+            .successor_of(own, table)
+            .filter(|newer| is_barred || has_endpoints(newer))
+        {
+            Some(newer) => Arc::clone(newer),
+            None if is_barred => Arc::new(Service {
+                all_endpoints: Some(Arc::default()),
+                ..Service::clone(own)
+            }),
+            None => Arc::clone(own),
+        }
+    }
+
     fn new(setup: &Setup) -> Worker {
         let Setup { live, metrics, .. } = setup;
         let (clients, endpoints) = (Arc::clone(&setup.clients), Arc::clone(&setup.endpoints));
         Worker {
             revision_waiters: RevisionWaiters::new(live),
+            uses: uses::Uses::default(),
+            waiting: waiting::Waiting::new(Arc::clone(&setup.waiting)),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
             trials: trials::WorkerTrials::default(),
@@ -308,6 +345,7 @@ impl Worker {
 
 async fn run_worker(setup: Setup) {
     let worker = Rc::new(Worker::new(&setup));
+    worker.upstreams.follow_marks(&worker.live.load());
     // A replaced log must close.
     drop(setup.sinks);
     let Setup {
@@ -348,15 +386,16 @@ async fn run_worker(setup: Setup) {
         worker.now.set(time::now());
         worker.connections.tick(worker.now());
         worker.upstreams.tick();
+        let table = worker.live.load();
+        worker.upstreams.follow_marks(&table);
+        worker.release_waiting();
         let count = worker.workers.len();
         worker.recorders.sampler.count_late();
-        worker
-            .trials
-            .tick(&worker.live.load(), index, count, worker.now());
+        worker.trials.tick(&table, index, count, worker.now());
         if ticks.is_multiple_of(SWEEP_TICKS) {
-            worker.upstreams.sweep(&worker.live.load(), worker.now());
+            worker.upstreams.sweep(&table, worker.now());
             worker.sweep_middleware();
-            worker.connections.check_grants(&worker.live.load());
+            worker.connections.check_grants(&table);
             worker.recorders.begin_second(&worker.metrics);
             slots.all.retain(|_, slot| !slot.is_over(index));
         }
@@ -434,6 +473,8 @@ impl ListenerSlots {
             }
             Command::Outdate(_done) => self.worker.connections.is_outdated.set(true),
             Command::Revoke(_done) => self.worker.connections.revokes_all.set(true),
+            Command::Census(question, report) => drop(report.send(self.worker.census(&question))),
+            Command::SetMarks(marks, _done) => self.worker.upstreams.set_marks(marks),
             Command::Serve(handed) => {
                 // The connection is counted against this slot, so the slot still exists.
                 if let Some(slot) = self.all.get(&handed.place) {

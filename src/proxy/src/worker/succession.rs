@@ -5,6 +5,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_upstream::MarkList;
+use raftgate_upstream::census::Census;
 use tokio::sync::mpsc;
 
 use super::workers::command_all;
@@ -14,6 +16,8 @@ use crate::exchange::policies::login::renewals::Renewals;
 /// The controls of a proxy that replaces another, or is being replaced.
 #[derive(Debug)]
 pub struct Succession {
+    /// The counts of what this proxy has open at endpoints.
+    pub census: Arc<dyn Census>,
     pub(super) workers: Arc<[mpsc::UnboundedSender<Command>]>,
     pub(super) renewals: Arc<Renewals>,
     /// The longest drain timeout of the listeners.
@@ -45,6 +49,11 @@ impl Succession {
     /// Treats the credentials of all exchanges as revoked.
     pub async fn revoke_all(&self) {
         command_all(&self.workers, Command::Revoke).await;
+    }
+
+    /// Applies the marks on endpoints, which this proxy's table no longer follows.
+    pub async fn set_marks(&self, marks: MarkList) {
+        command_all(&self.workers, |done| Command::SetMarks(marks.clone(), done)).await;
     }
 
     /// Returns true if this proxy knows of a user who has logged out. The Raft log does not have these.

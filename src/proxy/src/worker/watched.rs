@@ -24,7 +24,8 @@ const MISSING_AFTER: Duration = Duration::from_secs(1);
 /// A request whose outcome is counted. The outcome can change until the request ends.
 #[derive(Debug)]
 pub(crate) struct Watched {
-    started: Instant,
+    /// The start, or `None` while the request waits for an endpoint, which is no slowness.
+    started: Cell<Option<Instant>>,
     wants_page: bool,
     /// Whether a cache handles the request.
     pub(crate) has_cache: Cell<bool>,
@@ -41,7 +42,7 @@ impl Watched {
         participant: Option<Participant>,
     ) -> Watched {
         Watched {
-            started: time::now(),
+            started: Cell::new(Some(time::now())),
             wants_page: text(request.headers, ACCEPT)
                 .is_some_and(|types| types.contains("text/html")),
             cross_origin: CrossOrigin::of(request),
@@ -69,8 +70,17 @@ impl Watched {
         });
     }
 
+    /// Stops counting the request while it waits for an endpoint, or starts again.
+    pub(crate) fn set_waiting(&self, is_waiting: bool) {
+        self.started.set((!is_waiting).then(time::now));
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.started.get().map_or(Duration::ZERO, time::since)
+    }
+
     fn is_late(&self) -> bool {
-        time::since(self.started)
+        self.elapsed()
             >= self
                 .participant
                 .as_ref()
@@ -101,7 +111,7 @@ impl Watched {
 
     /// Replaces the request's result.
     pub(crate) fn note(&self, response: Response) {
-        let delay = Outcome::delay_of(time::since(self.started));
+        let delay = Outcome::delay_of(self.elapsed());
         self.count(Outcome {
             response,
             ..self.outcome.get().unwrap_or(Outcome {
@@ -143,7 +153,7 @@ impl Watched {
             response: Response::of(status, self.is_late()),
             sender,
             media,
-            delay: Outcome::delay_of(time::since(self.started)),
+            delay: Outcome::delay_of(self.elapsed()),
             is_unshared: status < 300
                 && self
                     .cross_origin
@@ -175,7 +185,7 @@ impl Drop for Watched {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.note(Response::BROKEN);
-        } else if self.outcome.get().is_none() {
+        } else if self.outcome.get().is_none() && self.started.get().is_some() {
             self.note(Response::MISSING);
         }
     }

@@ -14,11 +14,13 @@ use raftgate_observe::{AccessLog, Metrics, RequestSinks};
 use raftgate_table::impact::Shapes;
 use raftgate_table::policy::{Checks, IssuerKeys, LogoutQueue};
 use raftgate_table::{Live, OpenListener, UdpProblem};
+use raftgate_upstream::census::Census;
 use raftgate_upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::succession::Succession;
+use super::uses::Workers;
 use super::{Command, DRAIN_GRACE, Setup, TICK, start_worker};
 use crate::exchange::policies::login::{members::Members, renewals::Renewals};
 use crate::listener::{BindError, BoundListener, ListenerOptions};
@@ -105,6 +107,7 @@ impl Proxy {
         let checks = Arc::new(Checks::new(options.issuer_keys, options.limits));
         let cache = Arc::default();
         let renewals = Arc::default();
+        let waiting = Arc::default();
         let mut udp = UdpPorts::new(workers.len(), options.quic_key_file);
         listeners.iter_mut().for_each(|bound| udp.add(bound));
         let mut ended = Vec::new();
@@ -127,13 +130,20 @@ impl Proxy {
                 renewals: Arc::clone(&renewals),
                 logouts: options.logouts.clone(),
                 shapes: Arc::clone(&options.shapes),
+                waiting: Arc::clone(&waiting),
                 draining: draining.subscribe(),
                 commands,
                 workers: Arc::clone(&workers),
             };
             ended.push(start_worker(setup).map_err(|error| StartError::Worker(index, error))?);
         }
+        let census: Arc<dyn Census> = Arc::new(Workers {
+            live: Arc::clone(&options.live),
+            commands: Arc::clone(&workers),
+        });
+        options.endpoints.add_process(Arc::downgrade(&census));
         let mut handle = ProxyHandle {
+            census,
             live: options.live,
             draining,
             workers,
@@ -151,6 +161,7 @@ impl Proxy {
 /// A handle to the running proxy. Dropping it stops the proxy without a drain.
 #[derive(Debug)]
 pub struct ProxyHandle {
+    census: Arc<dyn Census>,
     renewals: Arc<Renewals>,
     live: Arc<Live>,
     draining: watch::Sender<bool>,
@@ -285,6 +296,7 @@ impl ProxyHandle {
     #[doc(hidden)]
     pub fn succession(&self) -> Succession {
         Succession {
+            census: Arc::clone(&self.census),
             workers: Arc::clone(&self.workers),
             renewals: Arc::clone(&self.renewals),
             drain_timeout: self.drain_timeout,

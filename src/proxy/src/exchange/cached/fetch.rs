@@ -279,6 +279,8 @@ impl Fetch<'_> {
             Arc::clone(self.store),
             self.stale.cloned(),
         );
+        // A drain must see the request before its task first runs.
+        let mut record = ExchangeRecord::in_background(&connection, &matched);
         tokio::task::spawn_local(async move {
             let backend = backend.attach(&matched);
             let fetch = Fetch {
@@ -294,7 +296,6 @@ impl Fetch<'_> {
                 is_http10: true,
                 ..SendOptions::default()
             };
-            let mut record = ExchangeRecord::in_background(&connection);
             drop(
                 tokio::time::timeout(
                     BACKGROUND_TIMEOUT,

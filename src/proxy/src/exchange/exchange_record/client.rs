@@ -32,7 +32,7 @@ impl Reported {
 }
 
 impl ExchangeRecord {
-    pub(super) fn client(&self) -> IpAddr {
+    pub(crate) fn client(&self) -> IpAddr {
         self.reported.address.unwrap_or(self.connection.peer())
     }
 

@@ -57,6 +57,7 @@ impl ExchangeRecord {
             .flat_map(|setbacks| &setbacks.attempts);
         let current = facts.attempt_started.and(self.upstream_seconds);
         let attempts = ended
+            .filter(|attempt| !attempt.endpoint.is_empty())
             .map(|attempt| attempt.seconds)
             .chain(current)
             .sum::<f64>()

@@ -8,6 +8,7 @@ use raftgate_observe::{CLIENT_LEFT, RequestOutcome, RequestResult, Side};
 use raftgate_upstream::BodyState;
 
 use super::ExchangeRecord;
+use crate::connection::revocation::Cause;
 use crate::exchange::forward::outcome::is_provoked;
 use crate::message::error::ProxyError;
 use crate::message::grpc;
@@ -125,15 +126,27 @@ impl ExchangeRecord {
         }
     }
 
-    /// Records that the worker has ended the exchange, because it was idle or has outlasted a drain.
+    /// Records that the worker has ended the exchange, because it was idle or had to end.
     #[cold]
     pub(super) fn note_stall(&mut self) {
-        if self.connection.has_outlasted_drain() {
-            self.note_cut_off("connection_terminated", 503, Side::Gateway);
-            self.note_error_detail("the listener closed, and its drain_timeout passed");
-        } else if self.status.as_u16() < 300 && !self.is_revoked() {
-            self.note_late_body("idle_timeout");
+        match self.connection.must_end() {
+            None if self.status.as_u16() < 300 => self.note_late_body("idle_timeout"),
+            None => {}
+            Some(cause) => self.note_ended_for(cause),
         }
+    }
+
+    /// Records that the gateway has ended a response. A drained stream has ended in order.
+    #[cold]
+    pub(crate) fn note_ended_for(&mut self, cause: Cause) {
+        let (error, status, side) = match cause {
+            Cause::Drained => return self.note_awaited(Awaited::Nobody),
+            Cause::Revoked => ("http_request_denied", 401, Side::Policy),
+            Cause::Forced | Cause::Outlasted => ("connection_terminated", 503, Side::Gateway),
+        };
+        self.count_error(error);
+        self.note_cut_off(error, status, side);
+        self.note_error_detail(cause.text());
     }
 
     fn end_with(&mut self, error: &'static str, outcome: RequestOutcome) {

@@ -38,6 +38,11 @@ impl ExchangeRecord {
         let options = AccessOptions {
             trial: self.served_by(),
             grpc_status: self.failure.grpc_status,
+            wait_duration: self
+                .wait
+                .as_ref()
+                .map(|wait| wait.seconds)
+                .filter(|seconds| *seconds > 0.0),
             ..fields.cache.with_outcome(outcome, self.status.as_u16())
         };
         let entry = self.entry(*fields, duration);
@@ -63,19 +68,22 @@ impl ExchangeRecord {
             let failure = (outcome.status >= 500)
                 .then(|| self.error.map_or(outcome.status.to_string(), str::to_owned));
             let version = entry.protocol.trim_start_matches("HTTP/");
-            traces.record(Span {
-                trace,
-                state,
-                method,
-                ended,
-                scheme,
-                version,
-                pattern,
-                entry: AccessEntry {
-                    error: failure,
-                    ..entry.clone()
+            traces.record_with(
+                Span {
+                    trace,
+                    state,
+                    method,
+                    ended,
+                    scheme,
+                    version,
+                    pattern,
+                    entry: AccessEntry {
+                        error: failure,
+                        ..entry.clone()
+                    },
                 },
-            });
+                options,
+            );
         }
         if let Some(log) = &*worker.recorders.access_log.borrow() {
             log.record_with(entry, options);
@@ -112,12 +120,7 @@ impl ExchangeRecord {
             captures: log.captures,
             revision: self.revision().0,
             service: self.service.as_ref().map(name_of).unwrap_or_default(),
-            endpoint: self
-                .failure
-                .endpoint
-                .as_deref()
-                .unwrap_or_default()
-                .to_owned(),
+            endpoint: self.failure.address().to_owned(),
             status: self.status.as_u16(),
             bytes: self.bytes,
             duration,

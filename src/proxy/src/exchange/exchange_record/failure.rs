@@ -9,8 +9,9 @@ use http::header::HOST;
 use http::request;
 use raftgate_base::time;
 use raftgate_model::{Name, Revision, Timestamp, hostname};
-use raftgate_observe::kept::{Fault, KeptAttempt, KeptRequest};
+use raftgate_observe::kept::{KeptAttempt, KeptRequest};
 use raftgate_observe::{ErrorKind, RequestOutcome};
+use raftgate_upstream::census::Place;
 use raftgate_upstream::{BodyProgress, Endpoint};
 
 use super::ending::Awaited;
@@ -28,7 +29,7 @@ pub(super) struct FailureFacts {
     target: [u8; TARGET_BYTES_MAX],
     host_length: u8,
     length: u8,
-    pub(super) endpoint: Option<Rc<str>>,
+    pub(super) endpoint: Option<Rc<Place>>,
     /// The endpoint whose response has looked like a success. A removed endpoint's connections must close,
     /// so the reference is weak.
     pub(super) responder: Weak<Endpoint>,
@@ -92,6 +93,11 @@ impl FailureFacts {
         }
     }
 
+    /// Returns the address of the last attempt's endpoint, or an empty text.
+    pub(super) fn address(&self) -> &str {
+        self.endpoint.as_ref().map_or("", |place| &place.address)
+    }
+
     pub(super) fn setbacks(&mut self) -> &mut Setbacks {
         self.setbacks.get_or_insert_default()
     }
@@ -133,7 +139,7 @@ impl ExchangeRecord {
         let Some(started) = self.failure.attempt_started.take() else {
             return;
         };
-        let endpoint = self.failure.endpoint.as_deref().unwrap_or_default();
+        let endpoint = self.failure.address();
         let attempt = KeptAttempt {
             service: self.service_name().to_owned(),
             endpoint: endpoint.to_owned(),
@@ -145,6 +151,23 @@ impl ExchangeRecord {
                 .to_string()
                 .trim_start_matches(&[endpoint, ": "].concat())),
         };
+        let attempts = &mut self.failure.setbacks().attempts;
+        attempts.truncate(ATTEMPTS_MAX - 1);
+        attempts.push(attempt);
+    }
+
+    /// Records a wait for an endpoint, which has lasted from `start` until now.
+    #[cold]
+    pub(crate) fn note_wait(&mut self, start: Instant) {
+        let seconds = time::since(start).as_secs_f64();
+        let attempt = KeptAttempt {
+            service: self.service_name().to_owned(),
+            endpoint: String::new(),
+            start: start.saturating_duration_since(self.started).as_secs_f64(),
+            seconds,
+            result: "waited for an endpoint".to_owned(),
+        };
+        self.wait.get_or_insert_default().seconds += seconds;
         let attempts = &mut self.failure.setbacks().attempts;
         attempts.truncate(ATTEMPTS_MAX - 1);
         attempts.push(attempt);
@@ -209,7 +232,7 @@ impl ExchangeRecord {
             }),
             policies: facts.policies.iter().map(Name::as_str).collect(),
             service: completed.service,
-            endpoint: facts.endpoint.as_deref().unwrap_or_default(),
+            endpoint: facts.address(),
             consumer: facts.consumer.as_ref().map_or("", Name::as_str),
             status: self.status.as_u16(),
             outcome: Some(outcome),

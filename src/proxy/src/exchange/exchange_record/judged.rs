@@ -25,9 +25,9 @@ impl ExchangeRecord {
                 observation.endpoint = self
                     .failure
                     .endpoint
-                    .as_deref()
+                    .as_ref()
                     .filter(|_| status >= 400)
-                    .map(str::to_owned);
+                    .map(|place| place.address.clone());
             });
             let sender = if self.is_of_backend() {
                 Sender::Backend

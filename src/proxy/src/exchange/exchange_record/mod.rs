@@ -34,11 +34,14 @@ use self::failure::FailureFacts;
 use self::trace::TraceParent;
 use super::bill::Bill;
 use super::forward::outcome::Outcome;
+use super::wait::Wait;
 use crate::connection::Downstream;
+use crate::connection::revocation::Cause;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
 use crate::worker::sampler::PendingShape;
 use crate::worker::trials::Part;
+use crate::worker::uses::{Entry, Kind};
 use crate::worker::watched::Watched;
 
 /// The maximum size of a captured value or a header in the access log and in traces. Longer values are
@@ -74,7 +77,7 @@ pub(crate) struct ExchangeRecord {
     /// The guard that counts the last attempt against its endpoint, until the body or tunnel ends.
     pub(super) in_flight: Option<InFlight>,
     /// Whether the request is the gateway's own, and so is neither counted nor logged.
-    is_background: bool,
+    pub(super) is_background: bool,
     /// Whether an endpoint may have acted on the request.
     pub(super) may_be_processed: bool,
     /// Whether the service is a fallback.
@@ -85,6 +88,12 @@ pub(crate) struct ExchangeRecord {
     pub(super) shape: Option<Box<PendingShape>>,
     pub(super) trial: Option<Box<Part>>,
     pub(super) watched: Option<Rc<Watched>>,
+    /// The state of a request that may wait for an endpoint, or has waited.
+    pub(super) wait: Option<Box<Wait>>,
+    /// The random number from which the request's groups in trials follow, or 0 until it is needed.
+    pub(super) trial_seed: u32,
+    /// The key of the exchange's entry in the worker's [`uses`](crate::worker::uses).
+    use_key: usize,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -150,8 +159,12 @@ impl ExchangeRecord {
                 ..LogFields::default()
             })
         });
+        let started = time::now();
         Box::new(ExchangeRecord {
-            started: time::now(),
+            started,
+            use_key: worker.uses.add(Some(connection), Kind::Request, started),
+            wait: None,
+            trial_seed: 0,
             method: method_label(request.method()),
             version: request.version(),
             reported: Reported::of(connection, request.headers()),
@@ -184,11 +197,15 @@ impl ExchangeRecord {
     }
 
     /// Starts the record for a request that no client waits for.
-    pub(crate) fn in_background(connection: &Rc<Downstream>) -> Box<ExchangeRecord> {
+    pub(crate) fn in_background(
+        connection: &Rc<Downstream>,
+        matched: &Matched,
+    ) -> Box<ExchangeRecord> {
         let request = Request::new(ClientBody::Empty);
         let mut record =
             ExchangeRecord::begin(connection, &request, HeaderSet::of(request.headers()));
         record.is_background = true;
+        record.with_use(|entry| entry.note_match(matched));
         record
     }
 
@@ -209,6 +226,9 @@ impl ExchangeRecord {
     pub(crate) fn note_rule(&mut self, revision: Revision, matched: Option<&Matched>) {
         self.revision = Some(revision);
         self.rule = matched.map(|matched| Arc::clone(&matched.rule));
+        if let Some(matched) = matched {
+            self.with_use(|entry| entry.note_match(matched));
+        }
         if let (Some(log), Some(matched)) = (&mut self.log, matched) {
             log.captures = logged_captures(matched);
             let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
@@ -288,8 +308,14 @@ impl ExchangeRecord {
     }
 
     #[inline]
-    pub(crate) fn is_revoked(&self) -> bool {
-        self.connection.is_revoked()
+    pub(crate) fn must_end(&self) -> Option<Cause> {
+        self.connection.must_end()
+    }
+
+    /// Reads or changes the entry by which drains know the exchange.
+    #[inline]
+    pub(crate) fn with_use<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
+        self.connection.worker().uses.with(self.use_key, change)
     }
 
     /// Returns the kind of the matched route, or an empty string if no route matched.
@@ -398,6 +424,7 @@ impl Drop for ExchangeRecord {
         let worker = connection.worker();
         let duration = self.seconds();
         worker.metrics.requests_active.dec();
+        worker.uses.remove(self.use_key);
         if self.is_background {
             return;
         }

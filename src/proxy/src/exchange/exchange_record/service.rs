@@ -31,6 +31,7 @@ impl ExchangeRecord {
         self.end_call(false);
         self.admission = None;
         self.in_flight = None;
+        self.with_use(|entry| entry.place = None);
         self.failure.responder = Weak::new();
         self.outcome = Outcome::Failure;
         self.may_be_processed = false;
@@ -47,7 +48,8 @@ impl ExchangeRecord {
             self.close_attempt();
         }
         self.attempts += 1;
-        self.failure.endpoint = Some(endpoint.shared_address());
+        self.failure.endpoint = Some(Rc::clone(endpoint.place()));
+        self.with_use(|entry| entry.place = Some(Rc::clone(endpoint.place())));
     }
 
     /// Records the start of that attempt, and the ways in which the client can affect it.

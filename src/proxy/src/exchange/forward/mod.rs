@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use http::{Request, Response};
 use raftgate_model::spec::Rule;
+use raftgate_table::Service;
 use raftgate_upstream::{
     Admission, Endpoint, NoEndpoint, RequestBody, Reuse, UpstreamBody, Upstreams,
 };
@@ -26,6 +27,7 @@ use super::prepare::backend::{Backend, set_host};
 use crate::connection::Downstream;
 use crate::message::error::ProxyError;
 use crate::message::upgrade::Upgrade;
+use std::sync::Arc;
 
 /// A backend's response and the deadline for its body.
 pub(crate) type Forwarded = (Response<UpstreamBody>, Option<Instant>);
@@ -71,10 +73,28 @@ pub(super) async fn forward(
     let mut tried: Vec<Rc<Endpoint>> = Vec::new();
     let mut may_reuse = true;
     let mut pinned = session.as_ref().and_then(|session| session.endpoint());
+    // The version of the service whose endpoints a further attempt uses.
+    let mut newer = None;
+    record.note_unserved(false);
     loop {
         let upstreams = &connection.worker().upstreams;
-        let endpoint = choose_endpoint(upstreams, backend, pinned.take(), &tried)
-            .map_err(|none| ProxyError::no_endpoint(&service.id.name, none))?;
+        let chosen = choose_endpoint(
+            upstreams,
+            backend,
+            newer.as_ref().unwrap_or(service),
+            pinned.take(),
+            &tried,
+        );
+        let endpoint = match chosen {
+            Ok(endpoint) => endpoint,
+            Err(none) => {
+                let error = ProxyError::no_endpoint(&service.id.name, none);
+                Box::pin(unserved(destination, &request, error, record)).await?;
+                tried.clear();
+                newer = Some(current_version(destination, record));
+                continue;
+            }
+        };
         record.note_try(&endpoint);
         if backend.names_endpoint() {
             set_host(request.headers_mut(), &endpoint);
@@ -117,14 +137,24 @@ pub(super) async fn forward(
             }
             Step::NotConnected(request, failure) => {
                 tried.push(endpoint);
-                match attempts.may_try_another_endpoint() && upstreams.has_untried(service, &tried)
+                upstreams.follow(
+                    &current_version(destination, record),
+                    backend.certificate.as_ref(),
+                );
+                if attempts.may_try_another_endpoint() && upstreams.has_untried(service, &tried) {
+                    Next::now(request)
+                } else if connection
+                    .worker()
+                    .wait_limit(backend.table(), service)
+                    .is_some()
                 {
-                    true => Next {
-                        request,
-                        wait: Duration::ZERO,
-                        may_reuse: true,
-                    },
-                    false => attempts.without_connection(request, &failure)?,
+                    let error = ProxyError::upstream(&service.id.name, &failure);
+                    Box::pin(unserved(destination, &request, error, record)).await?;
+                    tried.clear();
+                    Next::now(request)
+                } else {
+                    record.note_unserved(true);
+                    attempts.without_connection(request, &failure)?
                 }
             }
         };
@@ -132,10 +162,58 @@ pub(super) async fn forward(
             let waited = within(connection, None, pin!(tokio::time::sleep(next.wait))).await;
             waited.ok_or_else(|| ProxyError::response_timeout(&service.id.name))?;
         }
+        newer = Some(current_version(destination, record));
+        record.note_unserved(false);
         request = next.request;
         may_reuse = next.may_reuse;
         request.body_mut().hold_anew();
     }
+}
+
+/// Returns the version of the service from which a further attempt chooses its endpoint.
+#[cold]
+fn current_version(
+    Destination {
+        connection,
+        backend,
+        ..
+    }: Destination<'_>,
+    record: &ExchangeRecord,
+) -> Arc<Service> {
+    let is_barred = record.with_use(|entry| entry.is_barred);
+    connection
+        .worker()
+        .version_for_retry(&backend.service, backend.table(), is_barred)
+}
+
+/// Handles a request that no endpoint has got. Returns `Ok` if it has waited, and can try again.
+async fn unserved(
+    Destination {
+        connection,
+        backend,
+        ..
+    }: Destination<'_>,
+    request: &Request<RequestBody>,
+    error: ProxyError,
+    record: &mut ExchangeRecord,
+) -> Result<(), ProxyError> {
+    let (worker, table, service) = (connection.worker(), backend.table(), &backend.service);
+    record.note_unserved(true);
+    if worker.wait_limit(table, service).is_none() || record.is_background {
+        return Err(error);
+    }
+    // A wait is no failure for the breaker.
+    record.outcome = Outcome::Excused;
+    if record.plan_restart(service, request.method().is_idempotent())
+        || worker.upstreams.has_usable_fallback(table, service)
+    {
+        return Err(error);
+    }
+    record
+        .wait_for(connection, backend.matched, service, request.headers())
+        .await?;
+    record.note_unserved(false);
+    Ok(())
 }
 
 /// Counts an attempt for the endpoint's figures and for load balancing.
@@ -166,11 +244,17 @@ fn count_attempt(
 fn choose_endpoint(
     upstreams: &Upstreams,
     backend: &Backend<'_>,
+    service: &Arc<Service>,
     pinned: Option<Rc<Endpoint>>,
     tried: &[Rc<Endpoint>],
 ) -> Result<Rc<Endpoint>, NoEndpoint> {
-    let service = &backend.service;
-    let endpoint = match pinned {
+    // The endpoint may have been marked while the request was in a guard.
+    let is_unmarked = |pinned: &Rc<Endpoint>| {
+        upstreams
+            .marked_for(service.id.name.as_str(), pinned.address())
+            .is_none()
+    };
+    let endpoint = match pinned.filter(is_unmarked) {
         Some(pinned) => pinned,
         None => {
             upstreams.endpoint_for(service, backend.certificate.as_ref(), backend.key, tried)?
@@ -200,7 +284,7 @@ pub(crate) struct SendOptions {
 ///
 /// A timer is created only if there is a deadline. The caller owns the future, because an async
 /// function moves its arguments more than once.
-pub(super) async fn within<F: Future>(
+pub(crate) async fn within<F: Future>(
     connection: &Downstream,
     deadline: Option<Instant>,
     mut future: Pin<&mut F>,

@@ -47,7 +47,7 @@ pub(crate) struct AuthServices<'a> {
 impl AuthService for AuthServices<'_> {
     async fn ask(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> AuthAnswer {
         let call = ServiceCall {
-            worker: self.connection.worker(),
+            connection: self.connection,
             matched: self.matched,
             service: &settings.service,
             timeout: settings.timeout,

@@ -56,7 +56,9 @@ impl Exchange<'_> {
         let mut renewed = Renewed::default();
         if renewal::applies(table, chain) {
             renewed = Box::pin(renewal::renew(routed, chain, &mut head.headers)).await;
-            self.response_headers.cookies = std::mem::take(&mut renewed.cookies);
+            if !renewed.cookies.is_empty() {
+                self.response_headers.cookies = std::mem::take(&mut renewed.cookies);
+            }
         }
 
         let mut passed = match self

@@ -70,6 +70,19 @@ impl ResponseHeaders {
         self.compression.as_ref()?.apply(head, length)
     }
 
+    /// Forgets the rule and its policies. The cookies and the states of limits still describe this request.
+    pub(super) fn reset(&mut self) {
+        *self = ResponseHeaders {
+            cookies: std::mem::take(&mut self.cookies),
+            limits: std::mem::take(&mut self.limits),
+            ..ResponseHeaders::default()
+        };
+    }
+
+    pub(super) fn cookies(&self) -> &[HeaderValue] {
+        &self.cookies
+    }
+
     /// Applies the rule's `CORS` filter, which takes precedence over all policies.
     pub(super) fn share_by_rule(&mut self, cors: &Cors, head: &request::Parts) {
         self.sharing = Some(Box::new(Sharing::of(cors, head)));

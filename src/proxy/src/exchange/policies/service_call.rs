@@ -13,11 +13,13 @@ use raftgate_table::{Matched, Service};
 use raftgate_upstream::{InFlight, RequestBody, Reuse, UpstreamBody, Upstreams};
 use tokio::time::{Instant, timeout_at};
 
+use crate::connection::Downstream;
 use crate::exchange::forward::outcome::{PassiveCheck, is_provoked};
 use crate::exchange::forward::overload;
 use crate::exchange::prepare::backend::{names_endpoint, set_host};
 use crate::exchange::prepare::first_report::await_first_report;
-use crate::worker::Worker;
+use crate::worker::uses::Use;
+use crate::worker::waiting::{Turn, Waiter};
 
 /// The maximum number of attempts if a connection cannot be opened or is closed before a response
 /// arrives.
@@ -40,7 +42,7 @@ pub(crate) enum CallError {
 
 /// A call to a service in the table that matched the request.
 pub(crate) struct ServiceCall<'a> {
-    pub(crate) worker: &'a Rc<Worker>,
+    pub(crate) connection: &'a Downstream,
     pub(crate) matched: &'a Matched,
     pub(crate) service: &'a Name,
     pub(crate) timeout: Duration,
@@ -59,7 +61,7 @@ impl ServiceCall<'_> {
         let Matched { snapshot, rule, .. } = self.matched;
         let service = snapshot.service(self.service).ok_or(CallError::NoService)?;
         let service = &match service.awaits_registry {
-            true => await_first_report(self.worker, service, Some(self.timeout)).await,
+            true => await_first_report(self.connection.worker(), service, Some(self.timeout)).await,
             false => Arc::clone(service),
         };
         let mut admission = None;
@@ -67,7 +69,7 @@ impl ServiceCall<'_> {
             let foreign = snapshot.foreign_team(&rule.route, &service.id.name);
             let admitted = timeout_at(
                 deadline,
-                overload::admit(self.worker, service, policy, foreign),
+                overload::admit(self.connection.worker(), service, policy, foreign),
             )
             .await;
             admission = admitted
@@ -101,15 +103,34 @@ impl ServiceCall<'_> {
     ) -> Result<Response<Bytes>, CallError> {
         let certificate = self.matched.snapshot.client_certificate(service);
         let certificate = certificate.map_err(|_| CallError::NoCertificate)?;
-        let upstreams = &self.worker.upstreams;
-        self.worker.follow(service, &self.matched.snapshot);
-        let check = PassiveCheck::of(self.worker, &self.matched.snapshot, service);
+        let upstreams = &self.connection.worker().upstreams;
+        self.connection
+            .worker()
+            .follow(service, &self.matched.snapshot);
+        let check = PassiveCheck::of(self.connection.worker(), &self.matched.snapshot, service);
         let connect_timeout = service.spec.connect_timeout;
         let mut tried = Vec::new();
         let mut reuse = Reuse::Any;
+        let mut version = Arc::clone(service);
+        let mut turn = None;
+        let mut unserved = None;
         loop {
-            let endpoint = upstreams.endpoint(service, certificate, &tried);
-            let endpoint = endpoint.map_err(|_| CallError::NoEndpoint)?;
+            if let Some(error) = unserved.take() {
+                Box::pin(self.wait(service, deadline, &mut turn, is_excused))
+                    .await
+                    .ok_or(error)?;
+                version = self.connection.worker().version_for_retry(
+                    service,
+                    &self.matched.snapshot,
+                    false,
+                );
+                tried.clear();
+            }
+            let Ok(endpoint) = upstreams.endpoint(&version, certificate, &tried) else {
+                unserved = Some(CallError::NoEndpoint);
+                continue;
+            };
+            let _counted = Use::at(self.connection.worker(), &endpoint);
             tried.push(Rc::clone(&endpoint));
             let in_flight = Upstreams::begin_request(service, &endpoint);
             let may_retry = |is_stale: bool| {
@@ -119,7 +140,10 @@ impl ServiceCall<'_> {
                 match timeout_at(deadline, endpoint.connection(connect_timeout, reuse)).await {
                     Ok(Ok(connection)) => connection,
                     Ok(Err(_)) if may_retry(false) => continue,
-                    Ok(Err(_)) => return Err(CallError::NoConnection),
+                    Ok(Err(_)) => {
+                        unserved = Some(CallError::NoConnection);
+                        continue;
+                    }
                     Err(_) => {
                         endpoint.give_up(connect_timeout);
                         return Err(CallError::TimedOut);
@@ -161,6 +185,35 @@ impl ServiceCall<'_> {
             }
             reuse = Reuse::No;
         }
+    }
+
+    /// Waits for an endpoint, if the service lets requests wait. That is no failure for its breaker.
+    async fn wait(
+        &self,
+        service: &Service,
+        deadline: Instant,
+        turn: &mut Option<Turn>,
+        is_excused: &mut bool,
+    ) -> Option<()> {
+        let ServiceCall {
+            connection,
+            matched,
+            ..
+        } = *self;
+        connection.worker().wait_limit(&matched.snapshot, service)?;
+        *is_excused = true;
+        let waiter = Waiter {
+            matched,
+            service,
+            connection,
+            client: connection.peer(),
+            deadline: Some(deadline.into()),
+        };
+        connection
+            .worker()
+            .wait_for_endpoint(waiter, turn)
+            .await
+            .ok()
     }
 
     async fn read(&self, response: Response<UpstreamBody>) -> Result<Response<Bytes>, CallError> {

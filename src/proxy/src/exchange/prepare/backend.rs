@@ -25,7 +25,7 @@ use crate::message::sub_path::{SubPath, after_prefix, is_same_host};
 
 /// The backend chosen for a request.
 pub(crate) struct Backend<'a> {
-    matched: &'a Matched,
+    pub(crate) matched: &'a Matched,
     /// The service, from the snapshot that matched the request.
     pub(crate) service: Arc<Service>,
     /// The client certificate for the service's endpoints, from the same snapshot.

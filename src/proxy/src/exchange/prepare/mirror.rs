@@ -28,6 +28,7 @@ use tokio::task::JoinSet;
 use super::backend::{names_endpoint, set_host};
 use crate::exchange::policies::identity::CallerHeaders;
 use crate::worker::Worker;
+use crate::worker::uses::Use;
 
 /// The maximum number of mirrored requests in flight per worker.
 const MIRRORS_MAX: usize = 128;
@@ -106,7 +107,7 @@ pub(super) struct Original<'a> {
 /// If a filter after a mirror changes the request, `before` is called with the mirror's index to get
 /// the headers at that point.
 pub(super) fn send_copies(
-    worker: &Worker,
+    worker: &Rc<Worker>,
     matched: &Matched,
     source: &Original<'_>,
     before: impl Fn(usize) -> Option<request::Parts>,
@@ -141,7 +142,7 @@ pub(super) fn send_copies(
 
 /// Starts one mirrored request. On failure, returns the reason as a metric label.
 fn begin(
-    worker: &Worker,
+    worker: &Rc<Worker>,
     matched: &Matched,
     mirror: &RequestMirror,
     source: &Original<'_>,
@@ -181,6 +182,7 @@ fn begin(
             .headers_mut()
             .insert(TE, HeaderValue::from_static("trailers"));
     }
+    let counted = Use::at(worker, &endpoint);
     let copy = MirroredRequest {
         service: Arc::clone(service),
         endpoint,
@@ -188,7 +190,7 @@ fn begin(
     let limit = limit(matched.rule.rule.timeouts());
     let results = worker.metrics.mirrors.clone();
     in_flight.tasks.spawn_local(async move {
-        let _place = place;
+        let _guards = (place, counted);
         let name = copy.service.id.name.clone();
         // A lagging body also makes the send fail, so check for the lag first.
         let result = tokio::select! {

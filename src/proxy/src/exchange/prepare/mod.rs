@@ -108,7 +108,9 @@ pub(super) fn prepare(
         }
         let mut body = request_body(routed, backend, caller.as_deref(), &head, body);
         // A request with an optional upgrade is still mirrored, without the upgrade.
-        if !upgrade.as_ref().is_some_and(Upgrade::is_needed) && !backend.has_failed_over {
+        let skips_mirrors =
+            backend.has_failed_over || record.wait.as_ref().is_some_and(|wait| wait.skips_mirrors);
+        if !upgrade.as_ref().is_some_and(Upgrade::is_needed) && !skips_mirrors {
             let before = |place| {
                 let (earlier, mut copy) = (filters.get(..place)?, untouched.clone()?);
                 if mirror::follows_query(matched, earlier) {

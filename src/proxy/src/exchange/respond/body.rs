@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::compressed_body::CompressedBody;
 use crate::cache::fill::FillingBody;
-use crate::connection::revocation::REVOKED;
+use crate::connection::revocation::Cause;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::exchange_record::ending::{Awaited, INCOMPLETE};
 use crate::exchange::grpc_web::WebCall;
@@ -51,9 +51,9 @@ pub(crate) enum BodyError {
     /// One of the rule's timeouts expired.
     #[error("the response did not end in time")]
     Deadline,
-    /// The client's credential was revoked, or has expired.
-    #[error("{REVOKED}")]
-    Revoked,
+    /// The gateway has ended the exchange.
+    #[error("{}", .0.text())]
+    Ended(Cause),
 }
 
 /// A response body. Dropping it ends the exchange.
@@ -350,53 +350,60 @@ impl ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Some(record) = &mut self.record {
-            let kind = match error {
-                BodyError::Broken(_) => INCOMPLETE,
-                BodyError::File(_) | BodyError::Compression(_) => "proxy_internal_error",
-                BodyError::Deadline => "http_response_timeout",
-                BodyError::Revoked => "http_request_denied",
-            };
-            match error {
-                BodyError::Broken(_) => record.note_cut_off(kind, 502, Side::Endpoint),
-                BodyError::File(_) | BodyError::Compression(_) => {
-                    record.note_cut_off(kind, 500, Side::Gateway)
-                }
-                BodyError::Deadline => record.note_late_body(kind),
-                BodyError::Revoked => record.note_cut_off(kind, 401, Side::Policy),
-            }
-            record.count_error(kind);
-            record.note_error_detail(&error.to_string());
-            if let BodyError::Broken(source) = &error {
-                let cause = source.detail();
-                record.note_error_detail(&cause);
-                if source.is_malformed() {
-                    record.log_bad_response(&cause);
-                }
-            }
+            note_failure(record, &error);
         }
-        // A body with a declared length would still be incomplete, so it cannot end with trailers.
+        // A body with a declared length would still be incomplete, so it cannot end in order.
         let is_open = self.size_hint().exact().is_none();
-        if is_open
-            && matches!(
-                (&error, &self.trailers),
-                (BodyError::Deadline | BodyError::Revoked, Trailers::OfGrpc)
-            )
-        {
+        let is_drained = matches!(error, BodyError::Ended(Cause::Drained));
+        let trailers = match error {
+            _ if !is_open || !matches!(self.trailers, Trailers::OfGrpc) => None,
+            BodyError::Deadline => Some(grpc::late()),
+            BodyError::Ended(cause @ Cause::Revoked) => Some(grpc::unauthenticated(cause.text())),
+            BodyError::Ended(cause) => Some(grpc::unavailable(cause.text())),
+            _ => None,
+        };
+        if trailers.is_some() || (is_open && is_drained) {
             self.source = BodyKind::Nothing;
-            let trailers = if matches!(error, BodyError::Revoked) {
-                grpc::unauthenticated(REVOKED)
-            } else {
-                grpc::late()
-            };
-            if let Some(record) = &mut self.record {
-                record.note_grpc_status(&trailers);
+            if let Some((record, trailers)) = self
+                .record
+                .as_mut()
+                .zip(trailers.as_ref())
+                .filter(|_| !is_drained)
+            {
+                record.note_grpc_status(trailers);
             }
-            return Poll::Ready(Some(Ok(self.encoded(Frame::trailers(trailers)))));
+            return Poll::Ready(
+                trailers.map(|trailers| Ok(self.encoded(Frame::trailers(trailers)))),
+            );
         }
         self.source = BodyKind::Failed(error);
         cx.waker().wake_by_ref();
         Poll::Pending
     }
+}
+
+/// Records why a body has ended early.
+fn note_failure(record: &mut ExchangeRecord, error: &BodyError) {
+    let (kind, detail) = match error {
+        BodyError::Ended(cause) => return record.note_ended_for(*cause),
+        BodyError::Broken(source) => {
+            record.note_cut_off(INCOMPLETE, 502, Side::Endpoint);
+            if source.is_malformed() {
+                record.log_bad_response(&source.detail());
+            }
+            (INCOMPLETE, source.detail().to_string())
+        }
+        BodyError::File(_) | BodyError::Compression(_) => {
+            record.note_cut_off("proxy_internal_error", 500, Side::Gateway);
+            ("proxy_internal_error", error.to_string())
+        }
+        BodyError::Deadline => {
+            record.note_late_body("http_response_timeout");
+            ("http_response_timeout", error.to_string())
+        }
+    };
+    record.count_error(kind);
+    record.note_error_detail(&detail);
 }
 
 impl Body for ResponseBody {
@@ -427,12 +434,8 @@ impl Body for ResponseBody {
             }
         }
         ready!(this.turn.poll(cx));
-        if this
-            .record
-            .as_ref()
-            .is_some_and(|record| record.is_revoked())
-        {
-            return this.fail(BodyError::Revoked, cx);
+        if let Some(cause) = this.record.as_ref().and_then(|record| record.must_end()) {
+            return this.fail(BodyError::Ended(cause), cx);
         }
         let polled = match &mut this.source {
             BodyKind::Streamed(body) => body.poll_frame(cx),

@@ -539,7 +539,7 @@ async fn send(routed: Routed<'_>, script: &Script, call: Call) -> Response<Bytes
         head.headers.insert(CONTENT_LENGTH, body.len().into());
     }
     let sender = ServiceCall {
-        worker: routed.connection.worker(),
+        connection: routed.connection,
         matched: routed.matched,
         service: &call.service,
         timeout: call.timeout,

@@ -73,6 +73,28 @@ impl ProxyError {
         }
     }
 
+    /// Returns 503 for a request that could not wait for an endpoint, or has waited in vain.
+    pub(crate) fn not_released(name: &Name, is_full: bool) -> ProxyError {
+        let status = StatusCode::SERVICE_UNAVAILABLE;
+        if is_full {
+            let detail =
+                format!("service {name} has no usable endpoint, and too many requests are waiting");
+            return ProxyError::new(status, "connection_limit_reached", detail);
+        }
+        let detail =
+            format!("service {name} had no usable endpoint for as long as the request could wait");
+        ProxyError::of_endpoint(status, "destination_unavailable", detail)
+    }
+
+    /// Returns 503 for a request that the drain of its endpoint has ended.
+    pub(crate) fn drained(detail: &'static str) -> ProxyError {
+        ProxyError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "connection_terminated",
+            detail,
+        )
+    }
+
     /// Returns 504 for a backend that did not send response headers in time.
     pub(crate) fn response_timeout(name: &Name) -> ProxyError {
         ProxyError::of_endpoint(

@@ -133,6 +133,17 @@ pub(crate) struct Next {
     pub(crate) may_reuse: bool,
 }
 
+impl Next {
+    /// Returns an attempt that starts immediately, on any connection.
+    pub(super) fn now(request: Box<Request<RequestBody>>) -> Next {
+        Next {
+            request,
+            wait: Duration::ZERO,
+            may_reuse: true,
+        }
+    }
+}
+
 /// The decision whether to retry after an attempt.
 #[derive(Debug)]
 pub(crate) enum Decision {
