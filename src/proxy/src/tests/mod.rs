@@ -14,6 +14,7 @@ mod clock;
 mod compression;
 mod connections;
 mod dialogue;
+mod drains;
 mod echo;
 mod endings;
 mod error_pages;
@@ -71,5 +72,6 @@ mod traces;
 mod trials;
 mod tunnels;
 mod unreachable;
+mod waiting;
 
 pub(crate) use self::clock::RealTime;

@@ -65,7 +65,7 @@ pub(super) fn assert_revoked(client: Client) {
     assert_eq!(passing(|| rest(client)), CLOSE);
 }
 
-fn key(name: &str, secret: &str) -> Value {
+pub(super) fn key(name: &str, secret: &str) -> Value {
     json!({"name": name, "key": {"secretDigest": secret, "hash": Digest(Sha256::digest(secret).into()).to_string()}})
 }
 

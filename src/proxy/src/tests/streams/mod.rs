@@ -363,6 +363,25 @@ fn policies_and_hashes_use_the_reported_address() {
 }
 
 #[test]
+fn a_drain_closes_a_connection_and_the_next_one_waits() {
+    let mut gateway = Gateway::tcp(ListenerOptions::default());
+    let backend = gateway.put_greeting("s");
+    gateway.put_tcp_route("r", "[{name: s}]", &[]);
+    let mut open = gateway.connect();
+    assert_eq!(open.until(";"), "s;");
+    gateway.mark(backend.address, 600);
+    let mut waiting = gateway.connect();
+    assert_eq!(gateway.drain_once(backend.address).connections, 1);
+    pass_until("drained", || {
+        gateway.drain_once(backend.address).connections == 0
+    });
+    assert_eq!(open.until(";"), "");
+    block_until("the connection waits", || gateway.count().waiting == 1);
+    gateway.resume(backend.address);
+    assert_eq!(passing(|| waiting.until(";")), "s;");
+}
+
+#[test]
 fn an_idle_connection_is_closed() {
     let mut gateway = Gateway::tcp(ListenerOptions {
         stream_idle_timeout: Duration::from_millis(100),
