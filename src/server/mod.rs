@@ -344,6 +344,7 @@ impl Server {
                 node: self.node.clone(),
                 live: Arc::clone(&self.live),
                 proxy,
+                endpoints: Arc::clone(&self.endpoints),
                 usage: self.tasks.inherited_usage.clone(),
                 logouts: self.tasks.logouts.clone(),
             };

@@ -8,6 +8,8 @@ use raftgate_model::login::{Logout, ProviderLogout};
 use raftgate_model::usage::Report;
 use raftgate_model::{Digest, Stored as _};
 use raftgate_table::Snapshot;
+use raftgate_upstream::MarkList;
+use raftgate_upstream::census::{Question, UseReport};
 use serde::{Deserialize, Serialize};
 
 use crate::server::addresses::Addresses;
@@ -61,6 +63,8 @@ pub(super) enum FromOld {
     Usage(Report),
     /// A logout that has reached the old process after it released the store.
     Logout(ProviderLogout),
+    /// The response to the [`FromNew::Count`] with this number.
+    Counted(u64, Option<UseReport>),
 }
 
 /// A message from the new process.
@@ -80,6 +84,10 @@ pub(super) enum FromNew {
     Outdated,
     /// A credential may have been revoked since the [`LastTable`].
     Revoked,
+    /// The current marks on endpoints.
+    Marks(MarkList),
+    /// A numbered question about what is open at endpoints. A process of an older version does not respond.
+    Count(u64, Question),
 }
 
 /// The table with which the old process drains.

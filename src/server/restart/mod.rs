@@ -24,6 +24,7 @@ mod channel;
 pub(crate) mod command;
 mod messages;
 pub(crate) mod new_process;
+mod old_census;
 pub(super) mod old_process;
 mod successor;
 pub(super) mod supervisor;

@@ -16,6 +16,7 @@ use raftgate_proxy::Succession;
 use raftgate_raft::Node;
 use raftgate_table::Live;
 use raftgate_table::policy::LogoutQueue;
+use raftgate_upstream::{EndpointRegistry, MarkList};
 use rustix::process::{Signal, getppid, kill_process};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, sleep_until};
@@ -23,6 +24,7 @@ use tokio_util::sync::DropGuard;
 
 use super::channel::{self, Channel, RESPONSE_TIMEOUT};
 use super::messages::{FromNew, FromOld, LastTable, Offer};
+use super::old_census::OldCensus;
 use crate::server::inherited::Inherited;
 
 const REVOCATION_INTERVAL: Duration = Duration::from_millis(250);
@@ -163,6 +165,7 @@ pub(in crate::server) struct Parts {
     pub(in crate::server) node: Node,
     pub(in crate::server) live: Arc<Live>,
     pub(in crate::server) proxy: Succession,
+    pub(in crate::server) endpoints: Arc<EndpointRegistry>,
     pub(in crate::server) usage: mpsc::Sender<Report>,
     pub(in crate::server) logouts: LogoutQueue,
 }
@@ -193,8 +196,14 @@ impl Predecessor {
         let mut table = parts.live.load();
         let began_equal = LastTable::of(&table) == self.table;
         let mut old = OldTable::Current;
+        let mut census = OldCensus::add_to(&parts.endpoints);
+        let mut old_marks = began_equal.then(|| MarkList::of(table.status()));
         loop {
             let former = std::mem::replace(&mut table, parts.live.load());
+            let marks = MarkList::of(table.status());
+            if old_marks.replace(marks.clone()).as_ref() != Some(&marks) {
+                self.channel.send(&FromNew::Marks(marks)).await;
+            }
             let is_same = LastTable::is_unchanged(&former, &table) && began_equal;
             if old == OldTable::Current && !is_same {
                 old = OldTable::InUse(Instant::now() + RESPONSE_TIMEOUT);
@@ -220,6 +229,7 @@ impl Predecessor {
                             tracing::error!("a provider's logout is lost, because too many are waiting");
                         }
                     }
+                    Some(FromOld::Counted(number, report)) => census.respond(number, report),
                     Some(FromOld::Released(_)) => {}
                     None => return,
                 },
@@ -228,6 +238,9 @@ impl Predecessor {
                     has_revoked = self.misses_revocation(&parts) && self.channel.send(&FromNew::Revoked).await;
                 }
                 Ok(()) = published.changed() => {}
+                Some((number, question)) = census.next() => {
+                    self.channel.send(&FromNew::Count(number, question)).await;
+                }
             }
         }
     }

@@ -203,6 +203,11 @@ impl Server {
                 message = successor.channel.receive() => match message {
                     Some(FromNew::Outdated) => is_outdated = true,
                     Some(FromNew::Revoked) => succession.revoke_all().await,
+                    Some(FromNew::Marks(marks)) => succession.set_marks(marks).await,
+                    Some(FromNew::Count(number, question)) => {
+                        let report = succession.census.ask(question).await;
+                        successor.channel.send(&FromOld::Counted(number, report)).await;
+                    }
                     Some(_) => {}
                     // The new process has crashed. systemd restarts the node only after this process has ended too.
                     None => break Err(io::Error::other("it has ended during the drain")),

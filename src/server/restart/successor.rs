@@ -130,7 +130,14 @@ impl Successor {
             Some(FromNew::Serving { version }) => self.version = Some(version),
             Some(FromNew::Failed(reason)) => return Err(Failure::Reported(reason)),
             Some(FromNew::Stopped) => stop_too().await,
-            Some(FromNew::Started | FromNew::Checked | FromNew::Outdated | FromNew::Revoked) => {}
+            Some(
+                FromNew::Started
+                | FromNew::Checked
+                | FromNew::Outdated
+                | FromNew::Revoked
+                | FromNew::Marks(_)
+                | FromNew::Count(..),
+            ) => {}
             None => loop {
                 match self.child.try_wait()? {
                     Some(status) if status.signal() == Some(Signal::TERM.as_raw()) => {

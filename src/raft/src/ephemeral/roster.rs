@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, Instant as _};
+use raftgate_model::Stored as _;
+use raftgate_model::drain::Silenced;
 use raftgate_model::limits::{EPHEMERAL_NODES_MAX, EPHEMERAL_TIMEOUT};
 use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -16,6 +18,7 @@ use crate::membership::{Proposed, Turns};
 use crate::node_core::Core;
 use crate::shared::Shared;
 use crate::store::Member;
+use crate::upkeep::write_documents;
 use crate::{membership, proposals};
 
 /// The pause after each batch, in which the next one fills.
@@ -92,11 +95,15 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: Waiting) {
                 (term, _) => term.map(|term| (term, now)),
             };
             let (mut changes, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-            changes.extend(
-                leading
-                    .into_iter()
-                    .flat_map(|(_, since)| shared.roster.expired(core, since)),
-            );
+            let expired = leading.map(|(_, since)| shared.roster.expired(core, since));
+            if let Some(expired) = expired.filter(|expired| !expired.is_empty()) {
+                match note_silenced(&shared, &expired).await {
+                    Ok(()) => changes.extend(expired.into_iter().map(Change::Leave)),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot remove the silent ephemeral nodes yet")
+                    }
+                }
+            }
             if changes.is_empty() {
                 continue;
             }
@@ -113,8 +120,8 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: Waiting) {
 }
 
 impl Roster {
-    /// Returns the removals of the nodes that have been silent for too long while this node led.
-    fn expired(&self, core: &Core, leads_since: Instant) -> Vec<Change> {
+    /// Returns the nodes that have been silent for too long while this node led.
+    fn expired(&self, core: &Core, leads_since: Instant) -> Vec<NodeId> {
         let limit = *self.timeout.borrow();
         let has_expired = |id: &NodeId| {
             let since = core.member_reports.silent_since(*id);
@@ -128,9 +135,29 @@ impl Roster {
         ephemeral
             .filter(has_expired)
             .inspect(|id| tracing::info!(id, ?limit, "removing a silent ephemeral node"))
-            .map(Change::Leave)
             .collect()
     }
+}
+
+/// Records the nodes before they are removed, because a drain must know that they may still proxy.
+async fn note_silenced(shared: &Arc<Shared>, ids: &[NodeId]) -> Result<(), MemberError> {
+    let core = &shared.core;
+    let now = raftgate_base::clock::now();
+    let state = core.state();
+    let old = Silenced::all(state.status()).filter(|(_, node)| !node.is_recent(now));
+    let mut documents = Vec::from_iter(old.map(|(id, _)| Silenced::remove(id)));
+    let membership = core.tiers.membership();
+    documents.extend(ids.iter().filter_map(|id| {
+        let address = membership.get_node(id)?.peer_address.clone();
+        Some(Silenced { address, at: now }.put(&id.to_string()))
+    }));
+    write_documents(
+        shared,
+        None,
+        documents,
+        Instant::now() + core.timing.for_commit(BATCH_TIMEOUT),
+    )
+    .await
 }
 
 /// Returns the age of the last message that a member has acknowledged. A node that waits for a
