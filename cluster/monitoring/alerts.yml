@@ -113,6 +113,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: scheduled backups need a key that exists only on the nodes"
           remedy: docs/operate/backups.md
+      - alert: RaftgateWaitsFailing
+        expr: increase(raftgate_waits_total{result=~"timed_out|full"}[5m]) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: requests wait in vain for an endpoint of service {{ $labels.service }}"
+          remedy: docs/reference/deploys.md
       - alert: RaftgateRenewalFailing
         expr: raftgate_member_problems{kind="renewal_failing"} > 0
         for: 10m

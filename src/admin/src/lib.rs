@@ -15,6 +15,7 @@
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `queries`, `responder` | the queries to the members, and this node's reports for them |
 //! | `upkeep` | invitations, the goal of voters, and rotations |
+//! | `drains` | probes of new endpoints, drains of old ones, and marks |
 //! | `handlers` | one module per group of calls |
 //! | `judge` | notices and verdicts about the real effect of each revision |
 //! | `impact` | the predicted effect of a change on requests |
@@ -34,6 +35,7 @@ mod access;
 mod calls;
 mod cluster;
 mod console;
+mod drains;
 mod handlers;
 mod impact;
 mod judge;
@@ -291,7 +293,7 @@ fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
     Arc::new_cyclic(|shared: &Weak<Shared>| {
         let shared = shared.clone();
         let members = Arc::new(Members::new(cluster, move |query| {
-            responder::report(&shared, query)
+            Box::pin(responder::report(shared.clone(), query))
         }));
         Shared {
             admin,

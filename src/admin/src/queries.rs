@@ -11,7 +11,9 @@ use raftgate_observe::{
     TailFilter,
 };
 use raftgate_table::impact::Samples;
+use raftgate_upstream::census::UseReport;
 
+use crate::drains::{drain, ready};
 use crate::handlers::overview::report::NodeReport;
 use crate::handlers::overview::{requests, tail};
 use crate::impact::prediction::ShapeQuery;
@@ -54,4 +56,8 @@ raftgate_controllers::queries! {
     pub(crate) TrialProgress(TrialId) -> Option<Progress>;
     /// Requests the revision that the member holds, if any.
     pub(crate) Held -> Option<Revision>;
+    /// Has the member drain endpoints, and requests what it still has open there.
+    pub(crate) Drain(drain::Order) -> UseReport;
+    /// Has the member probe endpoints, and requests the result for each.
+    pub(crate) Probe(ready::Order) -> Vec<Result<(), String>>;
 }

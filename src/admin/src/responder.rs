@@ -20,8 +20,32 @@ use crate::protocol::render::now;
 use crate::queries::*;
 
 /// Returns this node's report as JSON.
-pub(crate) fn report(shared: &Weak<Shared>, query: &[u8]) -> RawReport {
+pub(crate) async fn report(shared: Weak<Shared>, query: Bytes) -> RawReport {
     let shared = &*shared.upgrade().ok_or("it is stopping")?;
+    let query = Received::decode(&query);
+    match &*query.name {
+        Endpoints::NAME => {
+            let view = async |Endpoints(service)| {
+                let view = endpoints::view(shared, service).await;
+                Ok(view.map_err(|problem| problem.detail().to_owned())?.1)
+            };
+            query.respond_later(view).await
+        }
+        Drain::NAME => {
+            query
+                .respond_later(|Drain(order)| order.follow(shared))
+                .await
+        }
+        Probe::NAME => {
+            query
+                .respond_later(|Probe(order)| order.follow(shared))
+                .await
+        }
+        _ => immediate_report(shared, query),
+    }
+}
+
+fn immediate_report(shared: &Shared, query: Received) -> RawReport {
     let metrics = &shared.admin.metrics;
     let poll_tail = |id, filter, requester| {
         let polled = metrics
@@ -31,17 +55,12 @@ pub(crate) fn report(shared: &Weak<Shared>, query: &[u8]) -> RawReport {
         let objects = serde_json::to_value(entries).and_then(serde_json::from_value);
         Ok((objects.map_err(|error| error.to_string())?, skipped))
     };
-    let query = Received::decode(query);
     match &*query.name {
         Status::NAME => query.respond(|Status| Ok(NodeReport::of(shared))),
         Series::NAME => query.respond(|Series(filters, range)| {
             let traffic = metrics.traffic_at(now());
             let series = filters.iter().map(|filter| traffic.series(filter, range));
             Ok(series.collect())
-        }),
-        Endpoints::NAME => query.respond(|Endpoints(service)| {
-            let view = endpoints::view(shared, service);
-            Ok(view.map_err(|problem| problem.detail().to_owned())?.1)
         }),
         Audit::NAME => query.respond(|Audit(limit)| Ok(shared.audit.latest(limit))),
         AuditGap::NAME => query.respond(|AuditGap| Ok(shared.audit.gap())),
@@ -93,7 +112,7 @@ pub(crate) struct Responder {
 impl Inspector for Responder {
     fn report(&self, query: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let shared = Weak::clone(&self.shared);
-        let task = self.runtime.spawn(async move { report(&shared, &query) });
+        let task = self.runtime.spawn(report(shared, query));
         Box::pin(async { task.await.map_err(|_| "it is stopping")? })
     }
 }

@@ -4,7 +4,8 @@ use raftgate_model::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{MemberLive, MissingNode};
+use super::{Drain, Mark, MemberLive, MissingNode, Open};
+use std::collections::BTreeMap;
 
 /// A service's endpoints as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -31,6 +32,13 @@ pub struct ServiceEndpoints {
     pub breaker_open_until: Option<String>,
     /// Whether so few endpoints are healthy that unhealthy ones also receive requests.
     pub panic: bool,
+    /// What this node has open, by address. It includes addresses that have left the service, and is null if the
+    /// node cannot count.
+    pub open: Option<BTreeMap<String, Open>>,
+    /// The number of requests on this node that wait for an endpoint.
+    pub waiting: u64,
+    /// The marks that have not ended.
+    pub marks: Vec<Mark>,
 }
 
 /// A service's endpoints as the responding node sees them, and optionally as all nodes do.
@@ -59,6 +67,8 @@ pub struct Endpoint {
     pub ids: Option<Vec<String>>,
     /// Whether the endpoint is still in use although its registry no longer lists it.
     pub held: bool,
+    /// Whether a mark takes the endpoint out of use.
+    pub marked: bool,
     /// Whether the endpoint is used only if no other endpoint is available.
     pub reserve: bool,
     /// The priority, or null for a reserve endpoint. Lower values are preferred.
@@ -164,6 +174,9 @@ pub struct RegistrationResult {
     /// The progress of each member. Present only with `wait=live`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<MemberLive>>,
+    /// The state of the endpoint's drain. Present only with `wait=drained`, and if there was a registration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
     /// The reason why a drained or removed endpoint still gets requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,

@@ -145,6 +145,12 @@ pub struct WriteResult {
     /// The progress of each member. Present only with `wait=live`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<MemberLive>>,
+    /// The probes of the new endpoints. Present only with `ready`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ready: Option<super::ProbeResults>,
+    /// The drain of the endpoints that the write has taken out of use. Present only with `wait=drained`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<super::Drain>,
 }
 
 /// The result of a write for one resource.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join, join_all};
 use parking_lot::Mutex;
 use raftgate_api::MissingNode;
 use raftgate_model::{NodeId, Revision};
@@ -84,10 +84,27 @@ impl Received {
         self,
         report: impl FnOnce(Q) -> Result<Q::Report, String>,
     ) -> RawReport {
-        let query = serde_json::from_value(self.arguments).map_err(|_| Received::UNKNOWN)?;
-        let encoded = serde_json::to_vec(&report(query)?);
-        encoded.map(Bytes::from).map_err(|error| error.to_string())
+        encode_report(&report(self.parse()?)?)
     }
+
+    /// Works like [`Received::respond`], for a report that takes time.
+    pub async fn respond_later<Q: Query, F: Future<Output = Result<Q::Report, String>>>(
+        self,
+        report: impl FnOnce(Q) -> F,
+    ) -> RawReport {
+        let report = report(self.parse()?);
+        encode_report(&report.await?)
+    }
+
+    fn parse<Q: Query>(self) -> Result<Q, String> {
+        serde_json::from_value(self.arguments).map_err(|_| Received::UNKNOWN.to_owned())
+    }
+}
+
+fn encode_report(report: &impl Serialize) -> RawReport {
+    serde_json::to_vec(report)
+        .map(Bytes::from)
+        .map_err(|error| error.to_string())
 }
 
 /// A report as JSON, or the reason why the member has sent none.
@@ -130,7 +147,7 @@ impl<T: DeserializeOwned> Reports<T> {
 }
 
 /// The function that responds to the queries which this node sends to itself.
-type OwnReport = Box<dyn Fn(&[u8]) -> RawReport + Send + Sync>;
+type OwnReport = Box<dyn Fn(Bytes) -> BoxFuture<'static, RawReport> + Send + Sync>;
 
 /// The members of this node's cluster.
 pub struct Members {
@@ -144,7 +161,7 @@ impl Members {
     /// Creates the handle. `own_report` responds to the queries that this node sends to itself.
     pub fn new(
         cluster: Arc<dyn Cluster>,
-        own_report: impl Fn(&[u8]) -> RawReport + Send + Sync + 'static,
+        own_report: impl Fn(Bytes) -> BoxFuture<'static, RawReport> + Send + Sync + 'static,
     ) -> Members {
         Members {
             cluster,
@@ -171,13 +188,23 @@ impl Members {
 
     /// Queries all members except the `skipped` ones, and reuses no report.
     pub async fn unshared<Q: Query>(&self, query: &Q, skipped: &[NodeId]) -> Reports<Q::Report> {
-        Reports::parse(&self.send(encode(query), skipped).await)
+        self.slow(query, skipped, Duration::ZERO).await
+    }
+
+    /// Works like [`Members::unshared`], for a report on which a member may work for `time`.
+    pub async fn slow<Q: Query>(
+        &self,
+        query: &Q,
+        skipped: &[NodeId],
+        time: Duration,
+    ) -> Reports<Q::Report> {
+        Reports::parse(&self.send(encode(query), skipped, time).await)
     }
 
     /// Returns the report of the member `id`, which may be this node, `own_id`.
     pub async fn one<Q: Query>(&self, own_id: NodeId, id: NodeId, query: Q) -> Option<Q::Report> {
         let report = if id == own_id {
-            (self.own_report)(&encode(&query))
+            (self.own_report)(encode(&query)).await
         } else {
             self.cluster.inspect(id, encode(&query), TIMEOUT).await
         };
@@ -196,29 +223,28 @@ impl Members {
             let entry = rounds.entry((query.clone(), skipped.to_vec(), revision));
             Arc::clone(&entry.or_insert_with(|| (Instant::now(), Arc::default())).1)
         };
-        let reports = round.get_or_init(|| self.send(query, skipped));
+        let reports = round.get_or_init(|| self.send(query, skipped, Duration::ZERO));
         reports.await.clone()
     }
 
-    async fn send(&self, query: Bytes, skipped: &[NodeId]) -> RawReports {
+    async fn send(&self, query: Bytes, skipped: &[NodeId], time: Duration) -> RawReports {
         let cluster = &self.cluster;
         let status = cluster.status();
         let others = status.members.iter();
         let others = others.filter(|it| it.id != status.node_id && !skipped.contains(&it.id));
         let calls = others.map(async |member| {
             let limit = if member.reachable {
-                TIMEOUT
+                TIMEOUT + time
             } else {
                 UNREACHABLE_TIMEOUT
             };
             let report = cluster.inspect(member.id, query.clone(), limit).await;
             (member.id, report)
         });
-        let mut reports = join_all(calls.collect::<Vec<_>>()).await;
         // A node that has not joined a cluster is no member, but still has a view.
-        if !skipped.contains(&status.node_id) {
-            reports.push((status.node_id, (self.own_report)(&query)));
-        }
+        let own = (!skipped.contains(&status.node_id)).then(|| (self.own_report)(query.clone()));
+        let (mut reports, own) = join(join_all(calls.collect::<Vec<_>>()), join_all(own)).await;
+        reports.extend(own.into_iter().map(|report| (status.node_id, report)));
         reports.sort_by_key(|(id, _)| *id);
         reports
     }

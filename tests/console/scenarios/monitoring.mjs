@@ -32,6 +32,7 @@ const CASES = {
   PeerPortUnreachable: [['raftgate_member_problems{kind="peer_port_unreachable"}', '0+0x20', '1+0x20']],
   BackupFailing: [['raftgate_member_problems{kind="backup_failing"}', '0+0x20', '1+0x20']],
   KeyNotExported: [['raftgate_member_problems{kind="key_not_exported"}', '0+0x20', '1+0x20']],
+  WaitsFailing: [['raftgate_waits_total{result="timed_out",service="shop"}', '5+0x20', '5+1x20']],
   RenewalFailing: [['raftgate_member_problems{kind="renewal_failing"}', '0+0x20', '1+0x20']],
   PromotionFailing: [['raftgate_member_problems{kind="promotion_failing"}', '0+0x20', '1+0x20']],
   RotationUnfinished: [['raftgate_member_problems{kind="rotation_unfinished"}', '0+0x20', '1+0x20']],

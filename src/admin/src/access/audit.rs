@@ -78,6 +78,7 @@ pub(crate) struct Trail(Arc<Mutex<Facts>>);
 struct Facts {
     entry: AuditEntry,
     has_proposed: bool,
+    is_poll: bool,
     /// Whether the last command had no effect.
     unchanged: bool,
     endpoint: Option<String>,
@@ -293,6 +294,11 @@ impl Trail {
         }
     }
 
+    /// Omits the line of a successful call that a client repeats while it waits.
+    pub(crate) fn poll(&self) {
+        self.facts().is_poll = true;
+    }
+
     /// Records that the write needs no command.
     pub(crate) fn unchanged(&self) {
         self.facts().unchanged = true;
@@ -339,6 +345,7 @@ impl Drop for Recording<'_> {
         let Facts {
             mut entry,
             has_proposed,
+            is_poll,
             unchanged,
             endpoint,
         } = std::mem::take(&mut *self.trail.facts());
@@ -360,7 +367,10 @@ impl Drop for Recording<'_> {
                     return;
                 }
             }
-        } else if entry.account.is_none() || !self.is_recorded || (self.may_renew && !has_proposed)
+        } else if entry.account.is_none()
+            || !self.is_recorded
+            || (self.may_renew && !has_proposed)
+            || is_poll
         {
             return;
         }

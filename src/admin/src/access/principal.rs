@@ -114,7 +114,7 @@ impl Principal {
     pub(crate) fn check(&self, needed: Right, path: &str) -> Result<(), Problem> {
         let name = &self.name;
         if let Some(services) = &self.services
-            && path != "/v1/whoami"
+            && !matches!(path, "/v1/whoami" | "/v1/drains")
             && !is_about_endpoints_of(services, path)
         {
             return Err(Problem::forbidden(format!(

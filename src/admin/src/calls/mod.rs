@@ -6,6 +6,7 @@
 mod access;
 mod advice;
 mod certificates;
+mod drains;
 mod entry;
 mod invalidations;
 mod overview;

@@ -136,6 +136,37 @@ pub(super) const WAIT: Parameter = query(
     Values::Choice(&["commit", "live"]),
     "With `live`, waits until every member serves the change.",
 );
+pub(super) const WAIT_OR_DRAIN: Parameter = query(
+    "wait",
+    Values::Choice(&["commit", "live", "drained"]),
+    "With `live`, waits until every member serves the change. `drained` also waits, within the call's time, for the \
+     endpoints that the change has taken out of use; check `drain.state`.",
+);
+pub(super) const GRACE: Parameter = query(
+    "grace",
+    Values::Text,
+    "The time after which a drain ends streams and TCP connections. The default is `30s`, or `2s` while requests wait.",
+);
+pub(super) const FORCE: Parameter = query(
+    "force",
+    Values::Flag,
+    "Has a drain also cut the ordinary requests that outlast `grace`.",
+);
+pub(super) const WITHOUT: Parameter = query(
+    "without",
+    Values::Text,
+    "The comma-separated IDs of nodes that a probe or a drain does not wait for.",
+);
+pub(super) const READY: Parameter = query(
+    "ready",
+    Values::Flag,
+    "Writes only once every node finds the new endpoints ready, and fails with 409 if that takes too long.",
+);
+pub(super) const CHECK: Parameter = query(
+    "check",
+    Values::Text,
+    "A path for which a ready endpoint returns 2xx.",
+);
 pub(super) const STRICT: Parameter = query(
     "strict",
     Values::Flag,

@@ -27,6 +27,7 @@ pub(super) fn entries() -> Vec<Entry> {
         history,
         of_endpoints,
         certificates::entries,
+        super::drains::entries,
         invalidations::entries,
         super::advice::entries,
         super::usage::entries,
@@ -220,6 +221,16 @@ fn history() -> Vec<Entry> {
             .returns::<api::RevisionVerdict>(200, "The verdict so far.")
             .fails(&[404]),
         group
+            .get(
+                "/v1/revisions/{revision}/live",
+                revisions::live,
+                "awaitRevision",
+                "Wait until every member serves a revision",
+            )
+            .accepts(&[super::parameters::JUDGED_REVISION])
+            .returns::<api::RevisionLive>(200, "The progress of the members.")
+            .fails(&[404]),
+        group
             .needing(Right::Write)
             .post(
                 "/v1/rollback",
@@ -276,7 +287,7 @@ fn of_endpoints() -> Vec<Entry> {
                 "registerEndpoint",
                 "Register an endpoint, or renew its registration",
             )
-            .accepts(&[SERVICE, ENDPOINT_ID, WAIT])
+            .accepts(&[SERVICE, ENDPOINT_ID, WAIT_OR_DRAIN, GRACE, FORCE, WITHOUT])
             .body::<api::Registration>()
             .returns::<api::RegistrationResult>(200, "The registration was renewed or changed.")
             .returns::<api::RegistrationResult>(201, "The endpoint was registered.")
@@ -290,7 +301,7 @@ fn of_endpoints() -> Vec<Entry> {
                 "deregisterEndpoint",
                 "Remove a registration",
             )
-            .accepts(&[SERVICE, ENDPOINT_ID, WAIT])
+            .accepts(&[SERVICE, ENDPOINT_ID, WAIT_OR_DRAIN, GRACE, FORCE, WITHOUT])
             .returns::<api::RegistrationResult>(200, "The registration no longer exists.")
             .fails(&[404, 504]),
         group

@@ -500,6 +500,24 @@ async fn apply_config(
     pace: &mut StepDeadlines,
     base: State,
     desired: &mut DesiredConfig,
+    upload: Upload,
+    expected: Option<Revision>,
+    options: &WriteOptions,
+) -> Result<WriteResult, Problem> {
+    let is_partial = upload.chunk_count > 0 || desired.omitted > 0;
+    let call = pace.step(Duration::ZERO);
+    let ready = options
+        .await_ready(shared, call, desired.pending.operations(), is_partial)
+        .await?;
+    let result = write_config(shared, pace, base, desired, upload, expected, options).await?;
+    Ok(WriteResult { ready, ..result })
+}
+
+async fn write_config(
+    shared: &Shared,
+    pace: &mut StepDeadlines,
+    base: State,
+    desired: &mut DesiredConfig,
     mut upload: Upload,
     expected: Option<Revision>,
     options: &WriteOptions,

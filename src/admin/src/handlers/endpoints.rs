@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 
 use raftgate_api as api;
+use raftgate_model::drain::Mark;
 use raftgate_model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
 use raftgate_model::{Kind, Name, Revision, State as Resources};
 use raftgate_table::{
     Service, Snapshot, has_instances, instances_of, missing_instances, registrations_of,
 };
+use raftgate_upstream::census::{Place, Question};
 use raftgate_upstream::{EndpointStatus, Exclusion};
 use serde_json::Value;
 
 use crate::Shared;
+use crate::drains::{drain, marks};
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
 use crate::protocol::problem::Problem;
@@ -27,7 +30,7 @@ pub(crate) async fn list(
     only_local(&call)?;
     call.principal.check_name(Kind::Service, &service)?;
     let of_all = call.parameters.choice("nodes", "all", "this")?;
-    let (revision, own) = view(&shared, service.clone())?;
+    let (revision, own) = view(&shared, service.clone()).await?;
     let mut body = api::EndpointViews {
         own,
         ..api::EndpointViews::default()
@@ -41,10 +44,15 @@ pub(crate) async fn list(
 }
 
 /// Returns this node's view of a service, and the revision of its table.
-pub(crate) fn view(
+pub(crate) async fn view(
     shared: &Shared,
     service: String,
 ) -> Result<(Revision, api::ServiceEndpoints), Problem> {
+    let report = shared
+        .admin
+        .endpoints
+        .census(Question::Count(service.clone()))
+        .await;
     let table = shared.admin.live.load();
     let found = Name::in_effect(&service)
         .ok()
@@ -98,19 +106,25 @@ pub(crate) fn view(
             failures,
             health,
             ids,
+            marked: Mark::covering(table.status(), &service, address, now()).is_some(),
             held: found.is_held(address),
             reserve: priority == Endpoint::RESERVE,
             priority: (priority != Endpoint::RESERVE).then_some(priority & !Endpoint::UNREADY),
         }
     };
+    let endpoints = statuses.iter().map(with_source).collect();
+    let by_address = |(place, usage): (Place, _)| (place.address, drain::open(&usage));
     let body = api::ServiceEndpoints {
+        waiting: report.as_ref().map_or(0, |report| report.waiting),
+        open: report.map(|report| report.sums().into_iter().map(by_address).collect()),
+        marks: marks::of_service(table.status(), &service),
         files: files(&table, &found.id.name),
         service,
         node_id: shared.admin.cluster.status().node_id,
         at: time(now()),
         endpoints_version: table.endpoints_version,
         discovery_problem: discovery_problem(shared, found, &state),
-        endpoints: statuses.iter().map(with_source).collect(),
+        endpoints,
         breaker_open_until: shared.admin.endpoints.open_until(found).map(system_time),
         panic: is_panic(found, &statuses),
     };

@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
+use raftgate_api::Drain;
 use raftgate_api::RegistrationResult;
 use raftgate_model::limits::FAILOVER_LEVEL;
 use raftgate_model::spec::{canonical, format_duration, parse_registration};
@@ -15,10 +16,12 @@ use raftgate_model::{
     EndpointChanges, EndpointSource, Kind, Name, Outcome, ResourceKey, State as Resources,
 };
 use raftgate_raft::ReadError;
+use raftgate_upstream::census::Place;
 use serde_json::Value;
 use tokio::time::timeout_at;
 
 use crate::Shared;
+use crate::drains::drain::{DrainOptions, Subject};
 use crate::protocol::body::Received;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
@@ -38,7 +41,7 @@ pub(crate) async fn put(
     request: Request,
 ) -> Reply {
     let (parts, body) = request.into_parts();
-    let waits = waits_for_all(&call)?;
+    let (waits, drain) = DrainOptions::of_write(&call)?;
     call.principal.check_name(Kind::Service, &service)?;
     check_id(&id)?;
     let (document, _) = Received::read(&parts, body, &shared.budgets.bodies, call.deadline)
@@ -99,6 +102,14 @@ pub(crate) async fn put(
             .is_draining
             .then(|| still_listed(&state, &service, &registration.address))
             .flatten(),
+        drain: await_drain(
+            &shared,
+            &call,
+            drain,
+            service,
+            Some(registration.address.clone()),
+        )
+        .await,
         ..RegistrationResult::default()
     };
     Ok(respond(&shared, &call, change, waits, status, body).await)
@@ -165,7 +176,7 @@ pub(crate) async fn delete(
     Admitted(shared, call): Admitted,
     Segments((service, id)): Segments<(String, String)>,
 ) -> Reply {
-    let waits = waits_for_all(&call)?;
+    let (waits, drain) = DrainOptions::of_write(&call)?;
     call.principal.check_name(Kind::Service, &service)?;
     check_id(&id)?;
     let (_, source) = source_of(&shared, &call, &service).await?;
@@ -187,9 +198,32 @@ pub(crate) async fn delete(
     };
     let body = RegistrationResult {
         warning: present.and_then(|stored| still_listed(&state, &service, &address_of(stored))),
+        drain: await_drain(
+            &shared,
+            &call,
+            drain,
+            service,
+            present.map(|stored| address_of(stored)),
+        )
+        .await,
         ..RegistrationResult::default()
     };
     Ok(respond(&shared, &call, change, waits, StatusCode::OK, body).await)
+}
+
+/// Drains the endpoint of a registration, if the call waits for that.
+async fn await_drain(
+    shared: &Shared,
+    call: &Call,
+    options: Option<DrainOptions>,
+    service: String,
+    address: Option<String>,
+) -> Option<Drain> {
+    let subject = Subject::Places(vec![Place {
+        service,
+        address: address?,
+    }]);
+    Some(Box::pin(options?.after_write(shared, call, subject)).await)
 }
 
 /// Rejects a call if the client's scope does not cover both the service and the `stored`
@@ -224,10 +258,6 @@ fn address_of(registration: &[u8]) -> String {
         .as_str()
         .unwrap_or_default()
         .to_owned()
-}
-
-fn waits_for_all(call: &Call) -> Result<bool, Problem> {
-    call.parameters.choice("wait", "live", "commit")
 }
 
 fn check_id(id: &str) -> Result<(), Problem> {

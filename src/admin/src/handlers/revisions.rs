@@ -22,13 +22,45 @@ use crate::protocol::consistency::state_for;
 use crate::protocol::headers::{REVISION, number};
 use crate::protocol::problem::Problem;
 use crate::protocol::query::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
+use crate::protocol::render::ok_at;
 use crate::protocol::render::{
     Detail, Reply, Verbatim, change_word, created_change, shown, text, text_at, time,
 };
 use crate::protocol::target::Segments;
+use crate::write::write_result::Served;
 
 /// The number of changes per response chunk.
 const CHUNK_CHANGES: usize = 64;
+
+/// `GET /v1/revisions/{revision}/live`
+pub(crate) async fn live(
+    Admitted(shared, call): Admitted,
+    Segments(text): Segments<String>,
+) -> Reply {
+    let latest = call.read(&shared).await?.revision();
+    let revision = text
+        .parse()
+        .ok()
+        .map(Revision)
+        .filter(|revision| *revision <= latest);
+    let revision = revision.ok_or_else(|| {
+        Problem::not_found(format!(
+            "revision {text} does not exist; see `raftgate history`"
+        ))
+    })?;
+    let served = Served::By(
+        shared
+            .admin
+            .cluster
+            .wait_live(revision, call.deadline)
+            .await,
+    );
+    let body = api::RevisionLive {
+        live: served.live() == Some(true),
+        members: served.members().unwrap_or_default(),
+    };
+    Ok(ok_at(latest, &body))
+}
 
 /// `GET /v1/revisions?limit=&continue=&kind=&name=&actor=`: lists revisions, newest first, with the names of the
 /// changed resources.

@@ -87,18 +87,13 @@ async fn roll_back(
         };
         warnings.append(examine(shared, call, state.clone(), Written::default(), effect).await);
         options.check_warnings(&warnings)?;
+        let ready = options
+            .await_ready(shared, pace.step(Duration::ZERO), &operations, is_partial)
+            .await?;
         if options.dry_run {
-            return Ok((
-                preview_rollback(
-                    shared,
-                    call,
-                    operations,
-                    expected.unwrap_or(state.revision()),
-                    state,
-                )
-                .await?,
-                warnings,
-            ));
+            let expected = expected.unwrap_or(state.revision());
+            let result = preview_rollback(shared, call, operations, expected, state).await?;
+            return Ok((WriteResult { ready, ..result }, warnings));
         }
         let mut upload = Upload::new(shared, call);
         let mut pending = Batch::default();
@@ -120,6 +115,7 @@ async fn roll_back(
             )
             .await?
         {
+            let result = WriteResult { ready, ..result };
             return Ok((
                 result.with_deleted(|key| is_deleted(pending.operations(), &state, key)),
                 warnings,

@@ -211,6 +211,31 @@ impl Problem {
         )
     }
 
+    /// 409: a write with `ready` has new endpoints that not every node has found ready.
+    pub(crate) fn not_ready(probes: &api::ProbeResults) -> Problem {
+        let slug = if probes.missing.is_empty() {
+            "not-ready"
+        } else {
+            "nodes-missing"
+        };
+        let lines = probes.obstacles().into_iter().take(ERRORS_MAX);
+        let errors = lines
+            .map(|message| FieldError {
+                path: String::new(),
+                message,
+            })
+            .collect();
+        Problem {
+            errors,
+            ..Problem::new(
+                StatusCode::CONFLICT,
+                slug,
+                "The new endpoints are not ready on all nodes",
+                "",
+            )
+        }
+    }
+
     /// 503: the store is passing to a new process.
     pub(crate) fn restarting() -> Problem {
         Problem::new(

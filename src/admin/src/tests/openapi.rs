@@ -87,6 +87,17 @@ async fn every_described_response_of_every_call_occurs() {
         ("POST /v1/acme-accounts", json!({"issuer": "a"})),
         ("POST /v1/explain", json!({"url": "http://a.example/"})),
         ("PUT /v1/services/a/endpoints/1", registration.clone()),
+        ("PUT /v1/services/a/marks/all", json!({"for": "5s"})),
+        (
+            "POST /v1/drains",
+            json!({"endpoints": [{"service": "a", "address": "127.0.0.1:9002"}]}),
+        ),
+        (
+            "POST /v1/services/a/probes",
+            json!({"addresses": ["127.0.0.1:9002"]}),
+        ),
+        ("DELETE /v1/services/a/marks/all", Value::Null),
+        ("GET /v1/revisions/1/live", Value::Null),
         ("GET /v1/advice", Value::Null),
         ("GET /v1/exposure", Value::Null),
         ("GET /v1/probes", Value::Null),
@@ -276,8 +287,9 @@ async fn a_token_for_endpoints_in_the_file_may_call_nothing_else() {
             "{line}"
         );
         let registrar = api.send(&line, &token, "").await;
-        let is_allowed =
-            matches!(call.right, Right::Public | Right::Identity) || line.contains("/endpoints");
+        let is_allowed = matches!(call.right, Right::Public | Right::Identity)
+            || line.contains("/endpoints")
+            || call.path == "/v1/drains";
         assert_eq!(registrar.status != 403, is_allowed, "{line}");
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn settings(call: &Call) -> Result<Option<Settings>, Problem> {
         let given = dependent.find(|name| parameters.get(name).is_some());
         return given.map_or(Ok(None), |name| Err(invalid(name)("it requires \"trial\"")));
     };
-    if parameters.choice("wait", "live", "commit")? {
+    if parameters.get("wait").is_some_and(|wait| wait != "commit") {
         return Err(invalid("wait")(
             "a trial has no revision yet; read `/v1/trials/{id}` instead",
         ));

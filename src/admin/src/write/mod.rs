@@ -38,7 +38,7 @@ use raftgate_api as api;
 use raftgate_checks::{Effect, Findings, risks};
 use raftgate_model::trial::Settings;
 use raftgate_model::{
-    CommandBody, Digest, IdempotencyKey, Precondition, Resource, State, Transaction,
+    CommandBody, Digest, IdempotencyKey, Operation, Precondition, Resource, State, Transaction,
 };
 use sha2::{Digest as _, Sha256};
 
@@ -54,8 +54,11 @@ use super::protocol::call::{Call, wait_published};
 use super::protocol::headers::idempotency_key;
 use super::protocol::problem::Problem;
 use super::protocol::render::{Detail, change_word, created_change, now, shown_value};
+use crate::drains::drain::{DrainOptions, Subject};
+use crate::drains::ready::ProbeOptions;
 use crate::impact::prediction::{Period, predict};
 use crate::trials;
+use futures_util::future::OptionFuture;
 
 /// The options of a write request.
 #[derive(Debug)]
@@ -64,6 +67,10 @@ pub(crate) struct WriteOptions {
     pub(crate) dry_run: bool,
     /// Whether to delay the response until the write is live on all members.
     wait_live: bool,
+    /// The options, if the response is also delayed until the former endpoints are drained.
+    drain: Option<DrainOptions>,
+    /// The options, if the write waits until its new endpoints are ready.
+    ready: Option<ProbeOptions>,
     /// Whether any warning causes the write to be rejected.
     pub(crate) strict: bool,
     /// The settings, if the write is to become a trial.
@@ -87,7 +94,7 @@ impl WriteOptions {
     pub(crate) fn without_key(call: &Call) -> Result<WriteOptions, Problem> {
         let parameters = &call.parameters;
         let dry_run = parameters.flag("dryRun")?;
-        let wait_live = parameters.choice("wait", "live", "commit")?;
+        let (wait_live, drain) = DrainOptions::of_write(call)?;
         if dry_run && wait_live {
             return Err(Problem::malformed(
                 "query parameters \"dryRun\" and \"wait\" are mutually exclusive",
@@ -97,11 +104,33 @@ impl WriteOptions {
         Ok(WriteOptions {
             dry_run,
             wait_live,
+            drain,
+            ready: ProbeOptions::of_write(call)?,
             strict: parameters.flag("strict")?,
             trial: trials::start::settings(call)?,
             idempotency: None,
             client: Arc::clone(&call.principal),
         })
+    }
+
+    /// Waits until the new endpoints of `operations` are ready, if the request asks for that. `is_partial` is true
+    /// if the write has further operations.
+    pub(crate) async fn await_ready(
+        &self,
+        shared: &Shared,
+        call: &Call,
+        operations: &[Operation],
+        is_partial: bool,
+    ) -> Result<Option<api::ProbeResults>, Problem> {
+        match &self.ready {
+            None => Ok(None),
+            Some(_) if is_partial => Err(Problem::too_large(
+                "`ready` needs a write that fits into one transaction; change the services separately",
+            )),
+            Some(ready) => Box::pin(ready.before_write(shared, call, operations))
+                .await
+                .map(Some),
+        }
     }
 
     /// Rejects a strict write that has warnings. Each warning becomes an error without a path.
@@ -244,7 +273,13 @@ pub(crate) async fn transact(
         idempotency: options.idempotency.clone(),
     };
     // Both futures are large, and pinning them here saves several copies.
-    let write = pin!(perform(shared, call, transaction, &options, shape));
+    let write = pin!(async {
+        let ready = options
+            .await_ready(shared, call, &transaction.operations, false)
+            .await?;
+        let result = perform(shared, call, transaction, &options, shape).await?;
+        Ok(WriteResult { ready, ..result })
+    });
     let result = options
         .write_checked(write, pin!(examined), &mut warnings)
         .await?;
@@ -313,8 +348,18 @@ pub(crate) async fn await_live(
         let (mut members, mut warnings) =
             Box::pin(first_reports::await_with_instances(shared, call, revision)).await;
         warnings.extend(ports::await_all(shared, call, &result, &mut members).await);
+        let subject = if result.changed {
+            Subject::Revision(revision)
+        } else {
+            Subject::Places(Vec::new())
+        };
+        let drain = options
+            .drain
+            .as_ref()
+            .map(|drain| Box::pin(drain.after_write(shared, call, subject)));
         return WriteResult {
             served: Served::By(members),
+            drain: OptionFuture::from(drain).await,
             warnings,
             ..result
         };

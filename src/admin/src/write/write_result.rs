@@ -34,6 +34,8 @@ pub(crate) struct WriteResult {
     /// no result.
     pub(crate) unchanged: Option<usize>,
     pub(crate) served: Served,
+    pub(crate) ready: Option<api::ProbeResults>,
+    pub(crate) drain: Option<api::Drain>,
     /// Warnings that arose after the commit.
     pub(crate) warnings: Vec<Finding>,
 }
@@ -208,6 +210,8 @@ impl WriteResult {
             unchanged: self.unchanged,
             live: self.served.live(),
             members: self.served.members(),
+            ready: self.ready.clone(),
+            drain: self.drain.clone(),
         };
         let status = self.trial.as_ref().map_or(status, |_| StatusCode::ACCEPTED);
         text_at(status, self.revision, text(&body))

@@ -398,6 +398,9 @@ codes! {
         fix "If this is intended, run `raftgate dismiss {revision}`.";
     more_guards_skipped(count): Notice("GuardSkipped"), "{count} more rules skip a guard"
         detail "They are shown once the others are fixed or dismissed.";
+    endpoint_marked(service, target, actor, until): Notice("WaitsFailing"),
+        "{service:plain} does not use {target} until {until}" detail "{actor} has set this mark."
+        fix "To end it now, run `raftgate endpoint resume {service:name}`.";
     guards_pending(): Notice("GuardSkipped"), "The guards of the latest changes are still being checked"
         fix "Run `raftgate status` again in a minute.";
     too_many_overlaps(): Notice("GuardSkipped"), "Some guards were not checked"

@@ -146,9 +146,15 @@ fn cause<'a>(request: &KeptRequest<'a>) -> (&'a str, String) {
                 .attempts
                 .last()
                 .map_or(seconds, |attempt| attempt.start + attempt.seconds);
+            let waits = request
+                .attempts
+                .iter()
+                .filter(|attempt| attempt.endpoint.is_empty());
+            let for_endpoint: f64 = waits.map(|wait| wait.seconds).sum();
             let part = match side {
                 Side::Client => "the client's upload",
                 Side::Policy => &format!("the policies ({})", request.policies.join(", ")),
+                Side::Gateway if 2.0 * for_endpoint > waited => "waiting for an endpoint",
                 Side::Gateway => "waiting in the gateway",
                 Side::Endpoint => "the backend",
             };

@@ -255,6 +255,7 @@ fn problems(
     problems.extend(guards::notices(shared, lost, state, client));
     problems.extend(crate::handlers::usage::mostly_estimated(&table));
     problems.extend(super::ports::unopened(reports, &table));
+    problems.extend(crate::drains::marks::notices(state.status()));
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(crate::handlers::containers::exposed(state, &table));
     problems.extend(resource_problems::of_certificates(state, &table));

@@ -17,7 +17,7 @@ fn allowed(method: &str, path: &str) -> &'static str {
         (_, "/v1/backup" | "/v1/note" | "/v1/audit") => "admin",
         (_, "/v1/tail" | "/v1/requests") => "editor admin",
         ("GET", _) if path.ends_with("/endpoints") => "endpoints viewer editor admin",
-        _ if path.contains("/endpoints/") => "endpoints editor admin",
+        _ if path.contains("/endpoints/") || path == "/v1/drains" => "endpoints editor admin",
         ("GET", _) | (_, "/v1/explain") => "viewer editor admin",
         _ => "editor admin",
     }

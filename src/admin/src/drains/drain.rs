@@ -1,0 +1,398 @@
+//! Finds out whether any node can still send something to endpoints, and has the nodes end their streams.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use raftgate_api::{self as api, DrainState, MissingNode};
+use raftgate_controllers::members::Reports;
+use raftgate_model::drain::{Mark, Silenced};
+use raftgate_model::{Kind, NodeId, Revision, State, Stored as _, units};
+use raftgate_table::Snapshot;
+use raftgate_upstream::census::{Closing, EndpointUse, Place, Question, UseReport};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    CATCH_UP_TIME, ROUND_PAUSE, Versions, check_any_node, check_count, place, skipped_nodes,
+};
+use crate::access::Principal;
+use crate::protocol::body::offload;
+use crate::protocol::call::{Admitted, Call};
+use crate::protocol::fields::read;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{Reply, now, ok_at};
+use crate::{Shared, queries};
+
+const GRACE_MAX: Duration = Duration::from_secs(3600);
+/// The time after which a node has stored that a change is committed, so that it also serves it after a crash.
+const STORING_TIME: Duration = Duration::from_millis(100);
+/// The time that must be left for another round.
+const ROUND_TIME: Duration = Duration::from_millis(700);
+
+/// The parameters of a drain.
+#[derive(Debug)]
+pub(crate) struct DrainOptions {
+    closing: Closing,
+    skipped: Vec<NodeId>,
+}
+
+impl DrainOptions {
+    fn read(call: &Call) -> Result<DrainOptions, Problem> {
+        let parse = |text| {
+            units::duration(text)
+                .filter(|grace| *grace <= GRACE_MAX)
+                .ok_or_else(|| {
+                    Problem::malformed(format!(
+                        "query parameter \"grace\" must be a duration of up to 1h, not {text:?}"
+                    ))
+                })
+        };
+        let grace = call.parameters.get("grace").map(parse).transpose()?;
+        let closing = Closing {
+            grace,
+            is_forced: call.parameters.flag("force")?,
+        };
+        Ok(DrainOptions {
+            closing,
+            skipped: skipped_nodes(call)?,
+        })
+    }
+
+    /// Parses `wait`. Returns whether the call waits for all members, and the options if it also waits for a drain.
+    pub(crate) fn of_write(call: &Call) -> Result<(bool, Option<DrainOptions>), Problem> {
+        let parameters = &call.parameters;
+        let waits = match parameters.get("wait") {
+            None | Some("commit") => false,
+            Some("live") => true,
+            Some("drained") => return Ok((true, Some(DrainOptions::read(call)?))),
+            Some(other) => {
+                let message = format!(
+                    "query parameter \"wait\" must be commit, live or drained, not {other:?}"
+                );
+                return Err(Problem::malformed(message));
+            }
+        };
+        let probes = parameters.flag("ready")?;
+        let is_idle =
+            |name: &&str| parameters.get(name).is_some() && !(probes && *name == "without");
+        match ["grace", "force", "without"].into_iter().find(is_idle) {
+            Some(name) => Err(Problem::malformed(format!(
+                "query parameter {name:?} needs wait=drained"
+            ))),
+            None => Ok((waits, None)),
+        }
+    }
+
+    /// Drains until nothing is open or the call's time is over. The write before it has succeeded, so a failure is
+    /// an unknown state and no error.
+    pub(crate) async fn after_write(
+        &self,
+        shared: &Shared,
+        call: &Call,
+        subject: Subject,
+    ) -> api::Drain {
+        let mut last = None;
+        let drained = async {
+            let places = subject.places(shared, call).await?;
+            loop {
+                let drain = last.insert(self.round(shared, call, &places).await?);
+                let is_final = matches!(drain.state, DrainState::Drained | DrainState::InUse);
+                if is_final || Instant::now() + ROUND_PAUSE + ROUND_TIME >= call.deadline {
+                    return Ok::<_, Problem>(());
+                }
+                sleep(ROUND_PAUSE).await;
+            }
+        };
+        let failure = drained.await.err();
+        let mut drain = last.unwrap_or_default();
+        if let Some(problem) = failure {
+            drain.state = DrainState::Unknown;
+            let id = shared.admin.cluster.status().node_id;
+            drain.missing.push(MissingNode {
+                id,
+                reason: problem.detail().to_owned(),
+            });
+        }
+        drain
+    }
+
+    /// Queries all members once.
+    async fn round(
+        &self,
+        shared: &Shared,
+        call: &Call,
+        places: &[Place],
+    ) -> Result<api::Drain, Problem> {
+        check_count(places)?;
+        check_any_node(shared, &self.skipped)?;
+        if places.is_empty() {
+            return Ok(api::Drain {
+                state: DrainState::Drained,
+                ..api::Drain::default()
+            });
+        }
+        let state = call.read(shared).await?;
+        let order = Order {
+            at_least: Versions::of(&state),
+            places: places.to_vec(),
+            closing: self.closing,
+        };
+        let mut reports = shared
+            .members
+            .slow(&queries::Drain(order), &self.skipped, CATCH_UP_TIME)
+            .await;
+        let silenced = silenced(shared, &reports).into_iter();
+        reports
+            .missing
+            .extend(silenced.filter(|node| !self.skipped.contains(&node.id)));
+        let table = shared.admin.live.load();
+        let client = Arc::clone(&call.principal);
+        let places = places.to_vec();
+        offload(usize::MAX, move || {
+            Ok(summary(places, reports, &table, &client))
+        })
+        .await
+    }
+}
+
+/// The endpoints to drain.
+pub(crate) enum Subject {
+    /// The endpoints that a revision has taken out of use.
+    Revision(Revision),
+    Places(Vec<Place>),
+}
+
+impl Subject {
+    async fn places(self, shared: &Shared, call: &Call) -> Result<Vec<Place>, Problem> {
+        let revision = match self {
+            Subject::Places(places) => return Ok(places),
+            Subject::Revision(revision) => revision,
+        };
+        let state = call.read(shared).await?;
+        let live = shared.admin.live.load();
+        let client = Arc::clone(&call.principal);
+        offload(usize::MAX, move || {
+            let table_at = |revision| {
+                let past = state.at(revision)?.with_endpoints(state.endpoints().clone());
+                Some(live.with_resources_of(&past))
+            };
+            let before = revision.0.checked_sub(1).map(Revision).and_then(table_at);
+            let (before, after) = before.zip(table_at(revision)).ok_or_else(|| {
+                Problem::not_found(format!(
+                    "the history does not have the changes of revision {revision}; name the endpoints instead"
+                ))
+            })?;
+            let unused = &before.endpoints_in_use() - &after.endpoints_in_use();
+            let own = unused.into_iter().filter(|(service, _)| check_own(&client, service.as_str()).is_ok());
+            Ok(own.map(|(service, address)| place(service, address)).collect())
+        })
+        .await
+    }
+}
+
+fn check_own(client: &Principal, service: &str) -> Result<(), Problem> {
+    client.check_name(Kind::Service, service)?;
+    if client
+        .services
+        .as_ref()
+        .is_some_and(|own| own.iter().all(|own| own.as_str() != service))
+    {
+        return Err(Problem::forbidden(format!(
+            "the token may not drain endpoints of service {service:?}"
+        )));
+    }
+    Ok(())
+}
+
+/// `POST /v1/drains`
+pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> Reply {
+    let options = DrainOptions::read(&call)?;
+    let body: api::DrainRequest = read(&shared, &call, request).await?;
+    let subject = match (body.revision, body.endpoints) {
+        (Some(revision), None) => Subject::Revision(revision),
+        (None, Some(endpoints)) => {
+            endpoints
+                .iter()
+                .try_for_each(|endpoint| check_own(&call.principal, &endpoint.service))?;
+            let places = endpoints
+                .into_iter()
+                .map(|api::EndpointRef { service, address }| Place { service, address });
+            Subject::Places(BTreeSet::from_iter(places).into_iter().collect())
+        }
+        _ => {
+            return Err(Problem::invalid_at(
+                "",
+                "set either `revision` or `endpoints`",
+            ));
+        }
+    };
+    let places = subject.places(&shared, &call).await?;
+    let drain = options.round(&shared, &call, &places).await?;
+    // The change that has taken the endpoints out of use is audited, so only the cutting of requests is new.
+    let mut cut = drain
+        .endpoints
+        .iter()
+        .filter(|endpoint| options.closing.is_forced && endpoint.open.requests > 0);
+    match cut.next() {
+        Some(endpoint) => {
+            call.trail.resource(Kind::Service, &endpoint.service);
+            call.trail.endpoint(&endpoint.address);
+        }
+        None => call.trail.poll(),
+    }
+    Ok(ok_at(shared.admin.cluster.state().revision(), &drain))
+}
+
+/// Returns the ephemeral nodes that were removed for their silence, unless they have joined again.
+fn silenced(shared: &Shared, reports: &Reports<UseReport>) -> Vec<MissingNode> {
+    let members = shared.admin.cluster.status().members;
+    let was_queried = |id: NodeId| {
+        reports.received.iter().any(|(own, _)| *own == id)
+            || reports.missing.iter().any(|node| node.id == id)
+    };
+    let state: State = shared.admin.cluster.state();
+    let gone = Silenced::all(state.status()).filter(|(_, node)| {
+        node.is_recent(now())
+            && !members
+                .iter()
+                .any(|member| member.peer_address == node.address && was_queried(member.id))
+    });
+    gone.filter_map(|(id, node)| {
+        let reason = format!(
+            "it was removed for its silence, and may still proxy at {}",
+            node.address
+        );
+        Some(MissingNode {
+            id: id.parse().ok()?,
+            reason,
+        })
+    })
+    .collect()
+}
+
+/// Adds up the members' reports.
+fn summary(
+    places: Vec<Place>,
+    reports: Reports<UseReport>,
+    table: &Snapshot,
+    client: &Principal,
+) -> api::Drain {
+    let nodes = reports.received.len();
+    let mut sum = UseReport::default();
+    reports
+        .received
+        .into_iter()
+        .for_each(|(_, report)| sum.add(report));
+    let mut sums = sum.sums();
+    let listers = listers(&places, table);
+    let describe = |place: &Place| {
+        let usage = sums.remove(place).unwrap_or_default();
+        let open = open(&usage);
+        let state = if usage.is_in_use {
+            DrainState::InUse
+        } else if !reports.missing.is_empty() {
+            DrainState::Unknown
+        } else if open == api::Open::default() {
+            DrainState::Drained
+        } else {
+            DrainState::Draining
+        };
+        let others = listers
+            .get(&*place.address)
+            .into_iter()
+            .flatten()
+            .filter(|name| **name != place.service);
+        let shown = |name: &&str| {
+            if client.sees(name) {
+                (*name).to_owned()
+            } else {
+                "another team's".to_owned()
+            }
+        };
+        api::EndpointDrain {
+            service: place.service.clone(),
+            address: place.address.clone(),
+            state,
+            open,
+            examples: usage
+                .examples
+                .into_iter()
+                .map(|example| example.describe(|route| client.sees(route)))
+                .collect(),
+            shared_with: BTreeSet::from_iter(others.map(shown)).into_iter().collect(),
+            holds_for: usage.marked_for.map(|time| time.as_secs_f64()),
+        }
+    };
+    let endpoints = Vec::from_iter(places.iter().map(describe));
+    api::Drain {
+        state: endpoints
+            .iter()
+            .map(|endpoint| endpoint.state)
+            .max()
+            .unwrap_or_default(),
+        endpoints,
+        nodes,
+        missing: reports.missing,
+    }
+}
+
+/// Returns the services that list the address of one of the `places` without a mark on it.
+fn listers<'t>(places: &'t [Place], table: &'t Snapshot) -> BTreeMap<&'t str, Vec<&'t str>> {
+    let mut listers = BTreeMap::from_iter(places.iter().map(|place| (&*place.address, Vec::new())));
+    for service in table.with_trials().flat_map(Snapshot::services) {
+        let name = service.id.name.as_str();
+        for endpoint in service.endpoints() {
+            if let Some(names) = listers.get_mut(endpoint.address.as_str())
+                && Mark::covering(table.status(), name, &endpoint.address, now()).is_none()
+            {
+                names.push(name);
+            }
+        }
+    }
+    listers
+}
+
+/// Returns the numbers of `usage`.
+pub(crate) fn open(usage: &EndpointUse) -> api::Open {
+    let EndpointUse {
+        requests,
+        websockets,
+        streams,
+        connections,
+        pending,
+        ..
+    } = *usage;
+    api::Open {
+        requests,
+        websockets,
+        streams,
+        connections,
+        pending,
+    }
+}
+
+/// One round of a drain, for a member.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Order {
+    at_least: Versions,
+    places: Vec<Place>,
+    closing: Closing,
+}
+
+impl Order {
+    /// Ends the streams whose time has come, and reports the rest.
+    pub(crate) async fn follow(self, shared: &Shared) -> Result<UseReport, String> {
+        self.at_least.table(shared).await?;
+        let stored_at = Instant::now() + STORING_TIME;
+        let report = shared
+            .admin
+            .endpoints
+            .census(Question::Drain(self.places, self.closing))
+            .await;
+        let report = report.ok_or("the old process of its restart does not report")?;
+        tokio::time::sleep_until(stored_at).await;
+        Ok(report)
+    }
+}
