@@ -1,0 +1,128 @@
+//! Runs `deploy --to`: replaces a service's endpoints in one revision.
+
+use anyhow::{Context as _, ensure};
+use itertools::Itertools as _;
+use raftgate_api::{Resource, Transaction};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::drain::{GRACE, of_service, print_drained, until_drained};
+use super::{Report, await_live, persist, view};
+use crate::arguments::{DeployArguments, Verification};
+use crate::changes::impact::Checked;
+use crate::changes::verify;
+use crate::client::{Client, with_query};
+use crate::configure::stored::{add_if_unchanged, find, put};
+use crate::output::findings::print_findings;
+use crate::output::node_warning::in_flags;
+use crate::output::print::out;
+
+/// Switches the endpoints. The writes of `client` wait until the new ones are ready.
+pub(super) async fn run(
+    client: &Client,
+    arguments: &DeployArguments,
+    flags: &Verification,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let service = &arguments.service;
+    let stored = switchable(client, service).await?;
+    let mut spec = stored.spec.clone();
+    // An endpoint that stays keeps its weight and its priority, unless it has no weight.
+    let endpoint = |address: &String| {
+        let mut listed = stored.spec["endpoints"].as_array().into_iter().flatten();
+        let kept = listed.find(|old| old["address"] == **address && old["weight"] != 0);
+        kept.cloned().unwrap_or_else(|| json!({"address": address}))
+    };
+    spec["endpoints"] = arguments.to.iter().unique().map(endpoint).collect();
+    let mut body = Transaction::default();
+    add_if_unchanged(&mut body, put("Service", service, spec), Some(&stored));
+    let path = with_query("/v1/transactions", &[], &arguments.trial.query());
+    let mut written = in_flags(
+        client.write(Method::POST, &path, &body).await,
+        &[("/endpoints", "--to")],
+    )?;
+    report.ready.extend(
+        written
+            .ready
+            .iter()
+            .flat_map(|probes| &probes.endpoints)
+            .map(|ready| ready.address.clone()),
+    );
+    match written.trial.take() {
+        Some(trial) => {
+            arguments
+                .trial
+                .follow(client, Checked::default(), written, trial)
+                .await?
+        }
+        None => print_findings(&written),
+    }
+    let Some(revision) = client.written_revision() else {
+        out(format!(
+            "service {service} already has these endpoints, so nothing was changed or drained"
+        ));
+        return Ok(());
+    };
+    report.revision = Some(revision);
+    if arguments.closing.without_node.is_empty() {
+        await_live(client, revision).await?;
+    }
+    let flags = Verification {
+        undo_on_harm: true,
+        ..flags.clone()
+    };
+    verify::run_without(client, revision, &flags, &arguments.closing.without_node).await?;
+    let drained = async {
+        // The node has brought the new addresses into their stored form.
+        let current = persist(|| find(client, "services", service))
+            .await?
+            .unwrap_or_default();
+        let current = addresses(&current.spec);
+        let former = Vec::from_iter(
+            addresses(&stored.spec)
+                .into_iter()
+                .filter(|old| !current.contains(old)),
+        );
+        until_drained(
+            client,
+            of_service(service, &former),
+            &arguments.closing,
+            GRACE,
+        )
+        .await
+    };
+    report.drained = drained
+        .await
+        .with_context(|| format!("revision {revision} is live, but not drained"))?;
+    print_drained(&report.drained);
+    Ok(())
+}
+
+fn addresses(spec: &Value) -> Vec<String> {
+    let endpoints = spec["endpoints"].as_array().into_iter().flatten();
+    endpoints
+        .filter_map(|endpoint| Some(endpoint["address"].as_str()?.to_owned()))
+        .collect()
+}
+
+/// Returns the stored service, if its `endpoints` are all that it has.
+async fn switchable(client: &Client, service: &str) -> anyhow::Result<Resource> {
+    let view = view(client, service).await?;
+    let stored = persist(|| find(client, "services", service)).await?;
+    let is_dynamic = view
+        .endpoints
+        .iter()
+        .any(|endpoint| endpoint.health.origin != "Spec");
+    let stored = stored.filter(|stored| stored.spec["discovery"].is_null() && !is_dynamic).with_context(|| {
+        format!(
+            "service {service} has registered or discovered endpoints, which --to cannot replace; start the new \
+             ones and run `raftgate endpoint drain {service} OLD`, or use `raftgate deploy {service} -- COMMAND`"
+        )
+    })?;
+    ensure!(
+        stored.spec["credentials"].is_null(),
+        "service {service} has credentials, which go to a new address only together with their secret; use \
+         `raftgate apply -f FILE --ready --undo-on-harm --drain`"
+    );
+    Ok(stored)
+}
