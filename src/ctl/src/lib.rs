@@ -14,11 +14,13 @@ mod changes;
 mod client;
 mod cluster;
 mod configure;
+mod deploy;
 mod help;
 mod input;
 mod migrate;
 mod observe;
 mod output;
+mod signals;
 mod start;
 
 use std::process::ExitCode;
@@ -182,6 +184,10 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
                 ExitCode::SUCCESS
             });
         }
+        ClientCommand::Deploy(arguments) => {
+            deploy::run(&client, &arguments, &connection.verification).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
         ClientCommand::Certificate(command) => configure::certificate::run(&client, &command).await,
         ClientCommand::Apply(mut apply) => {
             apply.wait &= !apply.dry_run;
@@ -295,7 +301,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         }
     };
     result?;
-    changes::verify::after_write(&client, &connection.verification).await?;
+    deploy::after_write(&client, &connection.waits, &connection.verification).await?;
     Ok(ExitCode::SUCCESS)
 }
 

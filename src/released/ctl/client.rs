@@ -367,7 +367,8 @@ impl Connection {
 
     pub(super) fn internal(&self) -> internal::Connection {
         copy!(self => internal::Connection { server, token, ca, cert, key, timeout,
-            message; verification: Default::default(), node: Default::default(), })
+            message; verification: Default::default(), node: Default::default(),
+            waits: Default::default(), })
     }
 }
 
@@ -453,7 +454,7 @@ impl EndpointCommand {
     fn internal(&self) -> internal::EndpointCommand {
         copy_variants!(self, EndpointCommand {
             Set { service, id, address, ttl, weight, drain, wait },
-            Delete { service, id, wait },
+            Delete { service, id, wait; drain, closing },
             List { service },
         })
     }

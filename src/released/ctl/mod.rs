@@ -1,11 +1,11 @@
 //! The command line: argument definitions, and the commands that connect to a running node.
 
-/// Builds the internal enum's variant with the same name and fields.
+/// Builds the internal enum's variant with the same name and fields. The fields after `;` get their defaults.
 macro_rules! copy_variants {
-    ($value:expr, $name:ident { $($variant:ident { $($field:ident),+ },)+ }) => {
+    ($value:expr, $name:ident { $($variant:ident { $($field:ident),+ $(; $($later:ident),+)? },)+ }) => {
         match $value {
             $($name::$variant { $($field),+ } => {
-                internal::$name::$variant { $($field: Clone::clone($field)),+ }
+                internal::$name::$variant { $($field: Clone::clone($field),)+ $($($later: Default::default()),+)? }
             })+
         }
     };

@@ -40,7 +40,9 @@ pub enum ClientCommand {
     /// Create and revoke a consumer's API keys
     #[command(subcommand)]
     Consumer(ConsumerCommand),
-    /// Register endpoints with a service, or remove them
+    /// Replace or restart a service's endpoints without losing a request
+    Deploy(Box<super::DeployArguments>),
+    /// List, drain, register or remove the endpoints of a service
     #[command(subcommand)]
     Endpoint(EndpointCommand),
     /// Remove resources in a single revision
@@ -377,6 +379,9 @@ pub struct Connection {
     /// The verification
     #[command(flatten)]
     pub verification: super::Verification,
+    /// The flags of a command that creates a revision
+    #[arg(skip)]
+    pub waits: super::Waits,
     /// The node whose own certificate is the credential
     #[command(flatten)]
     pub node: super::OwnNode,

@@ -3,6 +3,7 @@
 
 use clap::Subcommand;
 
+use super::DrainFlags;
 use super::values::stored_duration;
 
 /// Commands under `consumer`.
@@ -62,8 +63,36 @@ pub enum EndpointCommand {
         /// Wait until no node sends new requests to the endpoint
         #[arg(long)]
         wait: bool,
+        /// Wait until the endpoint can be stopped, and end its streams
+        #[arg(long)]
+        drain: bool,
+        /// The flags of the drain
+        #[command(flatten)]
+        closing: DrainFlags,
     },
-    /// Show all endpoints of a service, as seen by the node
+    /// Take endpoints out of use without an edit, and wait until they can be stopped
+    Drain {
+        /// Service name
+        service: String,
+        /// The endpoint [default: all; requests then wait for up to 30s]
+        #[arg(value_name = "HOST:PORT")]
+        address: Option<String>,
+        /// Time after which the endpoints are used again, from 5s to 24h
+        #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = stored_duration)]
+        duration: String,
+        /// The flags of the drain
+        #[command(flatten)]
+        closing: DrainFlags,
+    },
+    /// Use drained endpoints again
+    Resume {
+        /// Service name
+        service: String,
+        /// The endpoint [default: all]
+        #[arg(value_name = "HOST:PORT")]
+        address: Option<String>,
+    },
+    /// Show the endpoints of a service, with what all nodes have open there
     List {
         /// Service name
         service: String,

@@ -5,7 +5,7 @@ const GROUPS: [(&str, &str); 8] = [
     ("Get started", "demo init serve"),
     (
         "Configure",
-        "route apply diff get delete certificate consumer endpoint",
+        "route deploy apply diff get delete certificate consumer endpoint",
     ),
     (
         "Check and undo changes",

@@ -5,6 +5,7 @@ mod certificate;
 mod certs;
 mod client;
 mod compare;
+mod deploy;
 mod entries;
 mod gateway;
 mod groups;
@@ -33,6 +34,7 @@ pub use self::access::*;
 pub use self::certificate::*;
 pub use self::certs::*;
 pub use self::client::*;
+pub use self::deploy::*;
 pub use self::entries::*;
 pub use self::gateway::*;
 pub use self::impact::*;
@@ -47,8 +49,9 @@ pub use self::upkeep::*;
 pub use self::values::*;
 
 /// The commands that accept the flags of [`Verification`].
-const VERIFIED: [&str; 9] = [
+const VERIFIED: [&str; 10] = [
     "apply",
+    "deploy",
     "delete",
     "route",
     "consumer",
@@ -104,7 +107,7 @@ impl Arguments {
     /// If a command defines an option with the same ID as a global option, clap uses the command's
     /// definition and propagates the value to the global option.
     pub(crate) fn definition() -> clap::Command {
-        let command = groups::with_grouped_help(Arguments::command());
+        let command = Waits::added_to(groups::with_grouped_help(Arguments::command()), "");
         let options: Vec<Arg> = command.get_arguments().cloned().collect();
         // Local commands accept these as hidden options, but only in order to reject them with a
         // clear error.
@@ -194,6 +197,9 @@ impl Arguments {
                 "--env can only be used with `token create`",
             ));
         }
+        let waits = Waits::of(&matches);
+        arguments.connection.waits =
+            waits.map_err(|message| command.error(ErrorKind::ArgumentConflict, message))?;
         arguments.connection.choose_node(&matches);
         Ok(arguments)
     }
@@ -207,16 +213,22 @@ fn with_joined_duration<T: Into<OsString>>(words: impl IntoIterator<Item = T>) -
             && raftgate_model::units::duration(word).is_some()
     };
     let mut joined: Vec<OsString> = Vec::new();
-    for word in words.into_iter().map(Into::into) {
+    let mut words = words.into_iter().map(Into::into).peekable();
+    // The words after `--` belong to the user's own command.
+    while let Some(word) = words.next_if(|word| word != "--") {
         match (joined.last_mut(), word.to_str()) {
             (Some(flag), Some(text))
-                if (flag == "--trial" || flag == "--verify") && is_duration(text) =>
+                if ["--trial", "--verify", "--ready"]
+                    .iter()
+                    .any(|own| flag == own)
+                    && is_duration(text) =>
             {
                 flag.push(format!("={text}"));
             }
             _ => joined.push(word),
         }
     }
+    joined.extend(words);
     joined
 }
 

@@ -24,9 +24,15 @@ const TERMINAL_TIME: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Watches the revision that the command has written, if the flags or a terminal call for that.
-pub(crate) async fn after_write(client: &Client, flags: &Verification) -> anyhow::Result<()> {
+pub(crate) async fn after_write(
+    client: &Client,
+    flags: &Verification,
+    skipped: &[u64],
+) -> anyhow::Result<()> {
     match client.written_revision() {
-        Some(revision) if flags.is_wanted() => return run(client, revision, flags).await,
+        Some(revision) if flags.is_wanted() => {
+            return run_without(client, revision, flags, skipped).await;
+        }
         None if flags.is_wanted() => note("there is no new revision to verify"),
         Some(revision) if !is_redirected() && std::io::stdout().is_terminal() => {
             glance(client, revision).await
@@ -42,7 +48,7 @@ async fn glance(client: &Client, revision: Revision) {
         .await
         .is_ok_and(|verdict| verdict.has_traffic)
     {
-        match watch(client, revision, TERMINAL_TIME).await {
+        match watch(client, revision, TERMINAL_TIME, &[]).await {
             Ok(verdict) if verdict.harm.is_empty() => {}
             Ok(verdict) => note(still_live(&verdict)),
             Err(error) => note(format!("{} {error:#}", styled(WARN, "note:"))),
@@ -56,7 +62,23 @@ pub(crate) async fn run(
     revision: Revision,
     flags: &Verification,
 ) -> anyhow::Result<()> {
-    let verdict = watch(client, revision, flags.verify.unwrap_or(DEFAULT_TIME)).await?;
+    run_without(client, revision, flags, &[]).await
+}
+
+/// Works like [`run`], but does not need the counts of the `skipped` nodes.
+pub(crate) async fn run_without(
+    client: &Client,
+    revision: Revision,
+    flags: &Verification,
+    skipped: &[u64],
+) -> anyhow::Result<()> {
+    let verdict = watch(
+        client,
+        revision,
+        flags.verify.unwrap_or(DEFAULT_TIME),
+        skipped,
+    )
+    .await?;
     if verdict.harm.is_empty() {
         return Ok(());
     }
@@ -85,6 +107,7 @@ async fn watch(
     client: &Client,
     revision: Revision,
     time: Duration,
+    skipped: &[u64],
 ) -> anyhow::Result<RevisionVerdict> {
     note(format!(
         "watching the requests of revision {revision} for {}",
@@ -122,7 +145,11 @@ async fn watch(
             .for_each(|text| note(format!("{label} {}", printable(text))));
     }
     if verdict.harm.is_empty() {
-        if let Some(node) = verdict.missing.first() {
+        if let Some(node) = verdict
+            .missing
+            .iter()
+            .find(|node| !skipped.contains(&node.id))
+        {
             bail!(
                 "{unverified}: the counts of node {} are missing: {}",
                 node.id,
@@ -162,7 +189,7 @@ fn still_live(
 
 /// Undoes a revision unless a request would lose a guard, because clients can cause errors at will.
 async fn undo(client: &Client, revision: Revision) -> anyhow::Result<String> {
-    let client = client.with_message(&format!(
+    let client = client.with_gate(None).with_message(&format!(
         "Undo revision {revision}, which has harmed requests"
     ));
     let body = Rollback {

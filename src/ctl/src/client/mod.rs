@@ -11,6 +11,7 @@ mod download;
 pub(crate) mod older_nodes;
 mod own_node;
 mod problem;
+mod ready;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -34,6 +35,7 @@ use uuid::Uuid;
 
 use crate::arguments::Connection;
 pub(crate) use download::OtherCluster;
+pub(crate) use ready::{PROBE_TIMEOUT, ReadyGate};
 pub(crate) use upload::RESPONSE_TIME_MAX;
 pub(crate) use waiting::QUIET_TIME;
 
@@ -114,6 +116,8 @@ pub(crate) struct Client {
     /// The reason that is sent with each write.
     message: Option<String>,
     timeout: Duration,
+    /// The probes that the new endpoints of each write must pass first.
+    gate: Option<ReadyGate>,
     /// The cluster of the first download, which a resumed one must also come from.
     downloaded_from: OnceLock<HeaderValue>,
 }
@@ -205,6 +209,7 @@ impl Client {
                 .filter(|it| !it.is_empty()),
             message: connection.message.clone(),
             timeout: connection.timeout,
+            gate: ReadyGate::of(&connection.waits),
         })
     }
 
@@ -220,6 +225,14 @@ impl Client {
     pub(crate) fn with_message(&self, message: &str) -> Client {
         Client {
             message: Some(message.to_owned()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a client whose calls may take at least `time`.
+    pub(crate) fn with_time_for(&self, time: Duration) -> Client {
+        Client {
+            timeout: self.timeout.max(time),
             ..self.clone()
         }
     }
@@ -319,7 +332,10 @@ impl Client {
     }
 
     async fn call<T: DeserializeOwned>(&self, call: &Call<'_>) -> Result<T, CallError> {
-        let (_, response) = self.first_response(call).await?;
+        let response = match self.gate.as_ref().filter(|_| ready::applies_to(call)) {
+            Some(gate) => Box::pin(self.write_when_ready(call, gate)).await?,
+            None => self.first_response(call).await?.1,
+        };
         self.note_revision(&response);
         Ok(serde_json::from_value(response)?)
     }

@@ -13,6 +13,7 @@ fn connection(server: Vec<String>) -> Connection {
     Connection {
         node: Default::default(),
         verification: Default::default(),
+        waits: Default::default(),
         server,
         token: Some("secret".to_owned()),
         ca,

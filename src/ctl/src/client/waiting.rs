@@ -25,6 +25,10 @@ impl Client {
         path: &str,
         call: impl Future<Output = T>,
     ) -> T {
+        // These calls show their own progress.
+        if path.contains("ready=true") || path.contains("/probes") {
+            return call.await;
+        }
         let started = Instant::now();
         let earlier = Duration::from_millis(self.slow_millis.swap(0, Ordering::Relaxed));
         let explanation = async {

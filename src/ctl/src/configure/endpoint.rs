@@ -2,9 +2,10 @@
 //! same API that services use.
 
 use raftgate_api::{
-    Endpoint, EndpointHealth, Registration, RegistrationResult, RegistrationStatus,
-    ServiceEndpoints,
+    Endpoint, EndpointHealth, EndpointViews, Mark, Open, Registration, RegistrationResult,
+    RegistrationStatus,
 };
+use raftgate_model::drain::DEPLOY;
 use raftgate_model::kinds::columns::joined;
 use reqwest::Method;
 
@@ -12,7 +13,12 @@ use crate::arguments::EndpointCommand;
 use crate::client::Client;
 use crate::configure::apply::check_live;
 use crate::configure::stored::{find_at, segment};
+use crate::deploy::drain::{GRACE, listed, of_service, print_drained, until_drained};
+use crate::deploy::marks;
+use crate::observe::printable;
 use crate::output::print::{BAD, GOOD, WARN, or_dash, out, styled, table, warning};
+use anyhow::Context as _;
+use itertools::Itertools as _;
 
 /// Runs a command under `endpoint`.
 pub(crate) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::Result<()> {
@@ -65,7 +71,22 @@ pub(crate) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
             }
             print_live(&response, *wait)?;
         }
-        EndpointCommand::Delete { service, id, wait } => {
+        EndpointCommand::Delete {
+            service,
+            id,
+            wait,
+            drain,
+            closing,
+        } => {
+            anyhow::ensure!(
+                *drain || !closing.is_set(),
+                "--grace, --force and --without-node need --drain"
+            );
+            let address = if *drain {
+                registered_address(client, service, id).await?
+            } else {
+                None
+            };
             let response: RegistrationResult = client.remove(&path(service, id, *wait)).await?;
             let outcome = if response.changed {
                 "removed"
@@ -77,6 +98,23 @@ pub(crate) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
                 styled(GOOD, outcome)
             ));
             print_live(&response, *wait)?;
+            if *drain {
+                let address = address.context("its address is unknown, so nothing was drained")?;
+                print_drained(
+                    &until_drained(client, of_service(service, [&address]), closing, GRACE).await?,
+                );
+            }
+        }
+        EndpointCommand::Drain {
+            service,
+            address,
+            duration,
+            closing,
+        } => {
+            marks::drain(client, service, address.as_ref(), duration, closing).await?;
+        }
+        EndpointCommand::Resume { service, address } => {
+            marks::resume(client, service, address.as_ref()).await?
         }
         EndpointCommand::List { service } => {
             if !print_endpoints(client, service).await? {
@@ -85,6 +123,27 @@ pub(crate) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
         }
     }
     Ok(())
+}
+
+/// Returns the address of a registration, which may have been made through another node.
+async fn registered_address(
+    client: &Client,
+    service: &str,
+    id: &str,
+) -> anyhow::Result<Option<String>> {
+    let views: EndpointViews = client
+        .get(&format!(
+            "/v1/services/{}/endpoints?nodes=all",
+            segment(service)
+        ))
+        .await?;
+    let mut endpoints = views
+        .nodes
+        .into_iter()
+        .flatten()
+        .flat_map(|view| view.endpoints);
+    let own = endpoints.find(|endpoint| endpoint.ids.iter().flatten().any(|own| own == id));
+    Ok(own.map(|endpoint| endpoint.health.address))
 }
 
 fn print_live(response: &RegistrationResult, has_waited: bool) -> anyhow::Result<()> {
@@ -103,10 +162,11 @@ fn print_live(response: &RegistrationResult, has_waited: bool) -> anyhow::Result
 /// Prints the node's view of a service's endpoints. Returns false if the node does not serve the
 /// service yet or is too old to list endpoints.
 pub(crate) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Result<bool> {
-    let path = format!("/v1/services/{}/endpoints", segment(name));
-    let Some(service) = find_at::<ServiceEndpoints>(client, &path).await? else {
+    let path = format!("/v1/services/{}/endpoints?nodes=all", segment(name));
+    let Some(views) = find_at::<EndpointViews>(client, &path).await? else {
         return Ok(false);
     };
+    let service = &views.own;
     if service.endpoints.is_empty() {
         out(service.files.as_deref().unwrap_or("no endpoints"));
     }
@@ -117,17 +177,25 @@ pub(crate) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Resu
         ));
     }
     if service.endpoints.is_empty() {
+        print_use(&views);
         return Ok(true);
     }
     out(format!(
         "\nEndpoints as node {} sees them:",
         service.node_id
     ));
-    let rows: Vec<_> = service.endpoints.iter().map(row).collect();
+    let rows: Vec<_> = service
+        .endpoints
+        .iter()
+        .map(|endpoint| row(endpoint, &views))
+        .collect();
     table(
-        &["ENDPOINT", "SOURCE", "WEIGHT", "HEALTH", "SINCE", "REASON"],
+        &[
+            "ENDPOINT", "SOURCE", "WEIGHT", "HEALTH", "OPEN", "SINCE", "REASON",
+        ],
         &rows,
     );
+    print_use(&views);
     if service.panic {
         out(styled(
             WARN,
@@ -143,9 +211,76 @@ pub(crate) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Resu
     Ok(true)
 }
 
-fn row(endpoint: &Endpoint) -> Vec<String> {
+/// Returns what all nodes have open at an address.
+pub(crate) fn open_at(views: &EndpointViews, address: &str) -> String {
+    let counts = views
+        .nodes
+        .iter()
+        .flatten()
+        .filter_map(|view| view.open.as_ref()?.get(address));
+    let sum = counts.fold(Open::default(), |sum, open| {
+        sum.combined(*open, u64::saturating_add)
+    });
+    or_dash(Some(listed(sum)).filter(|list| !list.is_empty()))
+}
+
+/// Prints the marks, the waiting requests, the former endpoints that are still used, and the nodes without counts.
+pub(crate) fn print_use(views: &EndpointViews) {
+    let nodes = || views.nodes.iter().flatten();
+    for Mark {
+        target,
+        actor,
+        until,
+        ..
+    } in &views.own.marks
+    {
+        out(printable(&match &**target {
+            DEPLOY => format!("{actor} is deploying this service"),
+            target => format!(
+                "{actor} has taken {} out of use until {until}",
+                marks::described(target)
+            ),
+        }));
+    }
+    let waiting: u64 = nodes().map(|view| view.waiting).sum();
+    if waiting > 0 {
+        out(format!("requests that wait for an endpoint: {waiting}"));
+    }
+    let is_listed = |address: &&String| {
+        views
+            .own
+            .endpoints
+            .iter()
+            .any(|own| own.health.address == **address)
+    };
+    for former in nodes()
+        .flat_map(|view| view.open.iter().flat_map(|open| open.keys()))
+        .unique()
+        .filter(|address| !is_listed(address))
+    {
+        out(format!(
+            "the former endpoint {former} still has {} open",
+            open_at(views, former)
+        ));
+    }
+    let uncounted = nodes()
+        .filter(|view| view.open.is_none())
+        .map(|view| view.node_id);
+    let uncounted = uncounted
+        .chain(views.missing.iter().flatten().map(|node| node.id))
+        .sorted()
+        .join(", ");
+    if !uncounted.is_empty() {
+        warning(&format!(
+            "the open requests of node {uncounted} are not counted"
+        ));
+    }
+}
+
+fn row(endpoint: &Endpoint, views: &EndpointViews) -> Vec<String> {
     let health = &endpoint.health;
     let condition = match &health.exclusion {
+        _ if endpoint.marked => "marked",
         Some(exclusion) => exclusion,
         None if health.weight > 0 => "ok",
         None if health.status == "Unready" => "not ready",
@@ -171,6 +306,7 @@ fn row(endpoint: &Endpoint) -> Vec<String> {
         source,
         health.weight.to_string(),
         condition.to_owned(),
+        open_at(views, &health.address),
         or_dash(health.since.as_ref()),
         or_dash(health.reason.as_ref()) + &until.unwrap_or_default(),
     ]

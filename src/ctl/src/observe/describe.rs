@@ -11,6 +11,7 @@ use super::{
 };
 use crate::arguments::kind;
 use crate::client::{CallError, Client};
+use crate::configure::endpoint::{open_at, print_use};
 use crate::configure::stored::segment;
 use crate::output::print::{STRONG, or_dash, out, styled, table};
 
@@ -50,6 +51,7 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
         ),
     };
     let mut endpoints = Vec::new();
+    let mut all_views = Vec::new();
     for service in &services {
         match client
             .get(&format!(
@@ -60,7 +62,11 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
         {
             Err(CallError::Refused(problem))
                 if matches!(problem.status, 403 | 404) && kind != Kind::Service => {}
-            views => endpoints.extend(endpoint_rows(service, &views?)),
+            views => {
+                let views = views?;
+                endpoints.extend(endpoint_rows(service, &views));
+                all_views.push(views);
+            }
         }
     }
     let filtered = |path| with_parameters(path, &[(parameter, Some(name.to_owned()))]);
@@ -88,12 +94,14 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
             "SERVICE",
             "ENDPOINT",
             "STATE",
+            "OPEN",
             "REQUESTS/S",
             "FAILURES",
             "LATENCY",
         ],
         endpoints,
     );
+    all_views.iter().for_each(print_use);
     print_errors(&errors, &rules);
     warn_missing(&errors.missing);
     Ok(())
@@ -132,7 +140,20 @@ fn endpoint_rows(service: &str, views: &EndpointViews) -> Vec<Vec<String>> {
             .iter()
             .filter_map(|it| it.health.exclusion.as_ref())
             .collect_vec();
+        let open = open_at(views, address);
+        let is_unused = readings
+            .iter()
+            .all(|reading| reading.marked || reading.health.weight == 0);
         let state = match exclusions.first() {
+            _ if is_unused
+                && readings
+                    .iter()
+                    .any(|reading| reading.health.status == "Unready") =>
+            {
+                "not ready".to_owned()
+            }
+            // Only a drain can promise more, because sessions and earlier requests may still choose the endpoint.
+            _ if is_unused => "out of use".to_owned(),
             None => "in use".to_owned(),
             Some(first) if exclusions.len() == readings.len() => (*first).clone(),
             Some(first) => format!("{first} on {}", exclusions.len()),
@@ -142,6 +163,7 @@ fn endpoint_rows(service: &str, views: &EndpointViews) -> Vec<Vec<String>> {
             ip.as_ref()
                 .map_or_else(|| address.clone(), |ip| format!("{address} ({ip})")),
             state,
+            open,
             format!("{rate:.1}"),
             or_dash((rate > 0.0).then(|| format!("{:.1}%", 100.0 * failures / rate))),
             or_dash(latency.map(|(weight, sum)| milliseconds(sum / weight))),

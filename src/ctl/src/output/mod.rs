@@ -5,4 +5,5 @@ pub(crate) mod findings;
 pub(crate) mod node_warning;
 pub(crate) mod pages;
 pub(crate) mod print;
+pub(crate) mod progress;
 pub(crate) mod prompt;

@@ -245,6 +245,10 @@ async fn upload(
     first: Vec<Item>,
     reading: Reading,
 ) -> anyhow::Result<WriteResult> {
+    ensure!(
+        !client.has_gate(),
+        "--ready needs files that fit into one transaction, so nothing was applied; apply the services separately"
+    );
     let server = client.choose(true).await?;
     let files = reading.files();
     let failure = Arc::new(Mutex::new(None));

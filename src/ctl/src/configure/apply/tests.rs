@@ -94,6 +94,7 @@ pub(crate) fn client(servers: &[&str]) -> Client {
     Client::new(&Connection {
         node: Default::default(),
         verification: Default::default(),
+        waits: Default::default(),
         server,
         token,
         ca,

@@ -101,13 +101,20 @@ pub(super) fn change_service(
     // A node stores a URL without its scheme, after checking the scheme against the protocol.
     let without_scheme = split_url(address).map(|(_, address)| address);
     let after = without_scheme.as_deref().unwrap_or(address);
+    let is_unused = spec["endpoints"][0]["weight"] == 0;
     if before == after
+        && !is_unused
         && let Some(only) = spec.pointer_mut("/endpoints/0/address")
     {
         *only = json!(address);
     } else {
         spec["endpoints"] = json!([{"address": address}]);
     }
+    let before = if is_unused && before == after {
+        format!("{before} with weight 0")
+    } else {
+        before
+    };
     parts.push(part(
         &format!("endpoints of service {name}"),
         &before,

@@ -14,7 +14,6 @@ mod nodes;
 mod proof;
 mod screen;
 mod shop;
-mod signals;
 
 use std::time::Duration;
 
@@ -25,9 +24,9 @@ use self::backend::Backend;
 use self::nodes::Nodes;
 use self::screen::Screen;
 use self::shop::Shop;
-use self::signals::Signals;
 use crate::arguments::DemoArguments;
 use crate::output::print::{BAD, DIM, GOOD, STRONG, WARN, styled};
+use crate::signals::Signals;
 
 /// The maximum time for the nodes to form a cluster.
 const START_DEADLINE: Duration = Duration::from_secs(120);
@@ -80,7 +79,10 @@ async fn show(
         true => Some(Shop::start(nodes).await.context("cannot start the shop")?),
         false => None,
     };
-    print_hints(screen, nodes, &authority);
+    let next = Backend::start()
+        .await
+        .context("cannot start the second backend")?;
+    print_hints(screen, nodes, &authority, &next);
     if shop.is_some() {
         print_shop_hints(screen, nodes);
     }
@@ -118,7 +120,7 @@ fn program() -> String {
         .unwrap_or_else(|| "raftgate".to_owned())
 }
 
-fn print_hints(screen: &Screen, nodes: &Nodes, authority: &std::path::Path) {
+fn print_hints(screen: &Screen, nodes: &Nodes, authority: &std::path::Path, next: &Backend) {
     let program = program();
     let [first, second, third] = [nodes.node(0), nodes.node(1), nodes.node(2)];
     screen.say(format!("\n{}", styled(STRONG, "Try, in another terminal:")));
@@ -140,6 +142,13 @@ fn print_hints(screen: &Screen, nodes: &Nodes, authority: &std::path::Path) {
                 "curl -i --cacert {} https://localhost:{}/hello",
                 authority.display(),
                 first.https.port()
+            ),
+        ),
+        (
+            "replace the backend without losing a request",
+            format!(
+                "{program} deploy echo --to {} --server {}",
+                next.address, first.admin
             ),
         ),
         (

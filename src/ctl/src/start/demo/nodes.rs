@@ -65,6 +65,7 @@ impl Node {
         let connection = Connection {
             node: Default::default(),
             verification: Default::default(),
+            waits: Default::default(),
             server,
             token,
             ca,
