@@ -16,10 +16,10 @@ use crate::harness::{
 use crate::rate_limits::wait_for_verdict;
 use crate::secrets::new_certificate;
 
-const FIRST: u64 = 1 << 32;
+pub(crate) const FIRST: u64 = 1 << 32;
 
 /// Adds `keys` to the `cluster` section of a node.
-fn configure(node: &Node, keys: &str) {
+pub(crate) fn configure(node: &Node, keys: &str) {
     let text = fs::read_to_string(node.config_file()).unwrap();
     fs::write(
         node.config_file(),
@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     /// Waits until the first voter lists exactly these ephemeral members.
-    async fn wait_ephemeral(&self, expected: &[u64]) {
+    pub(crate) async fn wait_ephemeral(&self, expected: &[u64]) {
         eventually(&format!("the members {expected:?}"), || async {
             let status = self.get(0, "/v1/cluster").await?;
             let ids = status["members"]
@@ -58,7 +58,7 @@ impl Cluster {
         .await;
     }
 
-    async fn start_voters(&mut self) {
+    pub(crate) async fn start_voters(&mut self) {
         self.nodes[..3].iter_mut().for_each(Node::start);
         for index in 0..3 {
             self.wait_ready(index).await;

@@ -17,6 +17,7 @@ mod commands;
 mod conflicts;
 mod counterparts;
 mod crashes;
+mod deploys;
 mod disk;
 mod dns_server;
 mod docker;
