@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"log"
@@ -15,8 +16,8 @@ import (
 	"time"
 )
 
-func call(method, id, body, query string) {
-	client := http.Client{Timeout: 5 * time.Second}
+func call(method, id, body, query string, limit time.Duration) {
+	client := http.Client{Timeout: limit + time.Second}
 	for _, gateway := range strings.Split(cmp.Or(os.Getenv("GATEWAY"), "http://127.0.0.1:9081"), ",") {
 		url := fmt.Sprintf("%s/v1/services/orders/endpoints/%s%s", gateway, id, query)
 		request, err := http.NewRequest(method, url, strings.NewReader(body))
@@ -25,6 +26,7 @@ func call(method, id, body, query string) {
 		}
 		request.Header.Set("Content-Type", "application/json")
 		request.Header.Set("Authorization", "Bearer "+os.Getenv("TOKEN"))
+		request.Header.Set("Raftgate-Timeout", limit.String())
 		response, err := client.Do(request)
 		if err != nil {
 			log.Print(err)
@@ -32,6 +34,10 @@ func call(method, id, body, query string) {
 		}
 		text, _ := io.ReadAll(response.Body)
 		response.Body.Close()
+		var result struct{ Drain *struct{ State string } }
+		if json.Unmarshal(text, &result) == nil && result.Drain != nil {
+			log.Print("drain: ", result.Drain.State)
+		}
 		if response.StatusCode < 300 && !strings.Contains(string(text), `"confirmed":false`) {
 			return
 		}
@@ -50,12 +56,12 @@ func main() {
 
 	stop, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	for stop.Err() == nil {
-		call("PUT", address, fmt.Sprintf(`{"address": %q, "ttl": "30s"}`, address), "")
+		call("PUT", address, fmt.Sprintf(`{"address": %q, "ttl": "30s"}`, address), "", 4*time.Second)
 		select {
 		case <-stop.Done():
 		case <-time.After(10 * time.Second):
 		}
 	}
-	call("DELETE", address, "", "?wait=live")
+	call("DELETE", address, "", "?wait=drained&grace=10s", 25*time.Second)
 	server.Shutdown(context.Background())
 }

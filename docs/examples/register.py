@@ -28,14 +28,17 @@ if "TOKEN" in os.environ:
     headers["Authorization"] = "Bearer " + os.environ["TOKEN"]
 
 
-def call(method: str, body: bytes | None = None, query: str = "") -> None:
+def call(method: str, body: bytes | None = None, query: str = "", seconds: int = 4) -> None:
     for gateway in gateways:
         url = f"{gateway}/v1/services/orders/endpoints/{address}{query}"
         try:
-            request = urllib.request.Request(url, body, headers, method=method)
-            with urllib.request.urlopen(request, timeout=5) as response:
-                if json.load(response).get("confirmed") is not False:
-                    return
+            request = urllib.request.Request(url, body, headers | {"Raftgate-Timeout": f"{seconds}s"}, method=method)
+            with urllib.request.urlopen(request, timeout=seconds + 1) as response:
+                result = json.load(response)
+            if "drain" in result:
+                print("drain:", result["drain"]["state"], file=sys.stderr)
+            if result.get("confirmed") is not False:
+                return
         except OSError as error:
             print(method, url, error, file=sys.stderr)
 
@@ -47,6 +50,6 @@ try:
         call("PUT", json.dumps({"address": address, "ttl": "30s"}).encode())
         time.sleep(10)
 finally:
-    call("DELETE", query="?wait=live")
+    call("DELETE", query="?wait=drained&grace=10s", seconds=25)
     server.shutdown()
     server.server_close()

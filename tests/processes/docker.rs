@@ -213,6 +213,54 @@ async fn a_wrong_label_fails_closed_and_a_removed_guard_is_a_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn requests_wait_while_a_container_is_recreated() {
+    let (cluster, engine, old, _) = shop().await;
+    let waiting = |address: &str| container("site", address, json!({"raftgate.wait": "1m"}));
+    engine.list(&[&waiting(&old.address)]);
+    shows(
+        &cluster,
+        0,
+        "get service docker_site-shop -o json",
+        &["waitForEndpoint"],
+    )
+    .await;
+    cluster
+        .put(0, "/v1/services/barrier?wait=live", &json!({}))
+        .await;
+    let new = Backend::start("new").await;
+    let await_waiting = async |count: u64| {
+        eventually("the requests wait", || async {
+            (cluster
+                .get(0, "/v1/services/docker_site-shop/endpoints")
+                .await?["waiting"]
+                == count)
+                .then_some(())
+        })
+        .await;
+    };
+    // The process ends before the engine reports that.
+    drop(old);
+    let recreate = async {
+        await_waiting(1).await;
+        engine.list(&[]);
+        engine.is_read().await;
+        let start = async {
+            await_waiting(2).await;
+            engine.list(&[&waiting(&new.address)]);
+        };
+        tokio::join!(page(&cluster, 0, "shop"), start).0
+    };
+    let (first, second) = tokio::join!(page(&cluster, 0, "shop"), recreate);
+    assert_eq!([first, second], ["new"; 2]);
+    engine.list(&[&container(
+        "site",
+        &new.address,
+        json!({"raftgate.wait": "30"}),
+    )]);
+    shows(&cluster, 0, "status", &["raftgate.wait needs a duration"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_later_claim_changes_nothing_and_a_stored_route_wins() {
     let (cluster, engine, backend, shop) = shop().await;
     let stranger = Backend::start("stranger").await;

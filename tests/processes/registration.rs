@@ -303,8 +303,9 @@ async fn the_examples_of_the_manual_register_and_deregister() {
             .arg(&file)
             .env("GATEWAY", format!("http://127.0.0.1:1,{}", url("")))
             .env("TOKEN", "s")
-            .env("PORT", "0");
-        let mut process = command
+            .env("PORT", "0")
+            .stderr(std::process::Stdio::piped());
+        let process = command
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {interpreter}: {error}"));
         eventually("the service is registered", || async {
@@ -313,7 +314,12 @@ async fn the_examples_of_the_manual_register_and_deregister() {
         .await;
         rustix::process::kill_process(rustix::process::Pid::from_child(&process), Signal::TERM)
             .unwrap();
-        assert!(process.wait().unwrap().code() == Some(0), "{example}");
+        let output = process.wait_with_output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && log.contains("drain: drained"),
+            "{example}: {log}"
+        );
         assert_eq!(
             count().await,
             Some(0),

@@ -172,6 +172,27 @@ async fn deploys_fail_no_request(kind: Option<Kind>) {
     deployment.add(7).await;
     deployment.remove(8).await;
     deployment.settle().await;
+    // An instance is drained although its registry still lists it.
+    let first = &deployment.running[0];
+    let drain = format!("endpoint drain orders {}", first.backend.address);
+    let node = deployment.scenario.nodes[0];
+    let (code, output) = deployment.scenario.cluster.command(node, &drain).await;
+    assert!(
+        code == Some(0) && output.contains("You can stop it"),
+        "{output}"
+    );
+    let requests = first.requests();
+    deployment.scenario.send(30).await;
+    assert_eq!(deployment.running[0].requests(), requests);
+    assert_eq!(
+        deployment
+            .scenario
+            .cluster
+            .command(node, "endpoint resume orders")
+            .await
+            .0,
+        Some(0)
+    );
     // The leader dies in the middle of a blue/green deploy.
     deployment.add(2).await;
     deployment.remove(1).await;

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use itertools::Itertools as _;
 use raftgate_model::docker::Container;
 use raftgate_model::path::{EscapedSlashes, normalize};
-use raftgate_model::spec::{hostname_or_wildcard, parse_route};
+use raftgate_model::spec::{format_duration, hostname_or_wildcard, parse_route, parse_service};
 use raftgate_model::spelling::suggestion;
-use raftgate_model::{Name, hostname};
+use raftgate_model::{Name, hostname, units};
 use serde_json::json;
 
 use super::address::{Choice, Machine};
 use super::engine::Listed;
 
-const KEYS: [&str; 7] = [
+const KEYS: [&str; 8] = [
     "raftgate.host",
     "raftgate.path",
     "raftgate.strip-prefix",
@@ -22,6 +22,7 @@ const KEYS: [&str; 7] = [
     "raftgate.network",
     "raftgate.policies",
     "raftgate.service",
+    "raftgate.wait",
 ];
 const VALUE_BYTES_MAX: usize = 2_048;
 const SERVICE_CHARS_MAX: usize = 180;
@@ -164,6 +165,14 @@ fn boolean(text: &str) -> Option<bool> {
     }
 }
 
+/// Returns a valid `waitForEndpoint` in its stored form.
+fn waiting_time(text: &str) -> Option<String> {
+    let time = format_duration(units::duration(text)?);
+    parse_service(&json!({"waitForEndpoint": time}))
+        .is_ok()
+        .then_some(time)
+}
+
 fn default_service(listed: &Listed) -> String {
     let name = match of_compose(listed, "project").zip(of_compose(listed, "service")) {
         Some((project, service)) => format!("{project}-{service}"),
@@ -189,6 +198,11 @@ pub(super) fn describe(listed: &Listed, machine: &Machine<'_>) -> Container {
         Some(name.to_lowercase())
             .filter(|name| Name::new(name).is_ok() && name.len() <= SERVICE_CHARS_MAX)
     });
+    let wait = labels.one(
+        "wait",
+        "a duration from 1s to 5m, such as 30s",
+        waiting_time,
+    );
     let choice = Choice {
         port: labels.one("port", "the number of the container's own port", |port| {
             port.trim_end_matches("/tcp")
@@ -227,6 +241,7 @@ pub(super) fn describe(listed: &Listed, machine: &Machine<'_>) -> Container {
         }),
         strips_prefix: strips_prefix == Some(true),
         policies,
+        wait,
         address: address.filter(|_| labels.fault.is_none()),
         is_exposed: machine.is_exposed(listed, choice),
         fault: labels.fault,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use itertools::Itertools as _;
 use raftgate_model::docker::{Container, OWNER_KIND};
+use raftgate_model::limits::DRAIN_LEVEL;
 use raftgate_model::managed::{ManagedBy, digest, validated};
 use raftgate_model::spec::{DockerSpec, Instance, canonical};
 use raftgate_model::spelling::suggested_resource;
@@ -205,11 +206,17 @@ impl Planner {
                 );
                 continue;
             }
-            let replicas = services.entry(service.as_str()).or_insert_with(|| {
-let spec = json!({"discovery": {"source": self.discovery, "service": service}, "managedBy": own});
-plan.resources.insert(key.clone(), canonical(&spec).ok());
-Replicas { owner: own, service: key.name, containers: Vec::new(), is_faulty: false }
-});
+            let replicas = services
+                .entry(service.as_str())
+                .or_insert_with(|| Replicas {
+                    owner: own,
+                    service: key.name.clone(),
+                    containers: Vec::new(),
+                    is_faulty: false,
+                });
+            // The newest container decides.
+            let spec = self.service_spec(container, &replicas.owner, plan);
+            plan.resources.insert(key, canonical(&spec).ok());
             replicas.containers.push(container);
             let instances = plan.instances.entry(service.clone()).or_default();
             if let Some(fault) = container
@@ -225,6 +232,22 @@ Replicas { owner: own, service: key.name, containers: Vec::new(), is_faulty: fal
             }
         }
         services
+    }
+
+    fn service_spec(&self, container: &Container, owner: &ManagedBy, plan: &mut Plan) -> Value {
+        let discovery = json!({"source": self.discovery, "service": container.service});
+        let mut spec = json!({"discovery": discovery, "managedBy": owner});
+        match &container.wait {
+            Some(wait) if self.state.feature_level() >= DRAIN_LEVEL => {
+                spec["waitForEndpoint"] = json!(wait)
+            }
+            Some(_) => plan.report(
+                container,
+                &format!("raftgate.wait has no effect below feature level {DRAIN_LEVEL}"),
+            ),
+            None => {}
+        }
+        spec
     }
 
     fn fault_of_policies(&self, container: &Container) -> Option<String> {
