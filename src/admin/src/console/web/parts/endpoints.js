@@ -18,7 +18,7 @@ const nameOf = ({ address, ip }) => (ip ? `${address} (${ip})` : address);
  * Returns the reason why a node does not use an endpoint, or null if it does.
  * @param {Reading} reading
  */
-export const disuse = ({ exclusion, weight, status }) => exclusion ?? (weight === 0 ? status.toLowerCase() : null);
+export const disuse = ({ marked, exclusion, weight, status }) => marked ? 'out of use' : exclusion ?? (weight === 0 ? status.toLowerCase() : null);
 
 /**
  * Returns true if an endpoint is in use although many of its requests fail.
@@ -44,7 +44,7 @@ function combined(name, readings) {
   const rate = weighted(() => 1);
   const timedRate = weighted(({ latency }) => Number(latency !== null));
   const reasons = all.flatMap((reading) => disuse(reading) ?? []);
-  const isFault = all.some((reading) => reading.exclusion && reading.exclusion !== 'unchecked');
+  const isFault = all.some((reading) => !reading.marked && reading.exclusion && reading.exclusion !== 'unchecked');
   const isEverywhere = reasons.length === all.length;
   return {
     name,

@@ -8,6 +8,7 @@ import { disuse, endpointsOf, faultsFirst } from '../parts/endpoints.js';
 import { mark } from '../parts/icons.js';
 import { resourceLink } from '../parts/kinds.js';
 import { banner, empty, loaded, partial } from '../parts/states.js';
+import { drainBanners, drainButton, openAt } from './drains.js';
 
 /** @import { Api } from '../core/api.js' */
 /** @import { Endpoint, Endpoints, Reading } from '../parts/endpoints.js' */
@@ -20,13 +21,14 @@ function readingCell(reading) {
   const reason = disuse(reading);
   if (!reason) return Number(reading.recent?.failureShare) > FAILING_SHARE ? h('span.row', mark('bad'), h('strong', 'failing'), h('span.small', 'still in use')) : h('span.row', mark('good'), 'healthy');
   const since = reading.since && h('span.small', `since ${moment(reading.since)}`);
-  return [h('span.row', mark(reading.exclusion && reason !== 'unchecked' ? 'bad' : 'neutral'), h('strong', reason), since), h('span.small', reading.reason?.replace(`${reading.address}: `, ''))];
+  return [h('span.row', mark(!reading.marked && reading.exclusion && reason !== 'unchecked' ? 'bad' : 'neutral'), h('strong', reason), since), h('span.small', reading.reason?.replace(`${reading.address}: `, ''))];
 }
 
 /** @param {Endpoints} endpoints */
 function endpointTable({ latest, endpoints }) {
   const views = latest.nodes ?? [];
   const warnings = [
+    drainBanners(latest),
     latest.discoveryProblem && banner('warning', sentence(latest.discoveryProblem)),
     views.map((view) => view.breakerOpenUntil && banner('bad', `The breaker on node ${view.nodeId} is open until ${clock(view.breakerOpenUntil, true)}.`)),
     views.map((view) => view.panic && banner('warning', `Too few endpoints are healthy on node ${view.nodeId}, so it also uses unhealthy ones.`)),
@@ -39,9 +41,11 @@ function endpointTable({ latest, endpoints }) {
     { heading: 'Failures', class: 'number', cell: (endpoint) => (endpoint.rate ? errorShare(endpoint.failureShare) : '–') },
     { heading: 'Requests/s', class: 'number', cell: (endpoint) => rate(endpoint.rate) },
     { heading: 'Mean latency', class: 'number', cell: (endpoint) => duration(endpoint.latency) },
+    { heading: 'Open', cell: (endpoint) => openAt(latest, any(endpoint)?.address ?? '') || h('span.muted', '–') },
     ...views.map(({ nodeId }) => ({ heading: `Node ${nodeId}`, class: 'long', cell: (/** @type {Endpoint} */ endpoint) => readingCell(endpoint.readings.get(nodeId)) })),
     { heading: 'Source', class: 'muted widest', cell: (endpoint) => any(endpoint)?.origin },
     { heading: 'Weight', class: 'number wide', cell: (endpoint) => any(endpoint)?.weight },
+    { heading: 'Action', cell: (endpoint) => drainButton(latest, any(endpoint)?.address ?? '') },
   ]);
   return [partial(latest.missing), warnings, rows, endpoints.length > ROWS_MAX && h('p.card-note', `${count(endpoints.length - ROWS_MAX)} more are not shown.`)];
 }
