@@ -208,7 +208,8 @@ step_http3() {
 
 step_upgrades() {
     after build-tests build-next level-11 level-18 level-27 level-36 level-42 level-45
-    needs haproxy acme
+    needs haproxy acme deploys
+    check env OLD=target/level-45/bin/raftgate tests/run deploys older failures waiting
     for level in 11 18 27 36 42 45; do check env OLD="target/level-$level/bin/raftgate" tests/run upgrade rolling; done
     check env OLD=target/level-18/bin/raftgate tests/run acme upgrade
     check "${slow_processes[@]}" versions::
@@ -287,6 +288,7 @@ step_faults() {
         check "$suite" test --workload listeners --nemesis $nemesis --time 20 --seed 1
         check "$suite" test --workload cache --nemesis $nemesis --time 20 --seed 1
     done
+    check "$suite" test --workload deploys --nemesis kill-leader,pause-follower,partition-leader-minority --time 60 --seed 1
     check "$suite" test --workload trials --nemesis kill-leader,kill-follower,partition-leader-minority,clock-jump --time 60 --seed 1
     check "$suite" test --workload register --nemesis crash-point --time 120 --seed 1 --binary "$next"
 }

@@ -62,7 +62,15 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 18] = [
+const CASES: [Case; 19] = [
+    case(
+        "drain-skips-guards",
+        "final",
+        "deploys",
+        "kill-leader",
+        &["final"],
+        0,
+    ),
     case(
         "reception-unnoticed",
         "I13",

@@ -149,7 +149,7 @@ impl fmt::Display for Totals {
 }
 
 /// The workloads. Each is also run with `none` and with `mix`.
-const WORKLOADS: [&str; 14] = [
+const WORKLOADS: [&str; 15] = [
     "register",
     "txn",
     "set",
@@ -162,6 +162,7 @@ const WORKLOADS: [&str; 14] = [
     "ephemeral",
     "listeners",
     "cache",
+    "deploys",
     "quotas",
     "trials",
 ];

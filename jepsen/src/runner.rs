@@ -332,6 +332,7 @@ async fn set_up(
         tokens: Arc::default(),
         listeners: Arc::default(),
         cache: Arc::default(),
+        deploys: Arc::default(),
         quotas: Arc::default(),
         trials: Arc::default(),
         stop,
@@ -400,6 +401,9 @@ async fn conclude(
         }
         if context.workload == Workload::Quotas {
             wrong.extend(workload::quotas::conclude(context).await);
+        }
+        if context.workload == Workload::Deploys {
+            wrong.extend(workload::deploys::conclude(context));
         }
         if context.workload == Workload::Cache {
             wrong.extend(workload::cache::conclude(context));

@@ -30,6 +30,7 @@ pub(crate) enum Workload {
     Ephemeral,
     Listeners,
     Cache,
+    Deploys,
     Quotas,
     Trials,
 }

@@ -218,9 +218,11 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         Workload::Traffic => "I7",
         Workload::Membership => report::MEMBERSHIP,
         // This verdict covers the endpoints, listeners and purges, and fails if none was checked.
-        Workload::Endpoints | Workload::Listeners | Workload::Cache | Workload::Quotas => {
-            report::FINAL
-        }
+        Workload::Endpoints
+        | Workload::Listeners
+        | Workload::Cache
+        | Workload::Deploys
+        | Workload::Quotas => report::FINAL,
         Workload::Limits => report::LIMITS,
         Workload::Tokens => report::TOKENS,
         Workload::Trials => report::TRIALS,

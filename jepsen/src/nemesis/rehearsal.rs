@@ -67,6 +67,7 @@ pub(super) fn context(cluster: Cluster, is_over: bool) -> FaultContext {
         tokens: Arc::default(),
         listeners: Arc::default(),
         cache: Arc::default(),
+        deploys: Arc::default(),
         quotas: Arc::default(),
         trials: Arc::default(),
         stop,

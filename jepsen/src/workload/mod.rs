@@ -6,6 +6,7 @@
 
 pub(crate) mod cache;
 mod choice;
+pub(crate) mod deploys;
 mod drive;
 pub(crate) mod endpoints;
 pub(crate) mod ephemeral;
@@ -78,6 +79,8 @@ pub(crate) struct TestContext {
     pub(crate) listeners: Arc<Mutex<listeners::ListenerLog>>,
     /// The observations of the `cache` workload.
     pub(crate) cache: Arc<Mutex<cache::CacheLog>>,
+    /// The observations of the `deploys` workload.
+    pub(crate) deploys: Arc<Mutex<deploys::DeployLog>>,
     /// The observations of the `quotas` workload.
     pub(crate) quotas: Arc<Mutex<quotas::QuotaLog>>,
     /// The observations of the `trials` workload.
@@ -162,6 +165,7 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
             | Workload::Tokens
             | Workload::Listeners
             | Workload::Cache
+            | Workload::Deploys
             | Workload::Quotas
             | Workload::Trials => clients.spawn(traffic::write(context, client, choice)),
         };
@@ -192,6 +196,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     }
     if context.workload == Workload::Cache {
         cache::start(context, &mut clients);
+    }
+    if context.workload == Workload::Deploys {
+        deploys::start(context, &mut clients);
     }
     if context.workload == Workload::Tokens {
         tokens::start(context, &mut clients)?;

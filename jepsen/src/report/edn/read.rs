@@ -338,6 +338,7 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         Workload::Ephemeral,
         Workload::Listeners,
         Workload::Cache,
+        Workload::Deploys,
         Workload::Quotas,
         Workload::Trials,
     ];

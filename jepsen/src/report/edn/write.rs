@@ -309,6 +309,7 @@ pub(crate) fn workload_name(workload: Workload) -> &'static str {
         Workload::Ephemeral => "ephemeral",
         Workload::Listeners => "listeners",
         Workload::Cache => "cache",
+        Workload::Deploys => "deploys",
         Workload::Quotas => "quotas",
         Workload::Trials => "trials",
     }
