@@ -153,7 +153,14 @@ impl Exchange<'_> {
         if record.watched.is_some() {
             record.note_headers(&mut head);
         }
-        let mut body = into_body(content, &head, coding, connection, record);
+        let mut body = into_body(
+            content,
+            &head,
+            coding,
+            connection,
+            record,
+            asked.is_post || web_call.is_some(),
+        );
         if let Some(call) = web_call
             && call.adapt(head.headers_mut())
         {
@@ -174,12 +181,13 @@ fn into_body(
     coding: Option<ContentCoding>,
     connection: &Downstream,
     record: Box<ExchangeRecord>,
+    may_be_call: bool,
 ) -> ResponseBody {
     match content {
         Content::Whole(bytes) => ResponseBody::whole(bytes, record),
         Content::Backend { body, deadline } => ResponseBody::backend(
             body,
-            trailers_after(connection.protocol(), head),
+            trailers_after(connection.protocol(), head, may_be_call),
             deadline.map(Into::into),
             record,
         )

@@ -194,7 +194,7 @@ impl Exchange<'_> {
             // Match.
             let matched = self.find_rule(&request.head, &admitted)?;
             if wait::is_possible(connection.worker(), &matched) {
-                return Box::pin(self.serve_or_wait(&admitted, matched, request)).await;
+                return self.boxed_serve_or_wait(&admitted, matched, request).await;
             }
             let routed = Routed {
                 connection,

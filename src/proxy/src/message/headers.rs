@@ -231,7 +231,8 @@ impl RequestId {
     }
 }
 
-#[inline]
+// If this is inlined, the check of the header value handles each byte separately.
+#[inline(never)]
 fn hexadecimal(number: u128) -> [u8; 32] {
     let mut digits = [0_u8; 32];
     let words = number.to_be_bytes();

@@ -117,7 +117,8 @@ impl ExchangeRecord {
         let is_of_client = if self.connection.is_stalled() {
             self.failure.awaited != Awaited::Source || self.client_influence().explains_response()
         } else {
-            self.failure.reading >= SLOW_READING || self.client_influence().is_past_deadline()
+            self.failure.reading_seconds >= SLOW_READING.as_secs_f32()
+                || self.client_influence().is_past_deadline()
         };
         if is_of_client {
             self.note_cut_off(error, 408, Side::Client);
@@ -166,11 +167,12 @@ impl ExchangeRecord {
     #[inline]
     pub(crate) fn note_awaited(&mut self, side: Awaited) {
         if let Awaited::Client(since) = std::mem::replace(&mut self.failure.awaited, side) {
-            self.failure.reading += self
+            self.failure.reading_seconds += self
                 .connection
                 .worker()
                 .now()
-                .saturating_duration_since(since);
+                .saturating_duration_since(since)
+                .as_secs_f32();
         }
     }
 
@@ -182,7 +184,8 @@ impl ExchangeRecord {
     /// Returns true if an endpoint may have given up because of the client: its deadline, its upload or its
     /// slow reading.
     fn is_hindered_by_client(&self) -> bool {
-        self.failure.reading >= SLOW_READING || self.client_influence().explains_response()
+        self.failure.reading_seconds >= SLOW_READING.as_secs_f32()
+            || self.client_influence().explains_response()
     }
 
     /// Returns true if the endpoint has failed after headers that looked like a success.

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::rc::{Rc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use http::header::HOST;
 use http::request;
@@ -39,7 +39,7 @@ pub(super) struct FailureFacts {
     pub(super) client_deadline: Option<Instant>,
     pub(super) awaited: Awaited,
     /// The time for which the client has left data unread.
-    pub(super) reading: Duration,
+    pub(super) reading_seconds: f32,
     pub(super) policy_seconds: f64,
     pub(super) queue_seconds: f64,
     pub(super) grpc_status: Option<u8>,
@@ -80,7 +80,7 @@ impl FailureFacts {
             upload: None,
             client_deadline: None,
             awaited: Awaited::Nobody,
-            reading: Duration::ZERO,
+            reading_seconds: 0.0,
             policy_seconds: 0.0,
             queue_seconds: 0.0,
             grpc_status: None,

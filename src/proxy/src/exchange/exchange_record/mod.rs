@@ -93,7 +93,7 @@ pub(crate) struct ExchangeRecord {
     /// The random number from which the request's groups in trials follow, or 0 until it is needed.
     pub(super) trial_seed: u32,
     /// The key of the exchange's entry in the worker's [`uses`](crate::worker::uses).
-    use_key: usize,
+    use_key: u32,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -460,5 +460,16 @@ impl Drop for ExchangeRecord {
                 .skip(&self.completed("", outcome, duration));
         }
         connection.end_exchange();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ExchangeRecord;
+
+    /// mimalloc adds the alignment to the size. If that crosses a size class, each request takes its slow path.
+    #[test]
+    fn a_record_stays_in_its_size_class() {
+        assert!(size_of::<ExchangeRecord>() + align_of::<ExchangeRecord>() <= 640);
     }
 }

@@ -27,6 +27,7 @@ use super::prepare::backend::{Backend, set_host};
 use crate::connection::Downstream;
 use crate::message::error::ProxyError;
 use crate::message::upgrade::Upgrade;
+use futures_util::future::LocalBoxFuture;
 use std::sync::Arc;
 
 /// A backend's response and the deadline for its body.
@@ -89,7 +90,7 @@ pub(super) async fn forward(
             Ok(endpoint) => endpoint,
             Err(none) => {
                 let error = ProxyError::no_endpoint(&service.id.name, none);
-                Box::pin(unserved(destination, &request, error, record)).await?;
+                boxed_unserved(destination, &request, error, record).await?;
                 tried.clear();
                 newer = Some(current_version(destination, record));
                 continue;
@@ -149,7 +150,7 @@ pub(super) async fn forward(
                     .is_some()
                 {
                     let error = ProxyError::upstream(&service.id.name, &failure);
-                    Box::pin(unserved(destination, &request, error, record)).await?;
+                    boxed_unserved(destination, &request, error, record).await?;
                     tried.clear();
                     Next::now(request)
                 } else {
@@ -184,6 +185,18 @@ fn current_version(
     connection
         .worker()
         .version_for_retry(&backend.service, backend.table(), is_barred)
+}
+
+/// Keeps the future of [`unserved`] out of the caller's stack frame.
+#[cold]
+#[inline(never)]
+fn boxed_unserved<'a>(
+    destination: Destination<'a>,
+    request: &'a Request<RequestBody>,
+    error: ProxyError,
+    record: &'a mut ExchangeRecord,
+) -> LocalBoxFuture<'a, Result<(), ProxyError>> {
+    Box::pin(unserved(destination, request, error, record))
 }
 
 /// Handles a request that no endpoint has got. Returns `Ok` if it has waited, and can try again.

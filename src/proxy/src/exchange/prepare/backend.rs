@@ -318,7 +318,7 @@ impl<'a> Backend<'a> {
 }
 
 /// Chooses the backend of the client's session, or else one of the rule's backends by weight.
-#[inline]
+#[inline(always)]
 pub(crate) fn choose_backend<'a>(
     connection: &Downstream,
     headers: &HeaderMap,

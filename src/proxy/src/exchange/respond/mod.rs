@@ -37,10 +37,14 @@ fn announce_grpc(head: &mut Response<()>) {
 }
 
 /// Returns the trailers that may follow a response. Over HTTP/1.1, hyper sends only those announced
-/// in the headers.
-pub(super) fn trailers_after(protocol: Protocol, head: &Response<()>) -> Trailers {
+/// in the headers. `may_be_call` is false if the request cannot be a gRPC call.
+pub(super) fn trailers_after(
+    protocol: Protocol,
+    head: &Response<()>,
+    may_be_call: bool,
+) -> Trailers {
     match protocol {
-        Protocol::Http1 if head.headers().contains_key(TRAILER) => {
+        Protocol::Http1 if may_be_call && head.headers().contains_key(TRAILER) => {
             match Trailers::of(head.headers()) {
                 // The gateway announced these trailers itself, and may need them to report the
                 // call's status.
