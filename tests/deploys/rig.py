@@ -13,7 +13,7 @@ import time
 
 HERE = pathlib.Path(os.environ["HERE"])
 sys.path.insert(0, os.environ["TOOLS"] + "/deploys")
-import aiohttp  # noqa: E402
+import aiohttp
 
 BACKEND = str(HERE / "backend")
 UPLOAD = 1 << 20
@@ -32,6 +32,10 @@ async def until(description, condition, seconds=60):
         assert time.monotonic() < end, f"timed out: {description}"
         await asyncio.sleep(0.1)
     return value
+
+
+async def execute(*words):
+    assert await (await asyncio.create_subprocess_exec(*words)).wait() == 0, words
 
 
 async def spawn(*words):
@@ -67,17 +71,17 @@ async def admin(path, node=1):
 
 
 async def start_cluster(programs=("raftgate",) * 3):
-    subprocess.run("ip link set lo up", shell=True, check=True)
+    await execute("ip", "link", "set", "lo", "up")
     os.environ["RAFTGATE_SERVER"] = ",".join(f"127.0.1.{number}:9081" for number in (1, 2, 3))
     for number, program in enumerate(programs, 1):
-        subprocess.run(["bash", "-c", f'. "$HERE/../cluster.sh"; write_node {number}'], check=True)
+        await execute("bash", "-c", f'. "$HERE/../cluster.sh"; write_node {number}')
         start_node(number, program)
     for number in nodes:
         await admin("/v1/routes", number)
 
 
 async def backend(port, version=""):
-    assert await (await asyncio.create_subprocess_exec(BACKEND, str(port), version)).wait() == 0
+    await execute(BACKEND, str(port), version)
 
     async def responds():
         return (await fetch(f"http://127.0.0.1:{port}/"))[0]

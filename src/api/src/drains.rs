@@ -70,9 +70,11 @@ pub struct EndpointDrain {
     pub state: DrainState,
     /// The sums of all nodes.
     pub open: Open,
+    /// The requests that wait because the service has no usable endpoint.
+    pub waiting: u64,
     /// The descriptions of some open requests.
     pub examples: Vec<String>,
-    /// The other services that list the address. It must not be stopped while they use it.
+    /// The services that list the same backend, also under another address. It must not be stopped while they use it.
     pub shared_with: Vec<String>,
     /// The seconds, from the start of the call, for which no node ends the endpoint's mark. Null if no mark is
     /// needed to keep requests away.
@@ -205,7 +207,7 @@ impl ProbeResults {
             let mut reasons = std::collections::BTreeMap::<_, Vec<_>>::new();
             for failure in failures {
                 reasons
-                    .entry(&failure.reason)
+                    .entry(failure.reason.trim_start_matches(&format!("{address}: ")))
                     .or_default()
                     .push(failure.node.to_string());
             }

@@ -83,16 +83,47 @@ impl Snapshot {
         used
     }
 
-    /// Returns true if a request of `rule` can be sent to an endpoint, or be mirrored to it.
+    /// Returns `Some` if a request of `rule` can be sent or mirrored to a service. The value is true if it can
+    /// belong to a session there.
     #[doc(hidden)]
-    pub fn may_send(&self, rule: &CompiledRule, service: &str, address: &str) -> bool {
-        has_endpoint(self.reached_by(rule), service, address)
+    pub fn may_send(&self, rule: &CompiledRule, service: &str) -> Option<bool> {
+        let own = self
+            .reached_by(rule)
+            .filter(|(own, _)| own.id.name.as_str() == service);
+        own.map(|(_, has_sessions)| has_sessions).max()
     }
 
-    /// Returns true if a policy can call an endpoint.
+    /// Returns true if a policy of `rule`, on any listener, can call a service. After the guards, only a script
+    /// can, or a fallback's own guard.
     #[doc(hidden)]
-    pub fn may_call(&self, service: &str, address: &str) -> bool {
-        has_endpoint(self.called_services(), service, address)
+    pub fn may_call(&self, rule: &CompiledRule, service: &str, is_past_guards: bool) -> bool {
+        let reached = Vec::from_iter(self.reached_by(rule).map(|(service, _)| service));
+        let has_guards = !is_past_guards
+            || reached
+                .iter()
+                .any(|first| self.with_fallbacks(first).nth(1).is_some());
+        let chain = self.attach(rule, &reached, &mut self.policies.of_listeners.values());
+        chain.iter().any(|attached| {
+            let guard = attached
+                .spec()
+                .and_then(|spec| spec.external_auth.as_ref())
+                .filter(|_| has_guards);
+            let scripts = self.script_of(attached).into_iter();
+            let of_scripts = scripts
+                .flat_map(|script| script.services.iter().chain(script.service_names.values()));
+            of_scripts
+                .chain(guard.map(|guard| &guard.service))
+                .any(|name| name.as_str() == service)
+        })
+    }
+
+    /// Returns true if a request for a service can choose an address, whether or not anything leads to the service.
+    #[doc(hidden)]
+    pub fn offers(&self, service: &str, address: &str, has_sessions: bool) -> bool {
+        let found = Name::in_effect(service)
+            .ok()
+            .and_then(|name| self.service(&name));
+        found.is_some_and(|found| addresses((found, has_sessions)).any(|own| own == address))
     }
 
     /// Returns a copy in which the resources that `operations` put are replaced. The copy has no dynamic endpoints
@@ -137,10 +168,4 @@ impl Snapshot {
             && new_options == old_options;
         is_same.then_some(newer)
     }
-}
-
-fn has_endpoint<'t>(all: impl Iterator<Item = Reached<'t>>, service: &str, address: &str) -> bool {
-    all.filter(|(own, _)| own.id.name.as_str() == service)
-        .flat_map(addresses)
-        .any(|own| own == address)
 }

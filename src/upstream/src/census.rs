@@ -56,6 +56,8 @@ pub struct EndpointUse {
     pub connections: u64,
     /// The requests of a former table that can still choose the endpoint.
     pub pending: u64,
+    /// The requests that wait for any endpoint of the service. Only a drain counts them.
+    pub waiting: u64,
     /// Some of the ordinary and pending requests.
     pub examples: Vec<Example>,
 }
@@ -93,6 +95,7 @@ impl EndpointUse {
         self.streams += other.streams;
         self.connections += other.connections;
         self.pending += other.pending;
+        self.waiting += other.waiting;
         self.examples.extend(other.examples);
         self.examples.truncate(EXAMPLES_MAX);
     }

@@ -26,7 +26,7 @@ async def cases(name, port):
 
     await service(name, port + 2, port + 3, port + 4)
     async with Load(name, has_streams) as load:
-        await run(f"deploy {name} --grace 6s --", BACKEND, "{port}", "5")
+        await run(f"deploy {name} --grace 8s --", BACKEND, "{port}", "5")
     # A stream may reconnect to an endpoint whose turn is still to come.
     load.check(f"{name}, rolling restart", reconnects=range(1, 4))
     assert set(load.versions) == {"1", "5"}

@@ -5,7 +5,21 @@ import pathlib
 import signal
 import time
 
-from rig import BACKEND, Load, admin, backend, finish, nodes, received, run, service, spawn, start_cluster, until
+from rig import (
+    BACKEND,
+    Load,
+    admin,
+    backend,
+    execute,
+    finish,
+    nodes,
+    received,
+    run,
+    service,
+    spawn,
+    start_cluster,
+    until,
+)
 
 
 async def marks(name):
@@ -57,8 +71,7 @@ async def disturbed(port, disturbance, step):
         if disturbance == "election":
             await run(f"cluster transfer {(await admin('/v1/cluster'))['leader'] % 3 + 1}")
         elif disturbance == "restart":
-            restart = await asyncio.create_subprocess_exec("raftgate", "restart", "--unsupervised", "-c", "node1.toml")
-            assert await restart.wait() == 0
+            await execute("raftgate", "restart", "--unsupervised", "-c", "node1.toml")
         else:
             deploy.send_signal({"interrupt": signal.SIGINT, "kill": signal.SIGKILL}[disturbance])
         started = time.monotonic()

@@ -100,9 +100,12 @@ async fn a_failure_stops_the_deploy_and_names_the_state_of_the_endpoint() {
     cluster
         .says(
             "deploy shop --all -- echo {host}",
-            1,
+            2,
             &["runs the command once"],
         )
+        .await;
+    cluster
+        .says("deploy shop -- echo {hosts}", 2, &["unknown placeholder"])
         .await;
     let resume = format!(
         "deploy shop --all -- {PROGRAM} --server {} endpoint resume shop",
@@ -124,6 +127,8 @@ async fn a_failure_stops_the_deploy_and_names_the_state_of_the_endpoint() {
         .await;
     assert_eq!(cluster.drain_state(first).await, "drained");
     first.state.root_status.store(200, SeqCst);
+    cluster.says("deploy shop --all -- true", 0, &[]).await;
+    assert_eq!(cluster.drain_state(first).await, "inUse");
     cluster
         .says(
             "deploy shop -- printenv RAFTGATE_ENDPOINT_HOST",
@@ -146,6 +151,10 @@ async fn a_failure_stops_the_deploy_and_names_the_state_of_the_endpoint() {
             &["the command was not run", "endpoint drain twin"],
         )
         .await;
+    cluster
+        .says("endpoint drain twin", 0, &["also listed by service shop"])
+        .await;
+    cluster.says("deploy shop -- true", 0, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -88,6 +88,47 @@ async fn a_version_that_fails_requests_is_undone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_version_that_ends_after_its_probe_is_undone_although_no_request_fails() {
+    let cluster = Cluster::start_single("").await;
+    let old = App::start().await;
+    cluster
+        .shop(&[&old], json!({"waitForEndpoint": "1m"}))
+        .await;
+    for has_request in [false, true] {
+        let new = App::start().await;
+        let deploy = format!("deploy shop --to {} --verify=3s", new.address);
+        let crash = async {
+            shows(&cluster, 0, "endpoint list shop", &[&new.address]).await;
+            drop(new);
+            if has_request {
+                assert_eq!(cluster.send(0, "/page").await.unwrap(), 200);
+            }
+        };
+        tokio::join!(cluster.says(&deploy, 4, &["was undone"]), crash);
+    }
+    let new = App::start().await;
+    cluster.says("endpoint drain shop", 0, &[]).await;
+    cluster
+        .says(
+            &format!("deploy shop --to {} --ready 1s", new.address),
+            1,
+            &["a mark keeps it out of use"],
+        )
+        .await;
+    let waiting = cluster.send(0, "/page");
+    cluster.await_view(0, "waiting", json!(1)).await;
+    cluster
+        .says(
+            &format!("route set shop --to {} --drain", new.address),
+            1,
+            &["do not stop", "requests wait"],
+        )
+        .await;
+    cluster.says("endpoint resume shop", 0, &[]).await;
+    assert_eq!(waiting.await.unwrap(), 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_write_can_wait_and_says_what_may_be_stopped() {
     let cluster = Cluster::start_single("").await;
     let [old, new] = [App::start().await, App::start().await];
@@ -105,9 +146,23 @@ async fn every_write_can_wait_and_says_what_may_be_stopped() {
         .await;
     cluster
         .says(
-            &format!("endpoint drain shop {} --grace 0s --force", old.address),
+            &format!("deploy shop --to {} --grace 0s", new.address),
+            1,
+            &listed,
+        )
+        .await;
+    cluster
+        .says(
+            &format!("endpoint drain shop http://{} --grace 0s", old.address),
+            1,
+            &["1 request at"],
+        )
+        .await;
+    cluster
+        .says(
+            &format!("{to_new} --drain --grace 0s --force"),
             0,
-            &["You can stop it."],
+            &["has cut 1 request", "You can stop it."],
         )
         .await;
     assert_eq!(held.await.unwrap(), 503);
@@ -122,7 +177,7 @@ async fn every_write_can_wait_and_says_what_may_be_stopped() {
         .says(
             "undo 3 --ready --drain",
             0,
-            &["ready on 1 of 1", "service twin lists it too"],
+            &["ready on 1 of 1", "also listed by service twin"],
         )
         .await;
     assert!(!output.contains("You can stop"), "{output}");
@@ -134,18 +189,18 @@ async fn every_write_can_wait_and_says_what_may_be_stopped() {
         )
         .await;
     cluster
-        .says("describe service shop", 0, &["out of use"])
+        .says("describe service shop", 0, &["draining"])
         .await;
     for (command, code, part) in [
         (&*to_old, 0, "Service shop changed"),
-        (&format!("{to_old} --drain"), 0, "nothing was drained"),
+        (&format!("{to_old} --drain"), 0, "nothing has changed"),
         (&format!("{to_old} --grace 1s"), 2, "need --drain"),
         (
             &format!("{to_old} --ready --dry-run"),
             2,
             "nothing to wait for",
         ),
-        (&format!("{to_new} --check healthz"), 1, "a path such as"),
+        (&format!("{to_new} --check healthz"), 2, "a path such as"),
         (
             &format!("{to_new} --ready --without-node 1"),
             1,
@@ -185,6 +240,29 @@ async fn every_write_can_wait_and_says_what_may_be_stopped() {
     assert_eq!(result["ready"]["endpoints"][0]["address"], new.address);
     assert_eq!(result["drain"]["state"], "drained");
     assert_eq!(result["drain"]["endpoints"][0]["address"], old.address);
+    for (service, address, status) in [
+        ("typo", "127.0.0.1:1", 404),
+        ("shop", "http://127.0.0.1:1", 422),
+    ] {
+        let body = json!({"endpoints": [{"service": service, "address": address}]});
+        assert_eq!(
+            cluster
+                .call(0, Method::POST, "/v1/drains", &body)
+                .await
+                .unwrap()
+                .0,
+            status
+        );
+    }
+    cluster.says("delete service twin --yes", 0, &[]).await;
+    let renamed = to_new.replace("127.0.0.1", "localhost");
+    cluster
+        .says(
+            &format!("{renamed} --ready --drain"),
+            0,
+            &["also listed by service shop"],
+        )
+        .await;
     let secret =
         json!({"endpoints": [new.address], "credentials": {"headers": {"X-Key": "a-long-secret"}}});
     cluster.put(0, "/v1/services/shop", &secret).await;
@@ -283,6 +361,10 @@ async fn a_team_drains_and_probes_only_what_is_its_own() {
         (
             "/v1/drains?force",
             json!({"endpoints": [{"service": "shop", "address": other}]}),
+        ),
+        (
+            "/v1/drains",
+            json!({"endpoints": [{"service": "a-guess", "address": other}]}),
         ),
         (
             "/v1/services/shop/probes?check=/secret",

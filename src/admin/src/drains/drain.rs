@@ -1,19 +1,23 @@
 //! Finds out whether any node can still send something to endpoints, and has the nodes end their streams.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
 use raftgate_api::{self as api, DrainState, MissingNode};
 use raftgate_controllers::members::Reports;
-use raftgate_model::drain::{Mark, Silenced};
+use raftgate_model::access::Scope;
+use raftgate_model::drain::Silenced;
 use raftgate_model::{Kind, NodeId, Revision, State, Stored as _, units};
+use raftgate_model::{Name, ResourceKey};
 use raftgate_table::Snapshot;
 use raftgate_upstream::census::{Closing, EndpointUse, Place, Question, UseReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::check_listed;
+use super::sharing;
 use super::{
     CATCH_UP_TIME, ROUND_PAUSE, Versions, check_any_node, check_count, place, skipped_nodes,
 };
@@ -23,7 +27,9 @@ use crate::protocol::call::{Admitted, Call};
 use crate::protocol::fields::read;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, now, ok_at};
+use crate::write::scoped::check_replaced;
 use crate::{Shared, queries};
+use itertools::Itertools as _;
 
 const GRACE_MAX: Duration = Duration::from_secs(3600);
 /// The time after which a node has stored that a change is committed, so that it also serves it after a crash.
@@ -141,19 +147,28 @@ impl DrainOptions {
         };
         let mut reports = shared
             .members
-            .slow(&queries::Drain(order), &self.skipped, CATCH_UP_TIME)
+            .slow(&queries::Drain(order), &[], CATCH_UP_TIME)
             .await;
-        let silenced = silenced(shared, &reports).into_iter();
+        let silenced = silenced(shared, &reports);
+        reports.missing.extend(silenced);
+        // A node that responds counts in any case, because the user may have mistaken its ID.
         reports
             .missing
-            .extend(silenced.filter(|node| !self.skipped.contains(&node.id)));
-        let table = shared.admin.live.load();
-        let client = Arc::clone(&call.principal);
-        let places = places.to_vec();
-        offload(usize::MAX, move || {
-            Ok(summary(places, reports, &table, &client))
-        })
-        .await
+            .retain(|node| !self.skipped.contains(&node.id));
+        let mut drain = summary(places, reports, &call.principal);
+        let listers = sharing::listers(shared, places).await?;
+        for (endpoint, names) in drain.endpoints.iter_mut().zip(listers) {
+            let is_visible = |name: &Name| check_own(&call.principal, name.as_str()).is_ok();
+            let shown = names.iter().map(|name| {
+                if is_visible(name) {
+                    name.as_str()
+                } else {
+                    "of another team"
+                }
+            });
+            endpoint.shared_with = shown.unique().map(str::to_owned).collect();
+        }
+        Ok(drain)
     }
 }
 
@@ -161,6 +176,8 @@ impl DrainOptions {
 pub(crate) enum Subject {
     /// The endpoints that a revision has taken out of use.
     Revision(Revision),
+    /// The same for an earlier revision that a write has repeated, if the history still has it.
+    Repeated(Revision),
     Places(Vec<Place>),
 }
 
@@ -168,7 +185,12 @@ impl Subject {
     async fn places(self, shared: &Shared, call: &Call) -> Result<Vec<Place>, Problem> {
         let revision = match self {
             Subject::Places(places) => return Ok(places),
-            Subject::Revision(revision) => revision,
+            Subject::Repeated(revision)
+                if shared.admin.cluster.state().history_at(revision).is_none() =>
+            {
+                return Ok(Vec::new());
+            }
+            Subject::Revision(revision) | Subject::Repeated(revision) => revision,
         };
         let state = call.read(shared).await?;
         let live = shared.admin.live.load();
@@ -206,6 +228,58 @@ fn check_own(client: &Principal, service: &str) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Fails if an endpoint cannot have existed under this name, because a mistyped one would look drained.
+fn check_named(
+    state: &State,
+    api::EndpointRef { service, address }: &api::EndpointRef,
+) -> Result<(), Problem> {
+    if address.contains("://")
+        || address
+            .split_once(':')
+            .is_none_or(|(host, _)| host.is_empty())
+    {
+        let message = format!("{address:?} must be HOST:PORT, as the service lists it");
+        return Err(Problem::invalid_at("/endpoints", message));
+    }
+    let is_known = match Name::new(service).map(|name| ResourceKey::new(Kind::Service, name)) {
+        Ok(key) => {
+            let mut changes = state.history().rev().flat_map(|entry| &entry.changes);
+            state.get(&key).is_some() || changes.any(|change| change.key == key)
+        }
+        // The history has no generated services.
+        Err(_) => Name::in_effect(service).is_ok(),
+    };
+    is_known.then_some(()).ok_or_else(|| {
+        Problem::not_found(format!(
+            "there is no service {service:?}; see `raftgate get services`"
+        ))
+    })
+}
+
+/// Fails unless a team may edit the service, and the address is one that the service lists or that the team could
+/// add. Otherwise it could guess the addresses of other teams.
+fn check_in_scope(
+    scope: &Scope,
+    state: &State,
+    table: &Snapshot,
+    place: &Place,
+) -> Result<(), Problem> {
+    let service = Name::in_effect(&place.service)
+        .ok()
+        .and_then(|name| table.service(&name));
+    if let Some(service) = service {
+        check_replaced(
+            scope,
+            state,
+            &ResourceKey::new(Kind::Service, service.id.name.clone()),
+        )?;
+    }
+    if service.is_none_or(|service| check_listed(service, &place.address).is_err()) {
+        scope.check_address(&place.address)?;
+    }
+    Ok(())
+}
+
 /// `POST /v1/drains`
 pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let options = DrainOptions::read(&call)?;
@@ -216,6 +290,10 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
             endpoints
                 .iter()
                 .try_for_each(|endpoint| check_own(&call.principal, &endpoint.service))?;
+            let state = call.read(&shared).await?;
+            endpoints
+                .iter()
+                .try_for_each(|endpoint| check_named(&state, endpoint))?;
             let places = endpoints
                 .into_iter()
                 .map(|api::EndpointRef { service, address }| Place { service, address });
@@ -229,6 +307,12 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
         }
     };
     let places = subject.places(&shared, &call).await?;
+    if let Some(scope) = &call.principal.scope {
+        let (state, table) = (shared.admin.cluster.state(), shared.admin.live.load());
+        places
+            .iter()
+            .try_for_each(|place| check_in_scope(scope, &state, &table, place))?;
+    }
     let drain = options.round(&shared, &call, &places).await?;
     // The change that has taken the endpoints out of use is audited, so only the cutting of requests is new.
     let mut cut = drain
@@ -273,12 +357,7 @@ fn silenced(shared: &Shared, reports: &Reports<UseReport>) -> Vec<MissingNode> {
 }
 
 /// Adds up the members' reports.
-fn summary(
-    places: Vec<Place>,
-    reports: Reports<UseReport>,
-    table: &Snapshot,
-    client: &Principal,
-) -> api::Drain {
+fn summary(places: &[Place], reports: Reports<UseReport>, client: &Principal) -> api::Drain {
     let nodes = reports.received.len();
     let mut sum = UseReport::default();
     reports
@@ -286,7 +365,6 @@ fn summary(
         .into_iter()
         .for_each(|(_, report)| sum.add(report));
     let mut sums = sum.sums();
-    let listers = listers(&places, table);
     let describe = |place: &Place| {
         let usage = sums.remove(place).unwrap_or_default();
         let open = open(&usage);
@@ -299,29 +377,20 @@ fn summary(
         } else {
             DrainState::Draining
         };
-        let others = listers
-            .get(&*place.address)
-            .into_iter()
-            .flatten()
-            .filter(|name| **name != place.service);
-        let shown = |name: &&str| {
-            if client.sees(name) {
-                (*name).to_owned()
-            } else {
-                "another team's".to_owned()
-            }
-        };
         api::EndpointDrain {
             service: place.service.clone(),
             address: place.address.clone(),
             state,
             open,
+            waiting: usage.waiting,
             examples: usage
                 .examples
                 .into_iter()
-                .map(|example| example.describe(|route| client.sees(route)))
+                .map(|example| {
+                    example.describe(|route| client.sees(route) && client.services.is_none())
+                })
                 .collect(),
-            shared_with: BTreeSet::from_iter(others.map(shown)).into_iter().collect(),
+            shared_with: Vec::new(),
             holds_for: usage.marked_for.map(|time| time.as_secs_f64()),
         }
     };
@@ -336,22 +405,6 @@ fn summary(
         nodes,
         missing: reports.missing,
     }
-}
-
-/// Returns the services that list the address of one of the `places` without a mark on it.
-fn listers<'t>(places: &'t [Place], table: &'t Snapshot) -> BTreeMap<&'t str, Vec<&'t str>> {
-    let mut listers = BTreeMap::from_iter(places.iter().map(|place| (&*place.address, Vec::new())));
-    for service in table.with_trials().flat_map(Snapshot::services) {
-        let name = service.id.name.as_str();
-        for endpoint in service.endpoints() {
-            if let Some(names) = listers.get_mut(endpoint.address.as_str())
-                && Mark::covering(table.status(), name, &endpoint.address, now()).is_none()
-            {
-                names.push(name);
-            }
-        }
-    }
-    listers
 }
 
 /// Returns the numbers of `usage`.

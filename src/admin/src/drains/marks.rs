@@ -53,7 +53,8 @@ pub(crate) async fn put(
     let (state, changed) = claim(&shared, &call, &service, &target, action).await?;
     let subject = match &*target {
         DEPLOY => format!("the deploy of service {service}"),
-        target => format!("the mark on {} of service {service}", described(target)),
+        ALL => format!("the mark on service {service}"),
+        target => format!("the mark on {target} of service {service}"),
     };
     match Mark::find(state.status(), &service, &target, now()) {
         Some(stored) if stored.owner == mark.owner => {}
@@ -228,10 +229,15 @@ pub(crate) fn notices(status: &Status) -> impl Iterator<Item = Finding> {
         Mark::list(status).filter(|(_, target, mark)| *target != DEPLOY && now() < mark.until);
     running.filter_map(|(service, target, mark)| {
         let service = Name::in_effect(service).ok()?;
+        let actor = if mark.owner == DEPLOY {
+            format!("A deploy by {}", mark.actor)
+        } else {
+            mark.actor
+        };
         Some(codes::endpoint_marked(
             (Kind::Service, &service),
             described(target),
-            mark.actor,
+            actor,
             time(mark.until),
         ))
     })

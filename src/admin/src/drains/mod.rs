@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `ready` | probes endpoints from every node, before a write or after a restart |
 //! | `drain` | finds out whether any node can still send something to endpoints, and ends their streams |
+//! | `sharing` | finds the other services that list a drained backend |
 //! | `marks` | takes endpoints out of use without an edit |
 //!
 //! A probe and a drain are each one query to all members, which the caller repeats. The cluster stores only marks.
@@ -11,6 +12,7 @@
 pub(crate) mod drain;
 pub(crate) mod marks;
 pub(crate) mod ready;
+mod sharing;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -154,6 +154,7 @@ impl ProbeOptions {
             Ok(Order {
                 operations,
                 places,
+                is_for_write: true,
                 ..order
             })
         })
@@ -166,6 +167,7 @@ impl ProbeOptions {
             operations: Vec::new(),
             places,
             path: self.path.clone(),
+            is_for_write: false,
             time: Duration::ZERO,
         }
     }
@@ -307,6 +309,8 @@ pub(crate) struct Order {
     operations: Vec<Operation>,
     places: Vec<Place>,
     path: Option<String>,
+    /// Whether a write is about to rely on the endpoints, so that a marked one is not ready.
+    is_for_write: bool,
     /// The time limit for all probes.
     time: Duration,
 }
@@ -322,6 +326,12 @@ impl Order {
             .with_resources(&self.operations);
         let probe = async |Place { service, address }| {
             let found = find(&table, &service).ok_or("the node does not have the service")?;
+            let is_marked = Mark::covering(table.status(), &service, &address, now()).is_some();
+            if is_marked && self.is_for_write {
+                return Err(format!(
+                    "a mark keeps it out of use; run `raftgate endpoint resume {service}`"
+                ));
+            }
             let certificate = table.client_certificate(found);
             let certificate =
                 certificate.map_err(|name| format!("the client certificate {name} is missing"))?;
@@ -330,7 +340,7 @@ impl Order {
                 certificate: certificate.cloned(),
                 options: table.service_options(&found.id.name).cloned(),
                 path: self.path.clone(),
-                is_marked: Mark::covering(table.status(), &service, &address, now()).is_some(),
+                is_marked,
                 address,
             });
             let seconds = Duration::from_secs(self.time.as_secs().max(1));

@@ -351,7 +351,7 @@ pub(crate) async fn await_live(
         let subject = if result.changed {
             Subject::Revision(revision)
         } else {
-            Subject::Places(Vec::new())
+            Subject::Repeated(result.last_change())
         };
         let drain = options
             .drain

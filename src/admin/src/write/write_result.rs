@@ -140,6 +140,15 @@ impl WriteResult {
         }
     }
 
+    /// Returns the last revision that has changed one of the written resources, or else the current one.
+    pub(crate) fn last_change(&self) -> Revision {
+        self.results
+            .iter()
+            .map(|written| written.item.revision)
+            .max()
+            .unwrap_or(self.revision)
+    }
+
     /// Returns false if the write has certainly changed no resource of this kind.
     pub(crate) fn may_change(&self, kind: raftgate_model::Kind) -> bool {
         let mut changed = self.results.iter().filter(|it| it.is_changed);

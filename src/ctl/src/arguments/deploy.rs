@@ -4,9 +4,10 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches as _};
+use raftgate_model::spelling::suggestion;
 use raftgate_model::units;
 
-use super::{Output, TrialArguments};
+use super::{Output, TrialArguments, Verification};
 
 /// The commands that create a revision with a write of their own.
 const WRITING: [&str; 8] = [
@@ -22,6 +23,9 @@ const WRITING: [&str; 8] = [
 /// The commands that can only wait afterwards.
 const PROMOTING: [&str; 1] = ["trial promote"];
 
+/// The names that are replaced in the command of a `deploy`, if they are in braces.
+pub(crate) const PLACEHOLDERS: [&str; 3] = ["host", "port", "address"];
+
 /// The flags with which every change of resources can wait.
 #[derive(Debug, Clone, Default, Args)]
 #[command(about = None, long_about = None)]
@@ -31,7 +35,7 @@ pub struct Waits {
         value_parser = waiting_time)]
     pub ready: Option<Duration>,
     /// Path for which a ready endpoint returns 2xx; implies --ready
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = probe_path)]
     pub check: Option<String>,
     /// Wait until all nodes serve the change
     #[arg(long = "wait", id = "until-live")]
@@ -84,6 +88,9 @@ impl Waits {
                 _ => flag,
             }
         };
+        if path == "deploy" {
+            return command.mut_arg("detach", |detach| detach.hide(true));
+        }
         if is_promoting || WRITING.contains(&path) {
             return command.args(flags.get_arguments().map(adapt));
         }
@@ -152,7 +159,7 @@ pub struct DeployArguments {
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = waiting_time)]
     pub ready: Duration,
     /// Path for which a ready endpoint returns 2xx [default: the active check, or else `/` below 500]
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = probe_path)]
     pub check: Option<String>,
     /// The flags of the drain
     #[command(flatten)]
@@ -160,13 +167,61 @@ pub struct DeployArguments {
     /// Output format; with `json` or `yaml`, all other output goes to stderr
     #[arg(long, short, value_enum, default_value_t = Output::Table)]
     pub output: Output,
-    /// Command that restarts one drained endpoint. It runs here, without a shell; {host}, {port} and {address} are
-    /// replaced, and are also in RAFTGATE_ENDPOINT_HOST, _PORT and _ADDRESS
+    /// Implied: a deploy always waits for all nodes, and drains
+    #[arg(long = "drain", visible_alias = "wait", action = clap::ArgAction::Count)]
+    pub implied: u8,
+    /// Command that restarts one drained endpoint, and returns only after the old process has ended. It runs here,
+    /// without a shell; {host}, {port} and {address} are replaced, and are also in RAFTGATE_ENDPOINT_HOST, _PORT and
+    /// _ADDRESS
     #[arg(last = true, value_name = "COMMAND", conflicts_with = "trial")]
     pub command: Vec<OsString>,
     /// The trial
     #[command(flatten)]
     pub trial: TrialArguments,
+}
+
+impl DeployArguments {
+    /// Returns the reason why these arguments cannot be combined.
+    pub(super) fn conflict(&self, verification: &Verification) -> Option<String> {
+        let words = self.command.iter().filter_map(|word| word.to_str());
+        let names = words.flat_map(|word| {
+            word.match_indices('{')
+                .filter(|(at, _)| !word[..*at].ends_with(['$', '%', '{']))
+                .filter_map(|(at, _)| Some(word[at + 1..].split_once('}')?.0))
+        });
+        for name in names {
+            if PLACEHOLDERS.contains(&name) && self.all {
+                return Some(format!(
+                    "--all runs the command once, so it has no {{{name}}}"
+                ));
+            }
+            let hint = suggestion(name, PLACEHOLDERS.into_iter());
+            if !PLACEHOLDERS.contains(&name)
+                && name.len() > 3
+                && name.chars().all(char::is_alphabetic)
+                && !hint.is_empty()
+            {
+                return Some(format!(
+                    "the command has the unknown placeholder {{{name}}}{hint}"
+                ));
+            }
+        }
+        if self.trial.detach {
+            return Some(
+                "`deploy` needs the trial's verdict to drain, so remove --detach".to_owned(),
+            );
+        }
+        (verification.is_wanted() && self.to.is_empty()).then(|| {
+            "--verify and --undo-on-harm need --to, because a restart creates no revision"
+                .to_owned()
+        })
+    }
+}
+
+fn probe_path(text: &str) -> Result<String, &'static str> {
+    text.starts_with('/')
+        .then(|| text.to_owned())
+        .ok_or("expected a path such as /healthz")
 }
 
 fn waiting_time(text: &str) -> Result<Duration, &'static str> {

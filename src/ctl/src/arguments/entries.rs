@@ -2,6 +2,8 @@
 //! endpoint.
 
 use clap::Subcommand;
+use raftgate_model::spec::{format_duration, split_url};
+use raftgate_model::units;
 
 use super::DrainFlags;
 use super::values::stored_duration;
@@ -75,10 +77,10 @@ pub enum EndpointCommand {
         /// Service name
         service: String,
         /// The endpoint [default: all; requests then wait for up to 30s]
-        #[arg(value_name = "HOST:PORT")]
+        #[arg(value_name = "HOST:PORT", value_parser = endpoint_address)]
         address: Option<String>,
         /// Time after which the endpoints are used again, from 5s to 24h
-        #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = stored_duration)]
+        #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = mark_duration)]
         duration: String,
         /// The flags of the drain
         #[command(flatten)]
@@ -89,7 +91,7 @@ pub enum EndpointCommand {
         /// Service name
         service: String,
         /// The endpoint [default: all]
-        #[arg(value_name = "HOST:PORT")]
+        #[arg(value_name = "HOST:PORT", value_parser = endpoint_address)]
         address: Option<String>,
     },
     /// Show the endpoints of a service, with what all nodes have open there
@@ -97,4 +99,23 @@ pub enum EndpointCommand {
         /// Service name
         service: String,
     },
+}
+
+/// Returns an address without its scheme, as a service stores it.
+fn endpoint_address(text: &str) -> Result<String, &'static str> {
+    let address = split_url(text).map_or(text.to_owned(), |(_, address)| address);
+    let has_host = address
+        .split_once(':')
+        .is_some_and(|(host, _)| !host.is_empty());
+    has_host
+        .then_some(address)
+        .ok_or("expected HOST:PORT, as `raftgate endpoint list` shows it")
+}
+
+fn mark_duration(text: &str) -> Result<String, &'static str> {
+    let duration =
+        units::duration(text).filter(|duration| (5..=24 * 3600).contains(&duration.as_secs()));
+    duration
+        .map(format_duration)
+        .ok_or("expected a duration from 5s to 24h, such as 10m")
 }

@@ -197,6 +197,11 @@ impl Arguments {
                 "--env can only be used with `token create`",
             ));
         }
+        if let Command::Client(ClientCommand::Deploy(deploy)) = &arguments.command
+            && let Some(message) = deploy.conflict(&arguments.connection.verification)
+        {
+            return Err(command.error(ErrorKind::ArgumentConflict, message));
+        }
         let waits = Waits::of(&matches);
         arguments.connection.waits =
             waits.map_err(|message| command.error(ErrorKind::ArgumentConflict, message))?;
@@ -240,7 +245,9 @@ fn without_secrets(mut error: clap::Error) -> clap::Error {
         _ => ContextKind::InvalidValue,
     };
     let could_be_secret = |word: &str| {
-        word.len() >= 20 || (word.len() >= 12 && word.contains(|c: char| c.is_ascii_digit()))
+        let is_long =
+            word.len() >= 20 || (word.len() >= 12 && word.contains(|c: char| c.is_ascii_digit()));
+        is_long && word.parse::<std::net::SocketAddr>().is_err()
     };
     if matches!(error.get(context), Some(ContextValue::String(word)) if could_be_secret(word)) {
         error.insert(context, ContextValue::String(HIDDEN.to_owned()));

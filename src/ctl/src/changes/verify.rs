@@ -31,7 +31,9 @@ pub(crate) async fn after_write(
 ) -> anyhow::Result<()> {
     match client.written_revision() {
         Some(revision) if flags.is_wanted() => {
-            return run_without(client, revision, flags, skipped).await;
+            return run_without(client, revision, flags, skipped)
+                .await
+                .map(drop);
         }
         None if flags.is_wanted() => note("there is no new revision to verify"),
         Some(revision) if !is_redirected() && std::io::stdout().is_terminal() => {
@@ -62,7 +64,7 @@ pub(crate) async fn run(
     revision: Revision,
     flags: &Verification,
 ) -> anyhow::Result<()> {
-    run_without(client, revision, flags, &[]).await
+    run_without(client, revision, flags, &[]).await.map(drop)
 }
 
 /// Works like [`run`], but does not need the counts of the `skipped` nodes.
@@ -71,7 +73,7 @@ pub(crate) async fn run_without(
     revision: Revision,
     flags: &Verification,
     skipped: &[u64],
-) -> anyhow::Result<()> {
+) -> anyhow::Result<RevisionVerdict> {
     let verdict = watch(
         client,
         revision,
@@ -80,16 +82,26 @@ pub(crate) async fn run_without(
     )
     .await?;
     if verdict.harm.is_empty() {
-        return Ok(());
+        return Ok(verdict);
     }
+    bail!(end_harm(client, &verdict, flags).await)
+}
+
+/// Undoes a harmful revision if the flags allow that, and returns the error that says so.
+pub(crate) async fn end_harm(
+    client: &Client,
+    verdict: &RevisionVerdict,
+    flags: &Verification,
+) -> TooHarmful {
+    let revision = verdict.revision;
     let end = if flags.undo_on_harm && verdict.caution.is_none() {
         undo(client, revision)
             .await
             .unwrap_or_else(|error| format!("revision {revision} was not undone: {error:#}"))
     } else {
-        still_live(&verdict)
+        still_live(verdict)
     };
-    bail!(TooHarmful(end))
+    TooHarmful(end)
 }
 
 async fn next_verdict(client: &Client, revision: Revision) -> Result<RevisionVerdict, CallError> {

@@ -110,6 +110,10 @@ pub(crate) struct Client {
     slow_millis: Arc<AtomicU64>,
     /// The last revision that this client has created, or 0.
     written: Arc<AtomicU64>,
+    /// The revision that already had the content of this client's last write, or 0.
+    repeated: Arc<AtomicU64>,
+    /// The last message about a slow call.
+    explained: Arc<parking_lot::Mutex<String>>,
     token: Option<String>,
     /// The account to act as, if the credential has several.
     account: Option<String>,
@@ -199,6 +203,8 @@ impl Client {
             preferred: Arc::default(),
             slow_millis: Arc::default(),
             written: Arc::default(),
+            repeated: Arc::default(),
+            explained: Arc::default(),
             // A secret from a file or a CI system often ends with a line break.
             token: connection
                 .token
@@ -243,8 +249,26 @@ impl Client {
             .filter(|revision| *revision != Revision::ZERO)
     }
 
+    /// Returns the revision that already had the content of a write which has changed nothing.
+    pub(crate) fn repeated_revision(&self) -> Option<Revision> {
+        Some(Revision(self.repeated.load(Ordering::Relaxed)))
+            .filter(|revision| *revision != Revision::ZERO)
+    }
+
     /// Notes the revision if a response is that of a change of resources, or of a promoted trial.
     fn note_revision(&self, response: &Value) {
+        if let Some(results) = response["results"]
+            .as_array()
+            .filter(|_| response["changed"] == false && response["dryRun"] != true)
+        {
+            let latest = results
+                .iter()
+                .filter_map(|result| result["revision"].as_u64())
+                .max();
+            let latest = latest.or(response["revision"].as_u64());
+            self.repeated
+                .store(latest.unwrap_or_default(), Ordering::Relaxed);
+        }
         let is_write = response["changed"] == true
             && response["dryRun"] != true
             && response["results"].is_array();

@@ -33,7 +33,10 @@ impl Client {
         let earlier = Duration::from_millis(self.slow_millis.swap(0, Ordering::Relaxed));
         let explanation = async {
             sleep(QUIET_TIME.checked_sub(earlier).unwrap_or(QUIET_TIME)).await;
-            note(format!("waiting for {}", self.awaited(server, path).await));
+            let awaited = self.awaited(server, path).await;
+            if std::mem::replace(&mut *self.explained.lock(), awaited.clone()) != awaited {
+                note(format!("waiting for {awaited}"));
+            }
             std::future::pending().await
         };
         let result = tokio::select! {

@@ -13,6 +13,7 @@ use crate::arguments::EndpointCommand;
 use crate::client::Client;
 use crate::configure::apply::check_live;
 use crate::configure::stored::{find_at, segment};
+use crate::deploy::all_views;
 use crate::deploy::drain::{GRACE, listed, of_service, print_drained, until_drained};
 use crate::deploy::marks;
 use crate::observe::printable;
@@ -131,16 +132,9 @@ async fn registered_address(
     service: &str,
     id: &str,
 ) -> anyhow::Result<Option<String>> {
-    let views: EndpointViews = client
-        .get(&format!(
-            "/v1/services/{}/endpoints?nodes=all",
-            segment(service)
-        ))
-        .await?;
-    let mut endpoints = views
-        .nodes
+    let mut endpoints = all_views(client, service)
+        .await?
         .into_iter()
-        .flatten()
         .flat_map(|view| view.endpoints);
     let own = endpoints.find(|endpoint| endpoint.ids.iter().flatten().any(|own| own == id));
     Ok(own.map(|endpoint| endpoint.health.address))
@@ -272,7 +266,7 @@ pub(crate) fn print_use(views: &EndpointViews) {
         .join(", ");
     if !uncounted.is_empty() {
         warning(&format!(
-            "the open requests of node {uncounted} are not counted"
+            "the open requests of these nodes are not counted: {uncounted}"
         ));
     }
 }

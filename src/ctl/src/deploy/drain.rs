@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::bail;
 use itertools::Itertools as _;
 use raftgate_api::{Drain, DrainRequest, DrainState, EndpointDrain, EndpointRef, Open};
+use raftgate_model::Revision;
 use raftgate_model::spec::format_duration;
 use tokio::time::{Instant, sleep};
 
@@ -12,13 +13,18 @@ use super::{MISSING_TIME, POLL_INTERVAL, persist, without};
 use crate::arguments::DrainFlags;
 use crate::client::{CallError, Client, with_query};
 use crate::observe::printable;
+use crate::output::print::warning;
 use crate::output::print::{GOOD, note, out, styled};
 use crate::output::progress::Progress;
+use anyhow::Context as _;
 
 /// The time that a drain takes at most without `--grace`.
 pub(crate) const GRACE: Duration = Duration::from_secs(30);
 /// The time that streams have to end after their grace.
 const CLOSING_TIME: Duration = Duration::from_secs(5);
+
+/// The least time that an ordinary request gets without `--force`.
+const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns the request that drains some endpoints of a service.
 pub(crate) fn of_service<'a>(
@@ -64,7 +70,8 @@ pub(crate) async fn until_drained(
     let grace = flags
         .grace
         .unwrap_or(if flags.force { GRACE } else { patience });
-    let end = Instant::now() + grace + CLOSING_TIME;
+    let started = Instant::now();
+    let mut cut = 0;
     let mut complete_at = Instant::now();
     let mut most: Vec<Open> = Vec::new();
     let mut progress = Progress::default();
@@ -73,6 +80,20 @@ pub(crate) async fn until_drained(
         most.resize(drain.endpoints.len(), Open::default());
         for (most, endpoint) in most.iter_mut().zip(&drain.endpoints) {
             *most = most.combined(endpoint.open, u64::max);
+        }
+        let requests: u64 = drain
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.open.requests + endpoint.open.pending)
+            .sum();
+        let is_closing = flags.force || requests == 0;
+        let limit = if is_closing {
+            grace + CLOSING_TIME
+        } else {
+            grace.max(SHORTEST_WAIT)
+        };
+        if flags.force && started.elapsed() >= grace {
+            cut = requests.max(cut);
         }
         let unfinished = drain
             .endpoints
@@ -85,6 +106,8 @@ pub(crate) async fn until_drained(
                     .iter_mut()
                     .zip(most)
                     .for_each(|(endpoint, most)| endpoint.open = most);
+                drop(progress);
+                counted(cut, "request").inspect(|cut| warning(&format!("--force has cut {cut}")));
                 return Ok(drain.endpoints);
             }
             DrainState::InUse => bail!(
@@ -99,9 +122,10 @@ pub(crate) async fn until_drained(
                 drain.missing.iter().map(|node| node.id).join(",")
             ),
             DrainState::Unknown => progress.show(&missing(&drain).join("; ")),
-            DrainState::Draining if Instant::now() >= end => bail!(
-                "after {}, something is still open:{}\n  wait longer with --grace, or cut it with --force",
-                format_duration(grace),
+            DrainState::Draining if started.elapsed() >= limit => bail!(
+                "after {}, something is still open:{}\n  run the command again, with a longer --grace or \
+                 with --force",
+                format_duration(limit),
                 unfinished.map(details).join("")
             ),
             DrainState::Draining => {
@@ -153,9 +177,7 @@ fn details(endpoint: &EndpointDrain) -> String {
         ..
     } = endpoint;
     let open = listed(*open);
-    format!(
-        "\n  {open} at {address}; `raftgate endpoint drain {service} {address}` waits again{examples}"
-    )
+    format!("\n  {open} at {address} of service {service}{examples}")
 }
 
 fn counted(count: u64, noun: &str) -> Option<String> {
@@ -189,6 +211,59 @@ pub(super) fn summary(endpoint: &EndpointDrain) -> String {
     )
 }
 
+/// Drains the endpoints that a revision has taken out of use. Fails if that has left requests without an endpoint.
+pub(super) async fn of_revision(
+    client: &Client,
+    revision: Revision,
+    flags: &DrainFlags,
+) -> anyhow::Result<Vec<EndpointDrain>> {
+    let request = DrainRequest {
+        revision: Some(revision),
+        endpoints: None,
+    };
+    let drained = until_drained(client, request, flags, GRACE).await;
+    let drained =
+        drained.with_context(|| format!("revision {revision} is live, but not drained"))?;
+    check_served(&drained, revision)?;
+    Ok(drained)
+}
+
+/// Completes the drain of the earlier revision that an unchanged write repeats, if the history still has it.
+pub(super) async fn again(
+    client: &Client,
+    revision: Revision,
+    flags: &DrainFlags,
+) -> anyhow::Result<Vec<EndpointDrain>> {
+    note(format!(
+        "nothing has changed, so the former endpoints of revision {revision} are drained"
+    ));
+    match of_revision(client, revision, flags).await {
+        Err(error) if matches!(error.downcast_ref(), Some(CallError::Refused(problem)) if problem.status == 404) =>
+        {
+            warning("they are no longer known, so nothing was drained");
+            Ok(Vec::new())
+        }
+        result => result,
+    }
+}
+
+/// Fails if a write has left requests without an endpoint, because the former one is then still needed.
+pub(super) fn check_served(endpoints: &[EndpointDrain], revision: Revision) -> anyhow::Result<()> {
+    if let Some(EndpointDrain {
+        service,
+        address,
+        waiting,
+        ..
+    }) = endpoints.iter().find(|old| old.waiting > 0)
+    {
+        bail!(
+            "do not stop {address}, because service {service} has no usable endpoint and {waiting} requests wait; \
+             see `raftgate endpoint list {service}`, or run `raftgate undo {revision}`"
+        );
+    }
+    Ok(())
+}
+
 /// Prints each drained endpoint, and whether it can be stopped.
 pub(crate) fn print_drained(endpoints: &[EndpointDrain]) {
     if endpoints.is_empty() {
@@ -204,8 +279,8 @@ pub(crate) fn print_drained(endpoints: &[EndpointDrain]) {
                 )
             }
             (others, _) => format!(
-                "Do not stop it, because service {} lists it too.",
-                others.join(", ")
+                "Do not stop it, because it is also listed by service {}.",
+                others.join(" and service ")
             ),
         };
         out(format!("{} {advice}", summary(endpoint)));

@@ -22,7 +22,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// The time for ending the marks, which otherwise lapse.
 const ENDING_TIME: Duration = Duration::from_secs(10);
 /// The owner of every deploy's marks on endpoints, so that a deploy can continue where another has failed.
-pub(super) const OWNER: &str = "deploy";
+pub(super) const OWNER: &str = DEPLOY;
 
 /// The right to deploy a service, and the mark on the endpoints that are being replaced.
 pub(super) struct Lease<'a> {
@@ -75,7 +75,8 @@ impl<'a> Lease<'a> {
             .await
     }
 
-    async fn release(&self, target: &str) -> Result<Marks, CallError> {
+    /// Ends a mark of this deploy, or one that an earlier deploy has left.
+    pub(super) async fn release(&self, target: &str) -> Result<Marks, CallError> {
         let path = format!(
             "{}?owner={}",
             marks::path(self.service, target),

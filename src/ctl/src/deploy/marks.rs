@@ -6,12 +6,14 @@ use raftgate_api::{DrainState, MarkRequest, Marks};
 use raftgate_model::drain::{ALL, DEPLOY};
 use reqwest::Method;
 
+use super::all_views;
 use super::drain::{GRACE, of_service, print_drained, round, until_drained};
-use super::{persist, service_path, view};
+use super::{service_path, view};
 use crate::arguments::DrainFlags;
 use crate::client::{CallError, Client};
 use crate::configure::stored::segment;
 use crate::output::print::{GOOD, out, styled, warning};
+use anyhow::bail;
 
 pub(super) fn path(service: &str, target: &str) -> String {
     service_path(service, &format!("marks/{}", segment(target)))
@@ -48,7 +50,10 @@ pub(crate) async fn drain(
         Err(CallError::Refused(problem)) if problem.status == 404 && address.is_some() => {
             let request = of_service(service, address);
             if round(client, &request, flags).await?.state == DrainState::Drained {
-                return Err(CallError::Refused(problem)).context("no node has anything open there");
+                bail!(
+                    "{}; if {target} is a former endpoint, no node has anything open there",
+                    problem.detail
+                );
             }
             print_drained(&until_drained(client, request, flags, GRACE).await?);
             return Ok(());
@@ -63,7 +68,7 @@ pub(crate) async fn drain(
         until_drained(client, of_service(service, &addresses), flags, GRACE).await
     };
     let state = format!(
-        "{} is out of use for {duration}, but not drained",
+        "{} is out of use for {duration} or until `raftgate endpoint resume {service}`, but not drained",
         described(target)
     );
     print_drained(&drained.await.context(state)?);
@@ -72,15 +77,16 @@ pub(crate) async fn drain(
 
 /// Returns the addresses that a service lists, and the former ones at which a node has something open.
 pub(super) async fn all_addresses(client: &Client, service: &str) -> anyhow::Result<Vec<String>> {
-    let path = service_path(service, "endpoints?nodes=all");
-    let views: raftgate_api::EndpointViews = persist(|| client.get(&path)).await?;
-    let addresses = views.nodes.into_iter().flatten().flat_map(|view| {
-        let listed = view
-            .endpoints
-            .into_iter()
-            .map(|endpoint| endpoint.health.address);
-        listed.chain(view.open.unwrap_or_default().into_keys())
-    });
+    let addresses = all_views(client, service)
+        .await?
+        .into_iter()
+        .flat_map(|view| {
+            let listed = view
+                .endpoints
+                .into_iter()
+                .map(|endpoint| endpoint.health.address);
+            listed.chain(view.open.unwrap_or_default().into_keys())
+        });
     Ok(addresses.unique().collect())
 }
 

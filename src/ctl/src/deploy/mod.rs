@@ -21,7 +21,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use itertools::Itertools as _;
-use raftgate_api::{DrainRequest, EndpointDrain, ProbeResults, RevisionLive, ServiceEndpoints};
+use raftgate_api::{EndpointDrain, ProbeResults, RevisionLive, ServiceEndpoints};
+use raftgate_api::{EndpointViews, ProbeRequest};
 use raftgate_model::Revision;
 use raftgate_model::managed::ManagedBy;
 use serde::Serialize;
@@ -32,6 +33,7 @@ use self::lease::Lease;
 use crate::arguments::{DeployArguments, Output, Verification, Waits};
 use crate::changes::verify;
 use crate::client::{CallError, Client, ReadyGate};
+use crate::client::{PROBE_TIMEOUT, with_query};
 use crate::configure::apply::check_live;
 use crate::configure::stored::{find, find_at, segment};
 use crate::output::print::{GOOD, note, print_or_parse, styled};
@@ -54,6 +56,8 @@ struct Report {
     error: Option<String>,
     /// The revision that `--to` has written.
     revision: Option<Revision>,
+    /// The ID of the trial that `--trial` has started.
+    trial: Option<String>,
     /// The endpoints that were drained, each with the most that was open there.
     drained: Vec<EndpointDrain>,
     /// The endpoints that were found ready.
@@ -74,20 +78,15 @@ pub(crate) async fn after_write(
         await_live(client, revision).await?;
     }
     verify::after_write(client, verification, &waits.closing.without_node).await?;
-    match revision {
-        Some(revision) if waits.drain => {
-            let request = DrainRequest {
-                revision: Some(revision),
-                endpoints: None,
-            };
-            let drained = drain::until_drained(client, request, &waits.closing, drain::GRACE).await;
-            drain::print_drained(
-                &drained
-                    .with_context(|| format!("revision {revision} is live, but not drained"))?,
-            );
+    match (revision, client.repeated_revision()) {
+        _ if !waits.drain => {}
+        (Some(revision), _) => {
+            drain::print_drained(&drain::of_revision(client, revision, &waits.closing).await?)
         }
-        None if waits.drain => note("there is no new revision, so nothing was drained"),
-        _ => {}
+        (None, Some(earlier)) => {
+            drain::print_drained(&drain::again(client, earlier, &waits.closing).await?)
+        }
+        (None, None) => note("there is no revision, so nothing was drained"),
     }
     Ok(())
 }
@@ -129,12 +128,6 @@ async fn deploy(
     report: &mut Report,
 ) -> anyhow::Result<()> {
     let service = &arguments.service;
-    if arguments.trial.detach {
-        bail!("`deploy` needs the trial's verdict to drain, so remove --detach");
-    }
-    if flags.is_wanted() && arguments.to.is_empty() {
-        bail!("--verify and --undo-on-harm need --to, because a restart creates no revision");
-    }
     let stored = persist(|| find(client, "services", service)).await?;
     let owner = stored.and_then(|stored| ManagedBy::of(stored.spec.to_string().as_bytes()));
     if owner.is_some_and(|owner| !owner.is_of_docker()) {
@@ -154,6 +147,7 @@ async fn deploy(
             switch::run(
                 &client.with_gate(Some(gate.clone())),
                 arguments,
+                &gate,
                 flags,
                 report,
             )
@@ -187,8 +181,19 @@ async fn persist<T, F: Future<Output = Result<T, CallError>>>(
             Err(CallError::Refused(problem)) => matches!(problem.status, 503 | 504),
             result => matches!(result, Err(CallError::Unreachable(_))),
         };
-        if !is_temporary || started.elapsed() >= OUTAGE_TIME {
-            return result;
+        match result {
+            _ if is_temporary && started.elapsed() < OUTAGE_TIME => {}
+            // The node's own words are about one call, and would not fit a deploy that has already done something.
+            Err(CallError::Refused(problem)) if is_temporary => {
+                let detail =
+                    "the cluster has no quorum, or is overloaded; see `raftgate status`".to_owned();
+                return Err(CallError::Refused(raftgate_api::Problem {
+                    detail,
+                    outcome: None,
+                    ..problem
+                }));
+            }
+            result => return result,
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -203,6 +208,32 @@ async fn view(client: &Client, service: &str) -> anyhow::Result<ServiceEndpoints
     let path = service_path(service, "endpoints");
     let view = persist(|| find_at(client, &path)).await?;
     view.with_context(|| format!("there is no service {service:?}; see `raftgate get services`"))
+}
+
+/// Returns the responding node's current view of a service, and each member's view from the last second.
+pub(crate) async fn all_views(
+    client: &Client,
+    service: &str,
+) -> Result<Vec<ServiceEndpoints>, CallError> {
+    let path = service_path(service, "endpoints?nodes=all");
+    let views: EndpointViews = persist(|| client.get(&path)).await?;
+    Ok([views.own]
+        .into_iter()
+        .chain(views.nodes.into_iter().flatten())
+        .collect())
+}
+
+/// Probes endpoints that a service lists once, from all nodes.
+async fn probe(
+    client: &Client,
+    service: &str,
+    gate: &ReadyGate,
+    addresses: Vec<String>,
+) -> Result<ProbeResults, CallError> {
+    let path = with_query(&service_path(service, "probes"), &[], &gate.query);
+    let client = client.with_time_for(PROBE_TIMEOUT);
+    let request = ProbeRequest { addresses };
+    persist(|| client.ask(&path, &request)).await
 }
 
 /// Returns the query parameter that skips nodes.

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use itertools::Itertools as _;
-use raftgate_api::{
-    DrainRequest, DrainState, EndpointDrain, ProbeRequest, ProbeResults, ServiceEndpoints,
-};
+use raftgate_api::{DrainRequest, DrainState, EndpointDrain, ProbeResults, ServiceEndpoints};
 use raftgate_model::drain::{ALL, DEPLOY};
 use raftgate_model::spec::format_duration;
 use rustix::process::{Pid, Signal, kill_process};
@@ -17,11 +15,11 @@ use tokio::time::{Instant, sleep};
 use super::drain::{GRACE, of_service, round, summary, until_drained};
 use super::lease::{self, Lease};
 use super::marks::{all_addresses, described};
-use super::{
-    MISSING_ADVICE, MISSING_TIME, POLL_INTERVAL, Report, persist, print_ready, service_path, view,
-};
+use super::{MISSING_ADVICE, MISSING_TIME, POLL_INTERVAL, Report, print_ready, view};
 use crate::arguments::DeployArguments;
-use crate::client::{CallError, Client, PROBE_TIMEOUT, ReadyGate, with_query};
+use crate::arguments::PLACEHOLDERS;
+use crate::client::{CallError, Client, ReadyGate};
+use crate::output::print::warning;
 use crate::output::print::{GOOD, note, out, styled};
 use crate::output::progress::Progress;
 
@@ -32,7 +30,6 @@ const WAITING_GRACE: Duration = Duration::from_secs(15);
 const FAILURE_MARK: Duration = Duration::from_secs(600);
 /// The interval at which all nodes confirm the mark while the command runs.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(2);
-const PLACEHOLDERS: [&str; 3] = ["host", "port", "address"];
 
 struct Restart<'a> {
     client: &'a Client,
@@ -81,17 +78,17 @@ pub(super) async fn run(
     // The endpoint at which an earlier deploy has failed comes first.
     targets.sort_by_key(|address| marks.iter().all(|mark| mark.target != *address));
     if arguments.all {
-        let has = |name| {
-            arguments
-                .command
-                .iter()
-                .any(|word| word.to_string_lossy().contains(&format!("{{{name}}}")))
-        };
-        ensure!(
-            !PLACEHOLDERS.into_iter().any(has),
-            "--all runs the command once, so it has no {{host}}, {{port}} or {{address}}"
-        );
         targets = vec![ALL.to_owned()];
+    }
+    for unused in first
+        .endpoints
+        .iter()
+        .filter(|endpoint| endpoint.health.weight == 0 && !arguments.all)
+    {
+        let address = &unused.health.address;
+        warning(&format!(
+            "{address} has no weight, so it is not restarted, although sticky sessions may still use it"
+        ));
     }
     for (index, target) in targets.iter().enumerate() {
         let progress = (targets.len() > 1)
@@ -99,6 +96,9 @@ pub(super) async fn run(
         let result = restart.one(target, report).await;
         result
             .map_err(|error| anyhow!("{}{}", crate::chain(&error), progress.unwrap_or_default()))?;
+    }
+    for left in marks.iter().filter(|_| arguments.all) {
+        lease.release(&left.target).await?;
     }
     out(format!("service {service} is {}", styled(GOOD, "deployed")));
     Ok(())
@@ -125,12 +125,15 @@ impl Restart<'_> {
             "the command was not run, and {} is in use again",
             described(target)
         );
-        let request = match target {
+        let mut request = match target {
             ALL => of_service(service, &all_addresses(self.client, service).await?),
             address => of_service(service, [&address.to_owned()]),
         };
         let patience = if has_others { GRACE } else { WAITING_GRACE };
-        let drained = self.drain(&request, patience).await.context(unchanged)?;
+        let drained = self
+            .drain(&mut request, patience)
+            .await
+            .context(unchanged)?;
         report.drained.extend(drained);
         let ran = self.run_while_drained(target, &request).await;
         // After a failure, one probe shows whether the former process still runs.
@@ -154,11 +157,12 @@ impl Restart<'_> {
         };
         let state = if is_ready {
             format!("{} is ready, and in use again", described(target))
-        } else if has_others {
-            self.lease
-                .leave_marked(FAILURE_MARK)
-                .await
-                .with_context(|| crate::chain(&error))?;
+        } else if !has_others {
+            format!(
+                "{} is in use again although it is not ready, because there is no other",
+                described(target)
+            )
+        } else if self.lease.leave_marked(FAILURE_MARK).await.is_ok() {
             report.left_marked = Some(target.to_owned());
             format!(
                 "{target} is not ready, and stays out of use for {}; fix it and deploy again, or run `raftgate \
@@ -167,8 +171,7 @@ impl Restart<'_> {
             )
         } else {
             format!(
-                "{} is in use again although it is not ready, because there is no other",
-                described(target)
+                "the command has run for {target}, which may not be ready and gets requests when its mark ends"
             )
         };
         bail!("{}\n  {state}", crate::chain(&error))
@@ -205,24 +208,39 @@ impl Restart<'_> {
         Ok(!usable.is_empty())
     }
 
+    /// Drains the endpoints, and adds those of other services at the same addresses to `request`. The user must
+    /// have marked these.
     async fn drain(
         &self,
-        request: &DrainRequest,
+        request: &mut DrainRequest,
         patience: Duration,
     ) -> anyhow::Result<Vec<EndpointDrain>> {
-        let drained = until_drained(
-            self.client,
-            request.clone(),
-            &self.arguments.closing,
-            patience,
-        )
-        .await?;
+        let closing = &self.arguments.closing;
+        let drained = until_drained(self.client, request.clone(), closing, patience).await?;
         for endpoint in &drained {
             let address = &endpoint.address;
-            if let Some(other) = endpoint.shared_with.first() {
-                bail!(
+            for other in &endpoint.shared_with {
+                let marks = view(self.client, other)
+                    .await
+                    .map(|view| view.marks)
+                    .unwrap_or_default();
+                ensure!(
+                    marks
+                        .iter()
+                        .any(|mark| mark.target == ALL || mark.target == *address),
                     "service {other} lists {address} too; first run `raftgate endpoint drain {other} {address}`"
                 );
+                // The other service may spell the address differently.
+                let shared = if marks.iter().any(|mark| mark.target == ALL) {
+                    of_service(other, &all_addresses(self.client, other).await?)
+                } else {
+                    of_service(other, [address])
+                };
+                until_drained(self.client, shared.clone(), closing, patience).await?;
+                request
+                    .endpoints
+                    .get_or_insert_default()
+                    .extend(shared.endpoints.into_iter().flatten());
             }
             note(summary(endpoint));
         }
@@ -287,14 +305,7 @@ impl Restart<'_> {
     }
 
     async fn probe(&self, addresses: Vec<String>) -> Result<ProbeResults, CallError> {
-        let path = with_query(
-            &service_path(&self.arguments.service, "probes"),
-            &[],
-            &self.gate.query,
-        );
-        let client = self.client.with_time_for(PROBE_TIMEOUT);
-        let request = ProbeRequest { addresses };
-        persist(|| client.ask(&path, &request)).await
+        super::probe(self.client, &self.arguments.service, self.gate, addresses).await
     }
 
     /// Waits for `time` until the endpoint or a new one is ready, or until all are. Returns the ready addresses.

@@ -2,25 +2,33 @@
 
 use anyhow::{Context as _, ensure};
 use itertools::Itertools as _;
+use raftgate_api::RevisionVerdict;
 use raftgate_api::{Resource, Transaction};
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use super::drain::again;
+use super::drain::check_served;
 use super::drain::{GRACE, of_service, print_drained, until_drained};
 use super::{Report, await_live, persist, view};
+use super::{all_views, probe};
 use crate::arguments::{DeployArguments, Verification};
 use crate::changes::impact::Checked;
 use crate::changes::verify;
+use crate::client::ReadyGate;
 use crate::client::{Client, with_query};
 use crate::configure::stored::{add_if_unchanged, find, put};
+use crate::observe::printable;
 use crate::output::findings::print_findings;
 use crate::output::node_warning::in_flags;
-use crate::output::print::out;
+use crate::output::print::{BAD, note, styled};
+use anyhow::bail;
 
 /// Switches the endpoints. The writes of `client` wait until the new ones are ready.
 pub(super) async fn run(
     client: &Client,
     arguments: &DeployArguments,
+    gate: &ReadyGate,
     flags: &Verification,
     report: &mut Report,
 ) -> anyhow::Result<()> {
@@ -50,6 +58,7 @@ pub(super) async fn run(
     );
     match written.trial.take() {
         Some(trial) => {
+            report.trial = Some(trial.id.to_string());
             arguments
                 .trial
                 .follow(client, Checked::default(), written, trial)
@@ -58,9 +67,8 @@ pub(super) async fn run(
         None => print_findings(&written),
     }
     let Some(revision) = client.written_revision() else {
-        out(format!(
-            "service {service} already has these endpoints, so nothing was changed or drained"
-        ));
+        report.drained = again(client, stored.revision, &arguments.closing).await?;
+        print_drained(&report.drained);
         return Ok(());
     };
     report.revision = Some(revision);
@@ -71,7 +79,12 @@ pub(super) async fn run(
         undo_on_harm: true,
         ..flags.clone()
     };
-    verify::run_without(client, revision, &flags, &arguments.closing.without_node).await?;
+    let verdict =
+        verify::run_without(client, revision, &flags, &arguments.closing.without_node).await?;
+    if let Some(reason) = sudden_failure(client, arguments, gate, &verdict, &report.ready).await? {
+        note(format!("{} {reason}", styled(BAD, "harm:")));
+        bail!(verify::end_harm(client, &verdict, &flags).await);
+    }
     let drained = async {
         // The node has brought the new addresses into their stored form.
         let current = persist(|| find(client, "services", service))
@@ -94,8 +107,41 @@ pub(super) async fn run(
     report.drained = drained
         .await
         .with_context(|| format!("revision {revision} is live, but not drained"))?;
+    check_served(&report.drained, revision)?;
     print_drained(&report.drained);
     Ok(())
+}
+
+/// Returns the reason if the new endpoints have stopped working in a way that no verdict shows: requests wait instead
+/// of failing, or there are none.
+async fn sudden_failure(
+    client: &Client,
+    arguments: &DeployArguments,
+    gate: &ReadyGate,
+    verdict: &RevisionVerdict,
+    new: &[String],
+) -> anyhow::Result<Option<String>> {
+    let views = all_views(client, &arguments.service).await?;
+    let waiting: u64 = views
+        .iter()
+        .map(|view| view.waiting)
+        .max()
+        .unwrap_or_default();
+    if waiting > 0 {
+        return Ok(Some(
+            "requests wait, because the service has no usable endpoint".to_owned(),
+        ));
+    }
+    // Under load, a probe could time out behind other requests, whose success says more.
+    if verdict.requests > 0 || new.is_empty() {
+        return Ok(None);
+    }
+    let mut probes = probe(client, &arguments.service, gate, new.to_vec()).await?;
+    probes.missing.clear();
+    Ok(probes
+        .obstacles()
+        .first()
+        .map(|obstacle| printable(obstacle)))
 }
 
 fn addresses(spec: &Value) -> Vec<String> {

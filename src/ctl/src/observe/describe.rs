@@ -152,8 +152,8 @@ fn endpoint_rows(service: &str, views: &EndpointViews) -> Vec<Vec<String>> {
             {
                 "not ready".to_owned()
             }
-            // Only a drain can promise more, because sessions and earlier requests may still choose the endpoint.
-            _ if is_unused => "out of use".to_owned(),
+            _ if readings.iter().all(|reading| reading.marked) => "out of use".to_owned(),
+            _ if is_unused => "draining".to_owned(),
             None => "in use".to_owned(),
             Some(first) if exclusions.len() == readings.len() => (*first).clone(),
             Some(first) => format!("{first} on {}", exclusions.len()),

@@ -26,6 +26,7 @@ use crate::message::error::ProxyError;
 use crate::message::grpc;
 use crate::worker::Worker;
 use crate::worker::waiting::{NotReleased, Turn, Waiter};
+use futures_util::future::LocalBoxFuture;
 
 /// The size up to which the copy keeps a body. It covers the bodies that fit into a connection's buffer.
 const BODY_BYTES_MAX: usize = 128 * 1024;
@@ -123,8 +124,20 @@ impl ExchangeRecord {
 }
 
 impl Exchange<'_> {
+    /// Keeps the future of [`Exchange::serve_or_wait`] out of the caller's stack frame.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn boxed_serve_or_wait<'a>(
+        &'a mut self,
+        admitted: &'a Admitted<'_>,
+        matched: Matched,
+        request: Incoming,
+    ) -> LocalBoxFuture<'a, Result<Reply, Early>> {
+        Box::pin(self.serve_or_wait(admitted, matched, request))
+    }
+
     /// Runs the phases after the match, again after each wait.
-    pub(super) async fn serve_or_wait(
+    async fn serve_or_wait(
         &mut self,
         admitted: &Admitted<'_>,
         mut matched: Matched,
@@ -149,6 +162,7 @@ impl Exchange<'_> {
             };
             self.record.leave_service();
             self.record.note_service(&service);
+            self.record.with_use(|entry| entry.starts_again = true);
             self.buffer_arrived_body(&original).await;
             self.record
                 .wait_for(self.connection, &matched, &service, &original.head.headers)

@@ -184,6 +184,18 @@ fn a_drain_closes_websockets_and_ends_event_streams_after_their_grace() {
 }
 
 #[test]
+fn a_drain_ends_a_grpc_stream_as_unavailable() {
+    let drain = |gateway: &mut Gateway, address| {
+        gateway.mark(address, 600);
+        assert_eq!(gateway.drain_once(address).streams, 1);
+        pass_until("the stream has ended", || {
+            gateway.drain_once(address).streams == 0
+        });
+    };
+    assert_eq!(super::revocations::status_of_grpc_stream_after(drain), "14");
+}
+
+#[test]
 fn a_drain_closes_nothing_of_another_service_at_the_same_address() {
     let backend = streaming();
     let mut gateway = Gateway::to(&backend);
@@ -227,6 +239,83 @@ fn a_request_in_a_guard_delays_the_drain_and_the_guard_counts_too() {
     assert_eq!(status(&client.response()), 200);
     gateway.await_drained("s", old.address);
     gateway.await_drained("auth", guard.address);
+}
+
+#[test]
+fn a_request_delays_only_the_drains_of_what_it_can_still_reach() {
+    let [later, other_guard] = [OK; 2].map(Backend::responding);
+    let (guard, verdicts) = held();
+    let mut gateway = Gateway::to(&later);
+    let [auth, other] = [guard.address, other_guard.address].map(|address| service(&[address]));
+    gateway.put(&[
+        (Service, "s", service(&[refusing()])),
+        (Service, "auth", auth),
+        (Service, "other", other),
+    ]);
+    gateway.put_yaml(
+        Policy,
+        "p",
+        "{listeners: ['*'], externalAuth: {backendRef: {name: auth}}}",
+    );
+    gateway.put_yaml(
+        Policy,
+        "unused",
+        "{externalAuth: {backendRef: {name: other}}}",
+    );
+    let mut client = gateway.sent(GET);
+    block_until("the guard is called", || guard.seen().len() == 1);
+    gateway.put(&[
+        (Service, "s", service(&[later.address])),
+        (Service, "other", service(&[refusing()])),
+    ]);
+    gateway.put_yaml(Route, "r", "{rules: [{backendRefs: [{name: other}]}]}");
+    assert_eq!(
+        gateway.drain_with("other", other_guard.address, Closing::default()),
+        EndpointUse::default()
+    );
+    // The request's own endpoint refuses, so it chooses among the current ones.
+    assert_eq!(gateway.drain_once(later.address).pending, 1);
+    verdicts.send(OK).unwrap();
+    assert_eq!((status(&client.response()), later.seen().len()), (200, 1));
+    gateway.await_drained("s", later.address);
+}
+
+#[test]
+fn a_request_at_another_endpoint_delays_only_the_drain_of_an_old_process() {
+    let (busy, responses) = held();
+    let removed = Backend::responding(OK);
+    let mut gateway = Gateway::to(&busy);
+    let reserve = json!({"address": removed.address, "priority": 1});
+    gateway.put(&[(
+        Service,
+        "s",
+        json!({"endpoints": [{"address": busy.address}, reserve]}),
+    )]);
+    gateway.put_yaml(
+        Route,
+        "r",
+        "{rules: [{backendRefs: [{name: s}], retry: {attempts: 1, codes: [503]}}]}",
+    );
+    let mut client = gateway.sent(GET);
+    block_until("the request arrives", || busy.seen().len() == 1);
+    block_on(
+        gateway
+            .handle
+            .as_ref()
+            .unwrap()
+            .succession()
+            .refuse_requests(),
+    );
+    assert_eq!(gateway.drain_once(removed.address).pending, 1);
+    gateway.put(&[(Service, "s", service(&[busy.address]))]);
+    assert_eq!(gateway.drain_once(removed.address), EndpointUse::default());
+    for response in ["HTTP/1.1 503 Down\r\nContent-Length: 0\r\n\r\n", OK] {
+        responses.send(response).unwrap();
+    }
+    assert_eq!(
+        (status(&passing(|| client.response())), removed.seen().len()),
+        (200, 0)
+    );
 }
 
 #[test]

@@ -161,10 +161,23 @@ fn a_revocation_ends_an_exchange_in_any_state() {
 
 #[test]
 fn a_grpc_stream_ends_with_a_status() {
+    let revoke = |gateway: &mut Gateway, _| {
+        gateway.put_yaml(Consumer, "ada", "{}");
+        pass(2_000);
+    };
+    assert_eq!(status_of_grpc_stream_after(revoke), "16");
+}
+
+/// Returns the status of an endless call, after `end` has received the gateway and the backend's address.
+pub(super) fn status_of_grpc_stream_after(
+    end: fn(&mut Gateway, std::net::SocketAddr),
+) -> http::HeaderValue {
     let mut gateway = guarded(&streaming());
-    block_on(async {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (response, address) = runtime.block_on(async {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut spec = service(&[listener.local_addr().unwrap()]);
+        let address = listener.local_addr().unwrap();
+        let mut spec = service(&[address]);
         spec["protocol"] = "h2c".into();
         gateway.put(&[(Service, "s", spec)]);
         tokio::spawn(async move {
@@ -199,11 +212,8 @@ fn a_grpc_stream_ends_with_a_status() {
             .send_request(request.body(Empty::<&[u8]>::new()).unwrap())
             .await
             .unwrap();
-        gateway.put_yaml(Consumer, "ada", "{}");
-        pass(2_000);
-        assert_eq!(
-            response.collect().await.unwrap().trailers().unwrap()["grpc-status"],
-            "16"
-        );
+        (response, address)
     });
+    end(&mut gateway, address);
+    block_on(response.collect()).unwrap().trailers().unwrap()["grpc-status"].clone()
 }

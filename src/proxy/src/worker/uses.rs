@@ -53,10 +53,10 @@ pub(crate) struct Entry {
     /// The endpoint of the current attempt.
     pub(crate) place: Option<Rc<Place>>,
     kind: Kind,
-    /// Whether policies apply, which may call services.
-    pub(crate) is_guarded: bool,
     /// Whether a drain relies on it to retry only at the service's current endpoints.
     pub(crate) is_barred: bool,
+    /// Whether it waits, and will then be matched with the process's current table.
+    pub(crate) starts_again: bool,
     started: Instant,
     /// The time at which a drain first found it.
     drained_since: Option<Instant>,
@@ -68,6 +68,7 @@ impl Entry {
     pub(crate) fn note_match(&mut self, matched: &Matched) {
         self.table = Some(Arc::clone(&matched.snapshot));
         self.rule = Some(Arc::clone(&matched.rule));
+        self.starts_again = false;
     }
 
     /// Records that no further endpoint will be chosen.
@@ -98,26 +99,31 @@ impl Entry {
         }
     }
 
-    /// Returns true if the entry can still choose an endpoint that the current table does not use.
-    fn may_choose(&mut self, Place { service, address }: &Place) -> bool {
+    /// Returns true if the entry can still choose an endpoint that no new request can. `is_offered` is true if the
+    /// current version of its service has the endpoint, from which a retry chooses.
+    fn may_choose(&mut self, Place { service, address }: &Place, is_offered: bool) -> bool {
         let (Some(table), Some(rule)) = (&self.table, &self.rule) else {
             return false;
         };
-        if self.is_guarded && self.place.is_none() && KnownBug::drain_skips_guards() {
+        if self.place.is_none() && KnownBug::drain_skips_guards() {
             return false;
         }
-        if self.is_guarded && table.may_call(service, address) {
+        let sent = table.may_send(rule, service);
+        if !is_offered && !table.offers(service, address, sent == Some(true)) {
+            return false;
+        }
+        if table.may_call(rule, service, self.place.is_some()) {
             return true;
         }
-        let may_send = table.may_send(rule, service, address);
         // A slow request at another endpoint of the service must not delay the drain.
-        let is_elsewhere = self.kind == Kind::Request
+        let is_elsewhere = !is_offered
+            && self.kind == Kind::Request
             && self
                 .place
                 .as_ref()
                 .is_some_and(|place| place.service == *service);
-        self.is_barred |= may_send && is_elsewhere;
-        may_send && !is_elsewhere
+        self.is_barred |= is_elsewhere;
+        sent.is_some() && !is_elsewhere
     }
 
     /// Ends the entry if its time has come. `key` spreads the WebSockets.
@@ -166,28 +172,29 @@ impl Uses {
         connection: Option<&Rc<Downstream>>,
         kind: Kind,
         started: Instant,
-    ) -> usize {
-        self.0.borrow_mut().insert(Entry {
+    ) -> u32 {
+        let key = self.0.borrow_mut().insert(Entry {
             connection: connection.cloned(),
             rule: None,
             table: None,
             place: None,
             kind,
-            is_guarded: false,
             is_barred: false,
+            starts_again: false,
             started,
             drained_since: None,
-        })
+        });
+        key as u32
     }
 
     #[inline]
-    pub(crate) fn with<T>(&self, key: usize, change: impl FnOnce(&mut Entry) -> T) -> T {
-        change(&mut self.0.borrow_mut()[key])
+    pub(crate) fn with<T>(&self, key: u32, change: impl FnOnce(&mut Entry) -> T) -> T {
+        change(&mut self.0.borrow_mut()[key as usize])
     }
 
     #[inline]
-    pub(crate) fn remove(&self, key: usize) {
-        let entry = self.0.borrow_mut().remove(key);
+    pub(crate) fn remove(&self, key: u32) {
+        let entry = self.0.borrow_mut().remove(key as usize);
         drop(entry);
     }
 }
@@ -196,7 +203,7 @@ impl Uses {
 #[derive(Debug)]
 pub(crate) struct Use {
     worker: Rc<Worker>,
-    key: usize,
+    key: u32,
 }
 
 impl Use {
@@ -291,6 +298,7 @@ impl Worker {
         let mut usage = EndpointUse {
             is_in_use: is_routed && marked_for.is_none(),
             marked_for,
+            waiting: self.waiting.count(&place.service),
             ..EndpointUse::default()
         };
         let stream_grace = if self.has_marked_all(&place.service) {
@@ -298,11 +306,18 @@ impl Worker {
         } else {
             GRACE
         };
+        let live = self.live.load();
+        let is_offered = live
+            .with_trials()
+            .any(|table| table.offers(&place.service, &place.address, false));
         for (key, entry) in self.uses.0.borrow_mut().iter_mut() {
+            if entry.starts_again && !self.connections.is_outdated.get() {
+                continue;
+            }
             let is_there = entry.place.as_deref() == Some(place);
             if is_there {
                 entry.kind().count(&mut usage);
-            } else if !is_routed && entry.may_choose(place) {
+            } else if !is_routed && entry.may_choose(place, is_offered) {
                 usage.pending += 1;
             } else {
                 continue;
@@ -314,7 +329,7 @@ impl Worker {
             if (entry.kind() == Kind::Request || !is_there) && usage.examples.len() < EXAMPLES_MAX {
                 usage.examples.push(entry.example(now));
             }
-            if is_there || entry.place.is_none() {
+            if is_there || entry.place.is_none() || entry.kind() == Kind::Request {
                 entry.drain(key, closing, stream_grace, now);
             }
         }

@@ -107,7 +107,7 @@ impl AttachedPolicy {
 pub(super) struct Policies {
     by_name: OrdMap<Name, Arc<Policy>>,
     /// The policies that attach themselves to listeners.
-    of_listeners: OrdMap<Name, Arc<Policy>>,
+    pub(crate) of_listeners: OrdMap<Name, Arc<Policy>>,
     /// The policies that have identity headers.
     identifying: OrdMap<Name, Arc<Policy>>,
     /// The header modifiers of the policies that have any.
@@ -518,7 +518,7 @@ impl Snapshot {
     }
 
     /// Returns the distinct policies of a rule, its services and its listener, regardless of `appliesTo`.
-    pub(super) fn attach(
+    pub(crate) fn attach(
         &self,
         rule: &CompiledRule,
         services: &[&Service],

@@ -13,9 +13,13 @@ use tokio::sync::{mpsc, oneshot};
 use super::health::{EndpointHealth, ExcludedEndpoints, ExclusionReport, Owner};
 use super::host_name::{HostName, HostNames};
 use super::probe::{Job, Probe};
+use crate::addresses::host_of;
 use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
 use crate::census::{Census, Question, UseReport};
 use crate::overload::ServiceLoad;
+use futures_util::future::join_all;
+use std::net::SocketAddr;
+use std::time::Duration;
 
 /// The health records of one service's endpoints.
 type Endpoints = HashMap<EndpointId, Weak<EndpointHealth>>;
@@ -94,6 +98,30 @@ impl EndpointRegistry {
             sum.add(process.ask(question.clone()).await?);
         }
         Some(sum)
+    }
+
+    /// Returns the sockets behind each address, as far as the lookups finish within `time`.
+    #[doc(hidden)]
+    pub async fn sockets_of(&self, addresses: &[&str], time: Duration) -> Vec<Vec<SocketAddr>> {
+        let sockets = async |address: &str| {
+            let Some((host, port)) = host_of(address) else {
+                return Vec::from_iter(address.parse().ok());
+            };
+            let name = self.names.name(host);
+            let found = tokio::time::timeout(time, name.resolved())
+                .await
+                .ok()
+                .and_then(Result::ok);
+            found
+                .iter()
+                .flat_map(|ips| ips.iter())
+                .map(|ip| SocketAddr::new(*ip, port))
+                .collect()
+        };
+        join_all(Vec::from_iter(
+            addresses.iter().map(|address| sockets(address)),
+        ))
+        .await
     }
 
     /// Probes an endpoint on the monitor's thread.

@@ -68,7 +68,9 @@ async fn show(
         started.elapsed().as_millis()
     ));
     print_nodes(screen, nodes, backend);
-    let passed = proof::run(screen, nodes, backend).await?;
+    let another = async || Backend::start().await.context("cannot start a backend");
+    let registering = another().await?;
+    let passed = proof::run(screen, nodes, [backend, &registering]).await?;
     if arguments.once {
         return Ok(passed);
     }
@@ -79,9 +81,7 @@ async fn show(
         true => Some(Shop::start(nodes).await.context("cannot start the shop")?),
         false => None,
     };
-    let next = Backend::start()
-        .await
-        .context("cannot start the second backend")?;
+    let next = another().await?;
     print_hints(screen, nodes, &authority, &next);
     if shop.is_some() {
         print_shop_hints(screen, nodes);

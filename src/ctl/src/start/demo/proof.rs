@@ -29,7 +29,11 @@ struct ProxyResponse {
 
 /// Sends one change to each node, and queries all three proxies before and after each change.
 /// Returns true if every response was correct.
-pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> anyhow::Result<bool> {
+pub(super) async fn run(
+    screen: &Screen,
+    nodes: &Nodes,
+    [backend, registering]: [&Backend; 2],
+) -> anyhow::Result<bool> {
     let http = client::builder(&ClientFiles::default())?
         .timeout(TIMEOUT)
         .build()?;
@@ -50,7 +54,7 @@ pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> an
     for node in nodes.iter() {
         all_passed &= change(screen, &http, nodes, node).await?;
     }
-    all_passed &= register(screen, &http, nodes, backend).await?;
+    all_passed &= register(screen, &http, nodes, registering).await?;
     let verdict = if all_passed {
         styled(GOOD, "every change is served by all three nodes")
     } else {

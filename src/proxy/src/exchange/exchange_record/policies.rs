@@ -16,7 +16,6 @@ const ALLOWED_MAX: usize = 4;
 impl ExchangeRecord {
     /// Records the policies that apply.
     pub(crate) fn note_policies(&mut self, chain: &[AttachedPolicy]) {
-        self.with_use(|entry| entry.is_guarded = true);
         let applied = chain
             .iter()
             .filter(|attached| attached.spec().is_some() || attached.is_missing());
