@@ -185,13 +185,12 @@ fn into_body(
 ) -> ResponseBody {
     match content {
         Content::Whole(bytes) => ResponseBody::whole(bytes, record),
-        Content::Backend { body, deadline } => ResponseBody::backend(
-            body,
-            trailers_after(connection.protocol(), head, may_be_call),
-            deadline.map(Into::into),
-            record,
-        )
-        .compressed(coding),
+        Content::Backend { body, deadline } => {
+            let may_have_trailers = may_be_call || body.size_hint().exact().is_none();
+            let trailers = trailers_after(connection.protocol(), head, may_have_trailers);
+            ResponseBody::backend(body, trailers, deadline.map(Into::into), record)
+                .compressed(coding)
+        }
         Content::File(body) => ResponseBody::file(body, record).compressed(coding),
         Content::Buffered(body) => ResponseBody::whole(body, record).compressed(coding),
         Content::Filling { body, deadline } => {

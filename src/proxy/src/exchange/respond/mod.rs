@@ -37,14 +37,14 @@ fn announce_grpc(head: &mut Response<()>) {
 }
 
 /// Returns the trailers that may follow a response. Over HTTP/1.1, hyper sends only those announced
-/// in the headers. `may_be_call` is false if the request cannot be a gRPC call.
+/// in the headers. `may_have_any` is false if the body can end with none.
 pub(super) fn trailers_after(
     protocol: Protocol,
     head: &Response<()>,
-    may_be_call: bool,
+    may_have_any: bool,
 ) -> Trailers {
     match protocol {
-        Protocol::Http1 if may_be_call && head.headers().contains_key(TRAILER) => {
+        Protocol::Http1 if may_have_any && head.headers().contains_key(TRAILER) => {
             match Trailers::of(head.headers()) {
                 // The gateway announced these trailers itself, and may need them to report the
                 // call's status.
