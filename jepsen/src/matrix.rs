@@ -525,7 +525,7 @@ mod tests {
             requests.iter().map(Request::name).collect();
         assert_eq!(
             (names.len(), requests.len()),
-            (28 + Fault::ALL.len(), 28 + Fault::ALL.len())
+            (30 + Fault::ALL.len(), 30 + Fault::ALL.len())
         );
         assert!(
             requests
