@@ -36,7 +36,7 @@ await view.go('services/none');
 await view.shows('503', 'Gateway', 'no endpoints');
 
 const described = raftgate(admin(3), 'describe', 'route', 'shop');
-for (const line of [`v2 +${bad} +in use +\\S+ +100.0% +\\S+ms`, `v2 +${good} +in use +\\S+ +0.0%`, '500 +\\d+ +backend +shop +pay +v2', 'GET shop.test/pay/%3Cscript%3E']) assert.match(described, new RegExp(line));
+for (const line of [`v2 +${bad} +in use +(-|\\d+ requests?) +\\S+ +100.0% +\\S+ms`, `v2 +${good} +in use +(-|\\d+ requests?) +\\S+ +0.0%`, '500 +\\d+ +backend +shop +pay +v2', 'GET shop.test/pay/%3Cscript%3E']) assert.match(described, new RegExp(line));
 assert.doesNotMatch(described, /secret/);
 assert.throws(() => raftgate(admin(1), 'status', '--check'), /the cluster has a problem/);
 const lines = (await output(`${process.env.PROGRAM} --server ${admin(1)} tail --status 5xx --limit 2`)).split('\n');
