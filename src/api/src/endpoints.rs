@@ -32,8 +32,8 @@ pub struct ServiceEndpoints {
     pub breaker_open_until: Option<String>,
     /// Whether so few endpoints are healthy that unhealthy ones also receive requests.
     pub panic: bool,
-    /// What this node has open, by address. It includes addresses that have left the service, and is null if the
-    /// node cannot count.
+    /// The open requests and streams of this node, by address, including addresses that have left the service. Null
+    /// if the node cannot count.
     pub open: Option<BTreeMap<String, Open>>,
     /// The number of requests on this node that wait for an endpoint.
     pub waiting: u64,

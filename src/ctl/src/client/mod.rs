@@ -12,6 +12,7 @@ pub(crate) mod older_nodes;
 mod own_node;
 mod problem;
 mod ready;
+mod revisions;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -24,7 +25,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftgate_api::{AccessResult, Problem, WriteOutcome, WriteResult};
 use raftgate_identity::tls::{ClientFiles, advice, client_config};
-use raftgate_model::Revision;
 use reqwest::header::{CONTENT_TYPE, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
@@ -240,43 +240,6 @@ impl Client {
         Client {
             timeout: self.timeout.max(time),
             ..self.clone()
-        }
-    }
-
-    /// Returns the last revision that this client has created.
-    pub(crate) fn written_revision(&self) -> Option<Revision> {
-        Some(Revision(self.written.load(Ordering::Relaxed)))
-            .filter(|revision| *revision != Revision::ZERO)
-    }
-
-    /// Returns the revision that already had the content of a write which has changed nothing.
-    pub(crate) fn repeated_revision(&self) -> Option<Revision> {
-        Some(Revision(self.repeated.load(Ordering::Relaxed)))
-            .filter(|revision| *revision != Revision::ZERO)
-    }
-
-    /// Notes the revision if a response is that of a change of resources, or of a promoted trial.
-    fn note_revision(&self, response: &Value) {
-        if let Some(results) = response["results"]
-            .as_array()
-            .filter(|_| response["changed"] == false && response["dryRun"] != true)
-        {
-            let latest = results
-                .iter()
-                .filter_map(|result| result["revision"].as_u64())
-                .max();
-            let latest = latest.or(response["revision"].as_u64());
-            self.repeated
-                .store(latest.unwrap_or_default(), Ordering::Relaxed);
-        }
-        let is_write = response["changed"] == true
-            && response["dryRun"] != true
-            && response["results"].is_array();
-        if let Some(revision) = response["revision"]
-            .as_u64()
-            .filter(|_| is_write || response["state"] == "promoted")
-        {
-            self.written.store(revision, Ordering::Relaxed);
         }
     }
 
