@@ -14,6 +14,8 @@ pub(crate) struct DnsServer {
     pub(crate) host: String,
     dir: PathBuf,
     process: Option<Child>,
+    /// The TTL of dnsmasq's records, in seconds.
+    pub(crate) ttl: u32,
     /// Extra text for BIND's `options` block.
     pub(crate) options: String,
     /// Extra statements appended to the configuration of BIND or unbound.
@@ -45,6 +47,7 @@ impl DnsServer {
             host,
             dir,
             process: None,
+            ttl: 1,
             options: String::new(),
             statements: String::new(),
         }
@@ -54,11 +57,12 @@ impl DnsServer {
         let host = &self.host;
         let dir = self.dir.display();
         let options = &self.options;
+        let ttl = self.ttl;
         let arguments = match self.program {
             "dnsmasq" => format!(
                 "--keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --user=root \
-                 --pid-file= --local-ttl=1 --local=/test/ --bind-interfaces --listen-address={host} \
-                 --addn-hosts={dir}/hosts"
+                 --pid-file= --local-ttl={ttl} --local=/test/ --bind-interfaces \
+                 --listen-address={host} --addn-hosts={dir}/hosts"
             ),
             "unbound" => {
                 // A caching resolver backed by the zone file. It refuses other names and queries no

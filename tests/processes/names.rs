@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -240,9 +240,10 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs dnsmasq, unshare and root"]
-async fn a_vanished_name_is_the_cause_of_a_failed_connection_with_dnsmasq() {
+async fn a_vanished_name_is_the_cause_of_the_first_failed_connection_with_dnsmasq() {
     let mut cluster = Cluster::prepare_light();
     let mut server = DnsServer::new("dnsmasq", &cluster);
+    server.ttl = 60;
     server.set(std::slice::from_ref(&server.host), 1);
     server.start();
     start_with_dns(&mut cluster, "").await;
@@ -250,26 +251,19 @@ async fn a_vanished_name_is_the_cause_of_a_failed_connection_with_dnsmasq() {
     cluster.put(0, "/v1/services/app", &service).await;
     let revision = cluster.put(0, "/v1/routes/app", &route("/", "app")).await;
     cluster.wait_agreement(&[0], revision).await;
-    let cause = || async {
-        let response = cluster.client.get(cluster.nodes[0].proxy("/")).send().await;
-        response.unwrap().text().await.unwrap()
+    let endpoints = || async {
+        let view = cluster.get(0, "/v1/services/app/endpoints").await?;
+        Some(view.to_string()).filter(|view| view.contains(&format!("\"{}", cluster.nodes[0].host)))
     };
-    assert!(cause().await.contains("refused"));
+    eventually("the name is resolved", endpoints).await;
 
+    server.stop();
     server.set(&[], 2);
-    eventually(
-        "the name is blamed while its address is still in use",
-        || async {
-            let is_blamed = cause().await.contains("could not be resolved");
-            let endpoints = cluster
-                .get(0, "/v1/services/app/endpoints")
-                .await?
-                .to_string();
-            (is_blamed
-                && endpoints.contains("does not resolve")
-                && endpoints.contains(&server.host))
-            .then_some(())
-        },
-    )
-    .await;
+    server.start();
+    let connect = || async { TcpStream::connect((server.host.as_str(), 53)).ok() };
+    eventually("the server is back", connect).await;
+    let response = cluster.client.get(cluster.nodes[0].proxy("/")).send().await;
+    let cause = response.unwrap().text().await.unwrap();
+    assert!(cause.contains("could not be resolved"), "{cause}");
+    assert!(endpoints().await.unwrap().contains("does not resolve"));
 }

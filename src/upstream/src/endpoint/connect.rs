@@ -4,6 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
+use std::sync::atomic::Ordering;
 
 use raftgate_base::descriptors;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -19,7 +20,6 @@ use crate::http2::{self, HandshakeError};
 use crate::monitor::host_name::HostName;
 use crate::overload::Slot;
 use crate::tls::{Secured, TlsError, TlsProblem};
-use std::sync::atomic::Ordering;
 
 /// A connection with or without TLS.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
@@ -196,6 +196,24 @@ impl Endpoint {
             io::ErrorKind::ConnectionRefused => SendFailure::Refused { address },
             _ => SendFailure::Connect { address, source },
         }
+    }
+
+    /// Returns the cause of a failed connection, which is the hostname if that has just vanished.
+    pub(crate) async fn explained(&self, failure: SendFailure) -> SendFailure {
+        let (Target::Resolved(_, name) | Target::Name(name, _)) = &self.target else {
+            return failure;
+        };
+        let kind = match &failure {
+            SendFailure::Refused { .. } => io::ErrorKind::ConnectionRefused,
+            SendFailure::ConnectTimeout { .. } => io::ErrorKind::TimedOut,
+            SendFailure::Connect { source, .. } => source.kind(),
+            _ => return failure,
+        };
+        name.await_early_lookup().await;
+        if name.is_missing.load(Ordering::Relaxed) {
+            return self.not_connected(kind.into());
+        }
+        failure
     }
 
     /// Returns true if the endpoint's hostname no longer resolves. Also has the name looked up again,

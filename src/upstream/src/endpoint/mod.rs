@@ -497,6 +497,10 @@ impl Endpoint {
         let opened = timeout(connect_timeout, open(slot))
             .await
             .unwrap_or_else(|_| Err(self.not_in_time()));
+        let opened = match opened {
+            Err(failure) => Err(Box::pin(self.explained(failure)).await),
+            opened => opened,
+        };
         match self.counted(&opened) {
             Ok(_) => {
                 if self.health.note_opened(time::now()) {

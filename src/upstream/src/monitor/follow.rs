@@ -8,6 +8,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,6 @@ use tokio::sync::{Semaphore, watch};
 
 use super::host_name::{HostName, HostNames, Resolution};
 use crate::dns::{self, Answer, LookupError, Resolver};
-use std::sync::atomic::Ordering;
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(60);
@@ -71,6 +71,8 @@ impl Resolvers {
 pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolvers: Rc<Resolvers>) {
     let mut progress = Progress::default();
     let mut is_known_to_system = false;
+    // The earliest time at which a failed connection may cause a lookup.
+    let mut rest_end = tokio::time::Instant::now();
     let mut replaced = resolvers.replaced.subscribe();
     let Some(host) = name.upgrade().map(|name| name.host.clone()) else {
         return;
@@ -112,18 +114,23 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
         let is_missing = progress.missing_since.is_some() && !is_known_to_system;
         name.is_missing.store(is_missing, Ordering::Relaxed);
         let failed_connections = Arc::clone(&name.failed_connections);
+        let is_listening = name.is_listening.clone();
+        is_listening.send_replace(false);
         let has_cause = async {
-            tokio::time::sleep(TTL_MIN).await;
+            tokio::time::sleep_until(rest_end).await;
+            is_listening.send_replace(true);
             failed_connections.notified().await;
         };
         drop(name);
         // Add jitter, so that names that were added together are not always looked up together.
         let wait = wait.mul_f64(0.9 + 0.1 * fastrand::f64());
         tokio::select! {
-            () = tokio::time::sleep(wait) => {}
-            () = has_cause, if progress.failures == 0 => {}
-            _ = replaced.changed() => progress = Progress::default(),
+                   () = tokio::time::sleep(wait) => {}
+                   () = has_cause, if progress.failures == 0 => {
+        rest_end = tokio::time::Instant::now() + TTL_MIN;
         }
+                   _ = replaced.changed() => progress = Progress::default(),
+               }
     }
 }
 

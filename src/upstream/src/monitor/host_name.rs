@@ -7,13 +7,17 @@
 use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::net::IpAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::dns::LookupError;
-use std::sync::atomic::AtomicBool;
+
+/// The longest time for which a failed connection waits for the lookup that may explain it.
+const EXPLANATION_TIME: Duration = Duration::from_millis(250);
 
 /// The result of looking up a name.
 #[derive(Debug, Clone)]
@@ -35,6 +39,8 @@ pub(crate) struct HostName {
     pub(crate) is_missing: AtomicBool,
     /// A signal for an early lookup.
     pub(crate) failed_connections: Arc<Notify>,
+    /// Whether that signal would start a lookup immediately. Every finished lookup sets it.
+    pub(crate) is_listening: watch::Sender<bool>,
 }
 
 impl HostName {
@@ -59,6 +65,16 @@ impl HostName {
                 Err(io::Error::new(io::ErrorKind::NotFound, error.clone()))
             }
             Ok(Resolution::Pending) | Err(_) => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    /// Briefly waits for the lookup that a failed connection has started. Only one failure in each
+    /// second starts a lookup, so most failures do not wait.
+    pub(crate) async fn await_early_lookup(&self) {
+        let mut is_listening = self.is_listening.subscribe();
+        if *is_listening.borrow_and_update() {
+            // With a slow server, the failure keeps the cause that it has.
+            let _ = tokio::time::timeout(EXPLANATION_TIME, is_listening.changed()).await;
         }
     }
 
@@ -101,6 +117,7 @@ impl HostNames {
             resolution: watch::Sender::new(Resolution::Pending),
             is_missing: AtomicBool::new(false),
             failed_connections: Arc::default(),
+            is_listening: watch::Sender::new(false),
         });
         if known.len() == known.capacity() {
             known.retain(|_, name| name.strong_count() > 0);

@@ -1,5 +1,6 @@
 //! Tests the shares that the policies give to endpoints. `proxy::tests::balancing` sends requests.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use itertools::Itertools as _;
@@ -11,6 +12,7 @@ use raftgate_table::ServiceId;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::SendFailure;
 
 const PICKS: usize = 20_000;
 
@@ -213,8 +215,8 @@ fn light_and_starting_endpoints_get_the_share_of_their_weight_at_any_load() {
     }
 }
 
-#[test]
-fn a_refused_connection_is_blamed_on_a_name_that_has_vanished() {
+#[tokio::test(start_paused = true)]
+async fn a_refused_connection_is_blamed_on_a_name_that_has_vanished() {
     let all = upstreams();
     let name = all.registry.names.name("shop.example");
     let addresses = [std::net::Ipv4Addr::LOCALHOST.into()];
@@ -230,9 +232,21 @@ fn a_refused_connection_is_blamed_on_a_name_that_has_vanished() {
         ..Service::clone(&service(&json!({}), &[]))
     });
     let endpoint = endpoint(&all, &service, 0);
-    let failure = || endpoint.not_connected(std::io::ErrorKind::ConnectionRefused.into());
-    assert!(matches!(failure(), crate::SendFailure::Refused { .. }));
-    name.is_missing
-        .store(true, std::sync::atomic::Ordering::Relaxed);
-    assert!(matches!(failure(), crate::SendFailure::Resolve { .. }));
+    let refused = std::io::ErrorKind::ConnectionRefused;
+    let failure = || endpoint.explained(endpoint.not_connected(refused.into()));
+    let start = tokio::time::Instant::now();
+    assert!(matches!(failure().await, SendFailure::Refused { .. }));
+    assert_eq!(start.elapsed(), Duration::ZERO, "no lookup was due");
+
+    name.is_listening.send_replace(true);
+    assert!(matches!(failure().await, SendFailure::Refused { .. }));
+    assert_eq!(start.elapsed(), Duration::from_millis(250), "a slow server");
+
+    let lookup = async {
+        name.failed_connections.notified().await;
+        name.is_missing.store(true, Ordering::Relaxed);
+        name.is_listening.send_replace(false);
+    };
+    let (first, ()) = tokio::join!(failure(), lookup);
+    assert!(matches!(first, SendFailure::Resolve { .. }));
 }
