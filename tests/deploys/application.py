@@ -33,8 +33,8 @@ async def asgi(scope, receive, send):
     if scope["type"] == "websocket":
         await receive()
         await send({"type": "websocket.accept"})
-        while (message := await receive())["type"] == "websocket.receive":
-            await send({"type": "websocket.send", "text": message["text"]})
+        while (await receive())["type"] == "websocket.receive":
+            await send({"type": "websocket.send", "text": str(os.getpid())})
         return
     length, has_more = 0, True
     while has_more:
@@ -44,6 +44,6 @@ async def asgi(scope, receive, send):
     media = b"text/event-stream" if path == "/events" else b"text/plain"
     await send({"type": "http.response.start", "status": status(path), "headers": [(b"content-type", media)]})
     while path == "/events":
-        await send({"type": "http.response.body", "body": f"data: {VERSION}\n\n".encode(), "more_body": True})
+        await send({"type": "http.response.body", "body": f"data: {os.getpid()}\n\n".encode(), "more_body": True})
         await asyncio.sleep(0.2)
     await send({"type": "http.response.body", "body": f"{VERSION} {length}".encode()})

@@ -112,6 +112,7 @@ class Load:
         self.host, self.has_streams, self.has_posts, self.through = host, has_streams, has_posts, through
         self.failures, self.versions, self.is_running = [], collections.Counter(), True
         self.reconnects, self.open_streams = collections.Counter(), set()
+        self.processes = collections.defaultdict(set)
 
     async def __aenter__(self):
         self.session = aiohttp.ClientSession(headers={"Host": self.host})
@@ -159,9 +160,14 @@ class Load:
 
     async def stream(self, kind, node):
         name = (kind.__name__, node)
+
+        def note_open(process):
+            self.open_streams.add(name)
+            self.processes[name].add(process)
+
         while True:
             try:
-                await kind(f"http://127.0.1.{node}:8081", lambda: self.open_streams.add(name))
+                await kind(f"http://127.0.1.{node}:8081", note_open)
             except (AssertionError, aiohttp.ClientError) as error:
                 self.failures.append(f"{name}: {error!r}")
                 await asyncio.sleep(0.1)
@@ -171,15 +177,16 @@ class Load:
     async def websocket(self, url, note_open):
         async with self.session.ws_connect(f"{url}/chat") as socket:
             await socket.send_str("hello")
-            async for _ in socket:
-                note_open()
+            async for message in socket:
+                note_open(message.data)
             assert socket.close_code == 1012, socket.close_code
 
     async def events(self, url, note_open):
         async with self.session.get(f"{url}/events") as response:
             assert response.status == 200, response.status
-            async for _ in response.content:
-                note_open()
+            async for line in response.content:
+                if line.strip():
+                    note_open(line)
 
     def check(self, name, reconnects=range(1, 2)):
         assert not self.failures, f"{name}: {len(self.failures)} failed, such as {self.failures[:3]}"
@@ -187,5 +194,7 @@ class Load:
         assert max(posts.values(), default=1) == 1, posts.most_common(3)
         counts = [self.reconnects[stream] for stream in self.open_streams]
         assert all(count in reconnects for count in counts), self.reconnects
+        # A stream reconnects once for each process that it has to leave, and its first try succeeds.
+        assert counts == [len(self.processes[stream]) - 1 for stream in self.open_streams], self.processes
         streams = f", and the streams reconnected {sorted(counts)} times" if counts else ""
         print(f"result: {name}: none of {self.versions.total()} requests failed{streams}", flush=True)
