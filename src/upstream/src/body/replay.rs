@@ -258,6 +258,7 @@ impl Replay {
         let mut source = self.source.borrow_mut();
         if let Some(rest) = source.kept.after(self.sent) {
             self.sent += rest.len();
+            self.progress.count(rest.len());
             let is_last = self.sent == source.kept.length
                 && source.stream.state() == BodyState::Complete
                 && source.trailers.is_none();
@@ -279,7 +280,13 @@ impl Replay {
         }
         let mut polled = source.stream.poll_frame(cx);
         self.progress.set(source.stream.state());
+        self.progress
+            .note_poll(source.stream.state() == BodyState::Awaited);
+        self.progress
+            .has_client_left
+            .set(source.stream.progress.has_client_left());
         if let Poll::Ready(Some(Ok(frame))) = &mut polled {
+            self.progress.count(frame.data_ref().map_or(0, Bytes::len));
             self.sent += source.keep(frame);
             self.are_trailers_sent |= frame.is_trailers();
         }

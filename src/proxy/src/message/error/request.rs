@@ -90,8 +90,11 @@ impl ProxyError {
     /// Gateway API's HTTPRoute timeouts require.
     pub(crate) fn request_incomplete() -> ProxyError {
         let detail = "the request did not complete within timeouts.request";
-        ProxyError::new(StatusCode::GATEWAY_TIMEOUT, "http_response_timeout", detail)
-            .caused_by(Side::Client)
+        ProxyError {
+            // Nothing has failed, so the request must not count as a server's error.
+            outcome: RequestOutcome::cut_off(408, Side::Client),
+            ..ProxyError::new(StatusCode::GATEWAY_TIMEOUT, "http_response_timeout", detail)
+        }
     }
 
     /// Returns 408 for a request body that stalled or arrived too slowly (RFC 9110 §15.5.9).

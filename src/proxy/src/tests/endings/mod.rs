@@ -147,7 +147,11 @@ const CASES: &[(&str, &str, &[Step], &str)] = &[
         "broken endpoint 502 http_response_incomplete"),
     ("GET over TCP", "idle", &[Accept, PARTIAL, Flood, Wait], "abandoned client 408 idle_timeout"),
     ("POST", "", &[Accept, Upload(false, b"a"), Receive(b"a"), Abort], "abandoned client 499 ClientLeft"),
-    ("POST", "timeout", &[Accept, Upload(false, b"a"), Receive(b"a"), Wait], "failed client 504 http_response_timeout"),
+    ("POST", "timeout", &[Accept, Upload(false, b"a"), Receive(b"a"), Wait],
+        "abandoned client 408 http_response_timeout"),
+    ("PUT", "timeout", &[Accept, Upload(false, b"a"), Receive(b"a"), Wait],
+        "abandoned client 408 http_response_timeout"),
+    ("PUT", "", &[Accept, Upload(false, b"a"), Receive(b"a"), Abort], "abandoned client 499 ClientLeft"),
     ("POST", "small", &[], "refused client 413 http_request_error"),
     ("long target", "", &[], "refused client 414 http_request_error"),
     ("many headers", "", &[], "refused client 431 http_request_error"),
@@ -268,7 +272,7 @@ fn request(kind: &str, is_http2: bool) -> Vec<u8> {
     let version = ("sec-websocket-version", "13");
     let (method, more) = match kind {
         "HEAD" => ("HEAD", vec![]),
-        "POST" => ("POST", vec![("content-length", "2")]),
+        "POST" | "PUT" => (kind, vec![("content-length", "2")]),
         "gRPC" => ("POST", grpc.to_vec()),
         "gRPC with a deadline" => ("POST", [&grpc[..], &[("grpc-timeout", "1S")]].concat()),
         "many headers" => ("GET", vec![("x-a", "b"); 101]),
@@ -314,7 +318,7 @@ fn request(kind: &str, is_http2: bool) -> Vec<u8> {
     let block = super::frames::block(&fields);
     let parts = Vec::from_iter(block.chunks(16_384));
     let frames = parts.iter().enumerate().flat_map(|(index, part)| {
-        let is_end = index == 0 && !matches!(kind, "POST" | "WebSocket");
+        let is_end = index == 0 && !matches!(kind, "POST" | "PUT" | "WebSocket");
         let flags = u8::from(is_end) * END
             + u8::from(index + 1 == parts.len()) * super::frames::END_HEADERS;
         frame(
