@@ -235,6 +235,38 @@ pub(super) fn an_idle_connection_is_closed() {
 }
 
 #[test]
+fn the_gateway_learns_to_close_before_the_backends_idle_timeout() {
+    let (sender, connections) = std::sync::mpsc::channel();
+    let backend = Backend::raw(move |mut stream| {
+        super::gateway::read_message(&mut stream, &mut Vec::new());
+        stream.write_all(OK.as_bytes()).unwrap();
+        sender.send(stream).unwrap();
+    });
+    let gateway = Gateway::to(&backend);
+    let idle_connection = || {
+        assert_eq!(status(&gateway.get("/")), 200);
+        let stream = connections.recv().unwrap();
+        stream.set_nonblocking(true).unwrap();
+        stream
+    };
+    let is_closed = |stream: &std::net::TcpStream| match stream.peek(&mut [0]) {
+        Err(error) => error.kind() != std::io::ErrorKind::WouldBlock,
+        Ok(_) => true,
+    };
+    let first = idle_connection();
+    pass(5000);
+    assert!(!is_closed(&first));
+    first.shutdown(std::net::Shutdown::Write).unwrap();
+    pass_until("the close is noticed", || is_closed(&first));
+
+    let second = idle_connection();
+    pass(1500);
+    assert!(!is_closed(&second));
+    pass(3400);
+    block_until("the gateway's close", || is_closed(&second));
+}
+
+#[test]
 fn the_pool_keeps_as_many_connections_as_were_used_concurrently() {
     const CONCURRENCY: usize = 70;
     // The backend responds only when all requests are in flight.

@@ -99,6 +99,8 @@ pub struct Endpoint {
     protocol: Protocol,
     pub(super) tls: Option<Secured>,
     idle: RefCell<VecDeque<(Instant, Box<Http1>)>>,
+    /// The idle time that is safely below the backend's own timeout, and the time until which that applies.
+    idle_limit: Cell<Option<(Duration, Instant)>>,
     waiting: Rc<WaitQueue<Box<Http1>>>,
     spare: Spare,
     shared: Rc<Http2Pool>,
@@ -138,6 +140,7 @@ impl Endpoint {
             tls: client.map(|client| Secured::new(client, &id.address)),
             id: id.clone(),
             idle: RefCell::default(),
+            idle_limit: Cell::new(None),
             waiting: Rc::default(),
             spare: Spare::default(),
             shared: Rc::default(),

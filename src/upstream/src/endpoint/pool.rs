@@ -14,7 +14,27 @@ use crate::http1::{Http1, IdleInput};
 /// mistaken for the response to that request.
 const NO_REUSE_PERIOD: Duration = Duration::from_secs(60);
 
+/// The shortest idle time after which a close counts as the backend's timeout.
+const TIMEOUT_MIN: Duration = Duration::from_millis(1800);
+/// The time by which the gateway closes earlier than that. A sweep may notice a close a second late, and
+/// may be a second late with its own.
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(2300);
+/// The time for which a backend's timeout is remembered. The close may only have been a restart.
+const TIMEOUT_MEMORY: Duration = Duration::from_secs(600);
+
 impl Endpoint {
+    /// Learns the backend's idle timeout from a connection that it has closed. A POST that is sent at the
+    /// moment of such a close fails, because it cannot be repeated.
+    #[cold]
+    fn note_idle_close(&self, since: Instant, now: Instant) {
+        let idle_time = now.saturating_duration_since(since);
+        if idle_time >= TIMEOUT_MIN {
+            let limit = idle_time.saturating_sub(TIMEOUT_MARGIN);
+            let limit = limit.clamp(Duration::from_millis(800), IDLE_MAX);
+            self.idle_limit.set(Some((limit, now + TIMEOUT_MEMORY)));
+        }
+    }
+
     /// Drops the connections that were idle for too long or were closed by the backend.
     pub(crate) fn sweep(&self, now: Instant) {
         if matches!(&self.target, Target::Socket(socket) if !socket.is_allowed()) {
@@ -25,8 +45,14 @@ impl Endpoint {
         }
         let mut idle = self.idle.borrow_mut();
         let before = idle.len();
+        let learned = self.idle_limit.get().filter(|(_, end)| now < *end);
+        let limit = learned.map_or(IDLE_MAX, |(limit, _)| limit);
         idle.retain_mut(|(since, connection)| {
-            now.duration_since(*since) < IDLE_MAX && connection.listen() == IdleInput::Nothing
+            let is_open = connection.listen() == IdleInput::Nothing;
+            if !is_open {
+                self.note_idle_close(*since, now);
+            }
+            is_open && now.duration_since(*since) < limit
         });
         self.budget.remove(before - idle.len());
         self.shared.sweep(now, IDLE_MAX);
@@ -51,7 +77,7 @@ impl Endpoint {
                 // Extra bytes are suspicious only if they arrive right after a response, because
                 // some backends send a 408 before they close an idle connection.
                 IdleInput::Bytes if since == self.budget.now() => self.distrust(),
-                IdleInput::Bytes | IdleInput::End => {}
+                IdleInput::Bytes | IdleInput::End => self.note_idle_close(since, self.budget.now()),
             }
         }
     }
