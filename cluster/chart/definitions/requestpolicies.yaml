@@ -1288,6 +1288,39 @@ spec:
                 maxItems: 16
                 nullable: true
                 type: array
+              telemetry:
+                description: Settings for logs and traces.
+                nullable: true
+                properties:
+                  log:
+                    description: The requests that are written to the access log. Failures have a counted status of 400 or more. Defaults to `All`, or to `None` with `logShare`.
+                    enum:
+                    - All
+                    - Failures
+                    - None
+                    type: string
+                  logShare:
+                    description: The share of the other requests that are logged too, such as `0.5%`.
+                    type: string
+                  requestHeaders:
+                    description: The request's headers to record in the log and the span, except credentials and cookies.
+                    items:
+                      type: string
+                    maxItems: 16
+                    nullable: true
+                    type: array
+                  responseHeaders:
+                    description: The response's headers to record.
+                    items:
+                      type: string
+                    maxItems: 16
+                    nullable: true
+                    type: array
+                  traceShare:
+                    description: The share of requests that are traced, from `0%` to `100%`. Defaults to the node's `tracing.sample_ratio`.
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
             type: object
             x-kubernetes-preserve-unknown-fields: true
           status:
@@ -1334,7 +1367,7 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "targetRefs enabled appliesTo addresses respond rateLimit quota authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier offeredTo",
+        "spec": "targetRefs enabled appliesTo addresses respond rateLimit quota authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier telemetry offeredTo",
         "spec.access": "allow",
         "spec.access.allow": "groups consumers methods claims",
         "spec.access.allow.claims": "*",
@@ -1452,7 +1485,10 @@ spec:
         "spec.script.serviceNames": "*",
         "spec.script.services": "",
         "spec.securityHeaders": "strictTransportSecurity includeSubDomains",
-        "spec.targetRefs": "group kind name sectionName"
+        "spec.targetRefs": "group kind name sectionName",
+        "spec.telemetry": "traceShare log logShare requestHeaders responseHeaders",
+        "spec.telemetry.requestHeaders": "",
+        "spec.telemetry.responseHeaders": ""
       }
     name: fields
   - expression: |-

@@ -56,11 +56,15 @@ use std::time::Duration;
 /// | 45 | a `Discovery` of type Docker |
 /// | 46 | an active check's `expectedBody` |
 /// | 47 | marks on endpoints; a service's `waitForEndpoint` |
+/// | 48 | a policy's `telemetry`; a listener's `ignoreClientSampling` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    48
+    49
 } else {
-    47
+    48
 };
+
+/// The feature level required for a policy's `telemetry`, and for a listener's `ignoreClientSampling`.
+pub const TELEMETRY_LEVEL: u32 = 48;
 
 /// The feature level required for [marks](crate::drain), and for a service's `waitForEndpoint`.
 pub const DRAIN_LEVEL: u32 = 47;

@@ -50,6 +50,7 @@ pub use super::kinds::policy::script::{
 };
 pub use super::kinds::policy::shared_secret::SharedSecret;
 pub use super::kinds::policy::spec::*;
+pub use super::kinds::policy::telemetry::{Logged, PerMillion, Telemetry};
 pub use super::kinds::policy::{parse_policy, parse_policy_settings};
 pub use super::kinds::route::cors::*;
 pub use super::kinds::route::mirror::{Reference, RequestMirror, Share};

@@ -118,6 +118,8 @@ pub(super) struct Policies {
     pub(super) logins: OrdSet<Name>,
     /// The headers in which each policy's templates or login name the caller.
     templates: OrdMap<Name, Vec<HeaderName>>,
+    /// The headers from which each policy reads credentials, if their names do not show that.
+    unusual_credentials: OrdMap<Name, Vec<HeaderName>>,
     /// The number of policies with an `authentication` section.
     authenticating: usize,
     /// The number of policies with a body limit.
@@ -129,6 +131,11 @@ pub(super) struct Policies {
 impl Policies {
     pub(super) fn insert(&mut self, policy: Arc<Policy>, modifiers: Option<Arc<PolicyOptions>>) {
         self.remove(&policy.name);
+        let credentials = telemetry::unusual_credentials(&policy.spec, modifiers.as_deref());
+        if !credentials.is_empty() {
+            self.unusual_credentials
+                .insert(policy.name.clone(), credentials);
+        }
         if let Some(modifiers) = modifiers {
             let mut headers =
                 Vec::from_iter(modifiers.filters.iter().flat_map(identity_headers).cloned());
@@ -184,6 +191,7 @@ impl Policies {
             }
         }
         self.templates.remove(name);
+        self.unusual_credentials.remove(name);
         self.logins.remove(name);
         self.placed.remove(name);
         self.quotas.remove(name);
@@ -591,5 +599,6 @@ fn switched_off(rule: &CompiledRule) -> Vec<(&Name, usize)> {
         .collect()
 }
 
+mod telemetry;
 #[cfg(test)]
 mod tests;

@@ -86,6 +86,11 @@ pub(super) fn spec() -> Type {
             "Whether `//a///b` is matched and forwarded as `/a/b`.",
         )
         .since(MIGRATION_LEVEL),
+        flag(
+            "ignoreClientSampling",
+            "Whether only `trustedProxies` can decide that a request is traced.",
+        )
+        .since(crate::limits::TELEMETRY_LEVEL),
         Field::new(
             "drainTimeout",
             Type::duration("0s", "24h"),

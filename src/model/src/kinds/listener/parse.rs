@@ -36,7 +36,8 @@ pub(super) const CLIENT_AUTHS: [(&str, (bool, bool)); 3] = [
     ("InsecureFallback", (false, true)),
 ];
 
-const OF_REQUESTS: [&str; 13] = [
+const OF_REQUESTS: [&str; 14] = [
+    "ignoreClientSampling",
     "mergeSlashes",
     "redirectToHttps",
     "http2",
@@ -80,6 +81,7 @@ pub(super) fn listener(cursor: &Cursor<'_>, report: &mut Report) -> Option<Liste
     let proxy_protocol = object.boolean("proxyProtocol", report)?;
     role.http3 = object.boolean("http3", report)?;
     role.merges_slashes = object.boolean("mergeSlashes", report)?;
+    role.ignores_sampling = object.boolean("ignoreClientSampling", report)?;
     let suites = tls
         .as_ref()
         .filter(|_| role.stream.is_none())

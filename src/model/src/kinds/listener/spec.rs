@@ -66,6 +66,8 @@ pub struct ListenerRole {
     pub http3: bool,
     /// Whether repeated slashes in a path count as one.
     pub merges_slashes: bool,
+    /// Whether only trusted proxies can decide that a request is traced.
+    pub ignores_sampling: bool,
 }
 
 /// Returns the reason why a listener cannot have HTTP/3, if there is one. `cipher_suites` is `None`

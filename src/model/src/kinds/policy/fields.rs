@@ -98,6 +98,7 @@ pub(super) fn spec() -> Type {
         error_pages::field(),
         modifiers::request_field(),
         modifiers::response_field(),
+        super::telemetry::field(),
         crate::managed::offers_field(),
         crate::managed::field().since(crate::limits::INGRESS_LEVEL),
     ])

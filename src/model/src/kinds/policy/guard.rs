@@ -149,12 +149,13 @@ impl<'p> Sections<'p> {
 
 /// Returns false if the top-level field with this name is known to keep nothing from a backend.
 pub fn may_be_guard(name: &str) -> bool {
-    let of_responses = [
+    let harmless = [
         "cors",
         "securityHeaders",
         "compression",
         "errorPages",
         "cache",
+        "telemetry",
     ];
-    super::is_section(name) && !of_responses.contains(&name)
+    super::is_section(name) && !harmless.contains(&name)
 }

@@ -21,6 +21,7 @@ pub(crate) mod quota;
 pub(crate) mod script;
 pub(crate) mod shared_secret;
 pub(crate) mod spec;
+pub(crate) mod telemetry;
 
 use serde_json::{Map, Value};
 

@@ -12,6 +12,7 @@ use super::login::{self, Login};
 use super::place::{self, Place};
 use super::quota::{self, QuotaSettings};
 use super::script::{self, Script};
+use super::telemetry::{self, Telemetry};
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
 use crate::kinds::route::parse::filters::modifier;
@@ -39,6 +40,8 @@ pub struct PolicyOptions {
     pub cache: Option<Arc<CacheSettings>>,
     /// The section `quota`.
     pub quota: Option<Arc<QuotaSettings>>,
+    /// The section `telemetry`.
+    pub telemetry: Option<Telemetry>,
     /// The field `appliesTo`.
     pub place: Option<Place>,
     /// The field `limits.maxRequestBody`.
@@ -154,6 +157,9 @@ pub(super) fn parse(
     modifiers.cache = policy
         .peek("cache")
         .and_then(|field| cache::parse(&field, report).map(Arc::new));
+    modifiers.telemetry = policy
+        .peek("telemetry")
+        .and_then(|field| telemetry::parse(&field, report));
     if let Some(field) = policy.peek("quota") {
         modifiers.quota = Some(Arc::new(quota::parse(&field, report)?));
     }

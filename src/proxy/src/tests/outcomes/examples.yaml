@@ -19,6 +19,7 @@ Policy:
   cors: [{allowOrigins: ["*"]}]
   securityHeaders: [{}]
   compression: [{}]
+  telemetry: "skipped: it changes only logs and traces"
   errorPages: "excused: it changes only the body of an error"
   requestHeaderModifier: [{remove: [X-API-Key]}, {set: [{name: X-Set, value: a}]}]
   responseHeaderModifier: [{set: [{name: X-Set, value: a}]}]

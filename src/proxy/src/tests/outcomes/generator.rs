@@ -80,7 +80,13 @@ impl Generator {
     /// Returns an object that has each field with this chance, or with the chance in `likely`.
     fn object(&mut self, path: &str, percent: u8, likely: &[(&str, u8)]) -> Value {
         let mut object = json!({});
-        for name in declared(path) {
+        // A field that is `skipped` uses no random number, so that recorded seeds keep their meaning.
+        let is_drawn = |name: &&str| {
+            !EXAMPLES[path][name]
+                .as_str()
+                .is_some_and(|text| text.starts_with("skipped"))
+        };
+        for name in declared(path).into_iter().filter(is_drawn) {
             let own = likely.iter().find(|(field, _)| *field == name);
             if self.chance(own.map_or(percent, |own| own.1))
                 && let Some(value) = self.field(path, name)

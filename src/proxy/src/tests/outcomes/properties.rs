@@ -327,14 +327,19 @@ impl Exchange<'_> {
             && self.observed.outcome == Outcome::Reached
     }
 
-    /// Returns true if the request's route or service has each guard of the gRPC route, in all places.
+    /// Returns true if the request's route or service has each guard of the gRPC route and of its
+    /// service, in all places.
     fn meets_guards_of_calls(&self) -> bool {
         let Some((matched, service)) = self.matched().zip(self.header("x-service")) else {
             return false;
         };
         let own =
             [matched.rule.route.as_str(), service].map(|name| &self.document(name)["policies"]);
-        let mut guards = texts(&self.document("calls")["policies"])
+        let calls = self.document("calls");
+        let of_service = calls["rules"][0]["backendRefs"][0]["name"].as_str();
+        let of_service = of_service.map(|name| &self.document(name)["policies"]);
+        let mut guards = texts(&calls["policies"])
+            .chain(of_service.into_iter().flat_map(texts))
             .filter(|name| refuses_stranger(self.document(name)))
             .peekable();
         guards.peek().is_some()

@@ -1,0 +1,96 @@
+//! Combines the `telemetry` sections of a request's policies.
+
+use http::HeaderName;
+use raftgate_model::Name;
+use raftgate_model::spec::{PolicyOptions, PolicySpec, Telemetry};
+
+use super::{AttachedPolicy, Attachment};
+use crate::Snapshot;
+
+/// Returns the headers from which a policy reads credentials, if their names do not show that.
+pub(super) fn unusual_credentials(
+    spec: &PolicySpec,
+    options: Option<&PolicyOptions>,
+) -> Vec<HeaderName> {
+    let of_methods = spec.authentication.iter().flat_map(|methods| {
+        let of_tokens = methods.jwt.iter().map(|method| &method.header);
+        of_tokens.chain(methods.api_key.iter().map(|method| &method.header))
+    });
+    let further = options.into_iter().flat_map(|options| &options.key_headers);
+    let names = of_methods.chain(further);
+    names
+        .filter(|name| !Telemetry::suggests_credential(name))
+        .cloned()
+        .collect()
+}
+
+/// Combines sections, of which the closest comes first and decides. Each comes with the fact whether it
+/// belongs to the listener, because no other policy can log less than a listener's.
+fn combined<'t>(sections: impl Iterator<Item = (&'t Telemetry, bool)>) -> Telemetry {
+    let mut all = Telemetry::default();
+    for (section, is_of_listener) in sections {
+        all.traced = all.traced.or(section.traced);
+        all.logged = match (all.logged, section.logged) {
+            (Some(closer), Some(required)) if is_of_listener => Some(closer.or(required)),
+            (closer, own) => closer.or(own),
+        };
+        all.request_headers
+            .extend_from_slice(&section.request_headers);
+        all.response_headers
+            .extend_from_slice(&section.response_headers);
+    }
+    all
+}
+
+impl Snapshot {
+    /// Returns the telemetry of a request that has these policies on this listener.
+    #[doc(hidden)]
+    pub fn telemetry(&self, chain: &[AttachedPolicy], listener: &str) -> Telemetry {
+        combined(chain.iter().filter_map(|attached| {
+            let section = self.modifiers_of(attached)?.telemetry.as_ref()?;
+            // A team may also attach the listener's policy to its own rule, behind a quieter one.
+            let is_of_listener = attached.from == Attachment::Listener
+                || attached.spec()?.holds_for_listener(listener);
+            Some((section, is_of_listener))
+        }))
+    }
+
+    /// Returns the telemetry of a request that has only its listener's policies.
+    #[doc(hidden)]
+    pub fn listener_telemetry(&self, listener: &str, host: &str, path: &str) -> Telemetry {
+        let policies = self.listener_policies(listener);
+        combined(
+            policies
+                .filter(|policy| policy.spec.enabled)
+                .filter_map(|policy| {
+                    let options = self.policies.modifiers.get(&policy.name)?;
+                    let section = options.telemetry.as_ref()?;
+                    let mut places = options.place.iter();
+                    places
+                        .all(|place| place.has_host(host) && place.has_path(path))
+                        .then_some((section, true))
+                }),
+        )
+    }
+
+    /// Returns true if a policy has the section `telemetry`.
+    #[doc(hidden)]
+    pub fn has_telemetry(&self, policy: &Name) -> bool {
+        let options = self.policies.modifiers.get(policy);
+        options.is_some_and(|options| options.telemetry.is_some())
+    }
+
+    /// Returns each policy's name with its `telemetry` section.
+    #[doc(hidden)]
+    pub fn telemetry_sections(&self) -> impl Iterator<Item = (&Name, &Telemetry)> {
+        let all = self.policies.modifiers.iter();
+        all.filter_map(|(name, options)| Some((name, options.telemetry.as_ref()?)))
+    }
+
+    /// Returns true if any policy reads a credential from this header, whose name does not show that.
+    #[doc(hidden)]
+    pub fn is_unusual_credential(&self, name: &HeaderName) -> bool {
+        let mut lists = self.policies.unusual_credentials.values();
+        lists.any(|names| names.contains(name))
+    }
+}
