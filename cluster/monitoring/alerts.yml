@@ -332,6 +332,13 @@ groups:
         annotations:
           summary: "A quota has no room for further callers"
           remedy: docs/reference/quotas.md#accuracy-and-limits
+      - alert: RaftgateExportFailing
+        expr: raftgate_exports_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot send all telemetry to its collector"
+          remedy: docs/reference/traces.md#delivery
       - alert: RaftgateIssuerFailing
         expr: raftgate_issuers_failing > 0
         labels: {severity: warning}

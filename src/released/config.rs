@@ -13,6 +13,8 @@ pub use raftgate_config::{
 };
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_model::spec::ListenerRole;
+use raftgate_model::spec::PerMillion;
+use raftgate_observe::{ExportKeys, LogFormat};
 
 /// A node's complete configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,6 +127,8 @@ impl NodeConfig {
                     "http3"
                 } else if listener.role.merges_slashes {
                     "merge_slashes"
+                } else if listener.role.ignores_sampling {
+                    "ignore_client_sampling"
                 } else {
                     "routes"
                 };
@@ -142,6 +146,17 @@ impl NodeConfig {
             ("listener_resources", config.listener_resources.is_some()),
             ("kubernetes", !local.kubernetes.is_empty()),
             ("admin.oidc.console", local.console_login.is_some()),
+            (
+                "access_log.format",
+                config.access_log.format != LogFormat::Json,
+            ),
+            (
+                "tracing",
+                config
+                    .tracing
+                    .as_ref()
+                    .is_some_and(TracingConfig::would_lose),
+            ),
             ("shapes", !config.shapes),
             ("backup", local.backup.is_some()),
             ("cluster.tls.ca_key", config.renewal.is_some()),
@@ -170,7 +185,7 @@ impl NodeConfig {
             audit_log: AuditLogConfig::of(&config.audit_log),
             secrets: SecretsConfig::of(&config.secrets),
             listeners: config.listeners.iter().map(ListenerConfig::of).collect(),
-            tracing: config.tracing.as_ref().map(TracingConfig::of),
+            tracing: config.tracing.as_ref().and_then(TracingConfig::of),
         })
     }
 
@@ -350,6 +365,58 @@ pub struct Overrides {
     pub listener_address: Option<SocketAddr>,
 }
 
+impl AccessLogConfig {
+    pub(super) fn of(value: &internal::AccessLogConfig) -> AccessLogConfig {
+        AccessLogConfig {
+            path: value.path.clone(),
+        }
+    }
+
+    fn internal(&self) -> internal::AccessLogConfig {
+        internal::AccessLogConfig {
+            path: self.path.clone(),
+            format: LogFormat::Json,
+        }
+    }
+}
+
+impl TracingConfig {
+    const SERVICE_NAME: &str = "raftgate";
+
+    fn of(value: &internal::TracingConfig) -> Option<TracingConfig> {
+        let name = value.keys.service_name.as_deref();
+        Some(TracingConfig {
+            otlp_endpoint: value.otlp_endpoint.clone()?,
+            sampled_per_million: value.keys.ratio.unwrap_or(PerMillion::ALL).0,
+            service_name: name.unwrap_or(TracingConfig::SERVICE_NAME).to_owned(),
+        })
+    }
+
+    /// Converts the settings. A default counts as an absent key, so that a variable can replace it.
+    fn internal(&self) -> internal::TracingConfig {
+        let name = Some(self.service_name.clone());
+        internal::TracingConfig {
+            otlp_endpoint: Some(self.otlp_endpoint.clone()),
+            keys: ExportKeys {
+                ratio: Some(PerMillion(self.sampled_per_million))
+                    .filter(|ratio| *ratio < PerMillion::ALL),
+                service_name: name.filter(|name| name != TracingConfig::SERVICE_NAME),
+                ..ExportKeys::default()
+            },
+        }
+    }
+
+    /// Returns true if the section has a key that this type lacks, or lacks one that it needs.
+    fn would_lose(value: &internal::TracingConfig) -> bool {
+        let later = ExportKeys {
+            ratio: None,
+            service_name: None,
+            ..value.keys.clone()
+        };
+        value.otlp_endpoint.is_none() || later != ExportKeys::default()
+    }
+}
+
 /// Defines both conversions for types that have the same fields as the internal ones.
 macro_rules! mirror {
     ($($name:ident { $($field:ident),+ })+) => {$(
@@ -371,9 +438,7 @@ mirror! {
         name, peer_address, advertise, initial_members, join, ephemeral, ephemeral_timeout,
         heartbeat, election_timeout_min, election_timeout_max, tls
     }
-    AccessLogConfig { path }
     AuditLogConfig { path }
-    TracingConfig { otlp_endpoint, sampled_per_million, service_name }
     SecretsConfig { key_file, previous_key_files }
     Overrides {
         node_id, data_dir, join, ephemeral, peer_address, admin_address, listener_address
@@ -405,6 +470,10 @@ mod tests {
             ("[files]\nsockets = ['/run/a.sock']", "files"),
             ("[acme]\nproxy = 'http://127.0.0.1:1'", "acme"),
             (resources, "listener_resources"),
+            (
+                "[tracing]\notlp_endpoint = 'http://h:1'\ngzip = true",
+                "tracing",
+            ),
             ("[cache]\nmemory = '8MiB'", "cache.memory"),
         ] {
             let error = load(more).unwrap_err().to_string();

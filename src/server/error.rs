@@ -106,7 +106,7 @@ pub enum ServerError {
     #[error(transparent)]
     Oidc(#[from] raftgate_admin::OidcError),
     /// The trace exporter cannot be created.
-    #[error("configuration key `tracing.otlp_endpoint`: {0}")]
+    #[error("{0}")]
     Traces(#[source] TracesError),
     /// The operating system failed to create a thread, a signal handler or a small file.
     #[error("{what}: {source}")]

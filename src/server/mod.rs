@@ -28,6 +28,7 @@ mod certificates;
 mod cold_start;
 pub(crate) mod control_threads;
 mod error;
+mod exporter;
 pub(crate) mod founding;
 mod huge_pages;
 mod inherited;
@@ -80,6 +81,7 @@ use self::certificates::Certificates;
 pub use self::control_threads::runtime;
 pub use self::error::ServerError;
 use self::error::system;
+use self::exporter::Exporter;
 pub use self::huge_pages::disable_huge_pages;
 use self::inherited::Inherited;
 pub use self::recovery::{Recovery, RestoreError, Restored};
@@ -299,14 +301,13 @@ impl Server {
 
     async fn start_proxy(&mut self) -> Result<(), ServerError> {
         self.metrics.node_id.set(self.node.node_id().cast_signed());
-        let sinks = self
-            .sinks
-            .start(&self.config, self.node.node_id(), &self.metrics)?;
+        let exporter = Exporter::start(&self.config, self.node.node_id(), &self.metrics)?;
+        self.sinks.set_exporter(exporter, &self.metrics);
         let options = ProxyOptions {
             listeners: Vec::new(),
             live: Arc::clone(&self.live),
             metrics: self.metrics.clone(),
-            sinks,
+            sinks: self.sinks.for_requests(),
             endpoints: Arc::clone(&self.endpoints),
             issuer_keys: Arc::clone(&self.issuer_keys),
             logouts: self.tasks.logouts.clone(),

@@ -22,6 +22,7 @@ pub(crate) async fn check_files(config: &NodeConfig) -> Result<(), ServerError> 
         .node_id(config)?;
     super::storage::check_unused(config)?;
     keyring(config)?;
+    super::exporter::check(config)?;
     Callers::of(&config.admin)?;
     Group::all(&config.listeners)
         .iter()

@@ -23,6 +23,7 @@ use tokio::task;
 use tracing::{error, info, warn};
 
 use super::addresses::{Group, Site};
+use super::exporter::{self, Exporter};
 use super::inherited::Inherited;
 use super::restart::Process;
 use super::sinks::open_access_log;
@@ -99,15 +100,23 @@ impl Server {
         let access_log = (self.config.access_log != config.access_log)
             .then(|| open_access_log(&config, &self.metrics))
             .transpose()?;
+        exporter::check(&config)?;
+        // A node that has no proxy yet starts its exporter together with that.
+        let exporter = (self.proxy.is_some() && self.config.tracing != config.tracing)
+            .then(|| Exporter::start(&config, self.node.node_id(), &self.metrics))
+            .transpose()?;
         let (added, changed, gone) = self.reload_listeners(&config.listeners).await?;
 
         // Nothing fails from here on.
         size_recorders(&config, &self.shapes, &self.metrics);
         if let Some(log) = access_log {
             self.sinks.set_access_log(log);
-            if let Some(proxy) = &self.proxy {
-                proxy.set_access_log(self.sinks.access_log().as_ref());
-            }
+        }
+        if let Some(exporter) = exporter {
+            self.sinks.set_exporter(exporter, &self.metrics);
+        }
+        if let Some(proxy) = &self.proxy {
+            proxy.set_sinks(&self.sinks.for_requests());
         }
         if self.config.admin.tokens != config.admin.tokens {
             self.callers.set_tokens(&config.admin.tokens);

@@ -1,16 +1,13 @@
-//! The access log, the audit log and the trace exporter. They start with the node and are flushed at shutdown, within
+//! The access log, the audit log and the OTLP exporter. They start with the node and are flushed at shutdown, within
 //! a time limit.
 
-use std::io;
 use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raftgate_config::NodeConfig;
-use raftgate_model::NodeId;
 use raftgate_observe::{
-    AccessEntry, AccessLog, AuditRecord, Counter, LineLog, LogEntry, Metrics, RequestSinks,
-    TraceOptions, Traces,
+    AccessEntry, AccessLog, AuditRecord, LineLog, LogEntry, Metrics, RequestSinks,
 };
 use tokio::sync::watch;
 use tokio::task;
@@ -18,10 +15,9 @@ use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
 use super::ServerError;
+use super::exporter::{self, Exporter};
 use super::signals::Rotations;
 
-/// The maximum time that shutdown waits for the trace collector.
-const EXPORT_DEADLINE: Duration = Duration::from_secs(2);
 /// The maximum time that shutdown waits for the access log to be written.
 const WRITE_DEADLINE: Duration = Duration::from_secs(2);
 /// The interval between checks that the access log thread has finished.
@@ -33,16 +29,18 @@ pub(super) struct Sinks {
     /// The access log, which a reload can replace.
     access_log: watch::Sender<Opened<AccessEntry>>,
     audit_log: Opened<AuditRecord>,
-    /// The exporter task, which sends the remaining spans once all producers are dropped.
-    exporter: Option<task::JoinHandle<()>>,
+    /// The exporter, which a reload can replace.
+    exporter: Option<Exporter>,
     reopening: task::JoinSet<()>,
 }
 
 impl Sinks {
     /// Opens the log files, so that an unwritable path fails at startup.
     pub(super) fn open(config: &NodeConfig, metrics: &Metrics) -> Result<Sinks, ServerError> {
+        exporter::check(config)?;
         let access_log = open_access_log(config, metrics)?;
-        let audit_log = open(config.audit_log.path.as_deref(), &metrics.audit_log_dropped);
+        let open = |path| LineLog::open(file_of(path), metrics.audit_log_dropped.clone());
+        let audit_log = config.audit_log.path.as_deref().map(open).transpose();
         Ok(Sinks {
             access_log: watch::Sender::new(access_log),
             audit_log: audit_log.map_err(ServerError::AuditLog)?,
@@ -51,16 +49,27 @@ impl Sinks {
         })
     }
 
-    pub(super) fn access_log(&self) -> Option<AccessLog> {
-        self.access_log
-            .borrow()
-            .as_ref()
-            .map(|(log, _)| log.clone())
+    /// Returns the sinks for the proxy.
+    pub(super) fn for_requests(&self) -> RequestSinks {
+        let access_log = self.access_log.borrow();
+        RequestSinks {
+            access_log: access_log.as_ref().map(|(log, _)| log.clone()),
+            traces: self
+                .exporter
+                .as_ref()
+                .map(|exporter| exporter.traces.clone()),
+        }
     }
 
     /// Replaces the access log. The former writer ends once the workers have dropped it.
     pub(super) fn set_access_log(&self, log: Opened<AccessEntry>) {
         self.access_log.send_replace(log);
+    }
+
+    /// Replaces the exporter. The former one sends its rest once the workers have dropped it.
+    pub(super) fn set_exporter(&mut self, exporter: Option<Exporter>, metrics: &Metrics) {
+        metrics.set_exporter(exporter.as_ref().map(|exporter| &exporter.traces));
+        self.exporter = exporter;
     }
 
     /// Returns the audit log's file, if there is one.
@@ -80,41 +89,11 @@ impl Sinks {
         });
     }
 
-    /// Starts the trace exporter, which needs the node id, and returns the sinks for the proxy.
-    pub(super) fn start(
-        &mut self,
-        config: &NodeConfig,
-        node_id: NodeId,
-        metrics: &Metrics,
-    ) -> Result<RequestSinks, ServerError> {
-        let access_log = self.access_log();
-        let Some(tracing) = &config.tracing else {
-            return Ok(RequestSinks {
-                access_log,
-                traces: None,
-            });
-        };
-        let options = TraceOptions {
-            endpoint: tracing.otlp_endpoint.clone(),
-            sampled_per_million: tracing.sampled_per_million,
-            service_name: tracing.service_name.clone(),
-            node_id,
-        };
-        let (traces, exporter) = Traces::start(options, metrics).map_err(ServerError::Traces)?;
-        self.exporter = Some(exporter);
-        Ok(RequestSinks {
-            access_log,
-            traces: Some(traces),
-        })
-    }
-
     /// Flushes the remaining entries and spans. Call this after the proxy has stopped.
     pub(super) async fn end(mut self) {
         self.reopening.shutdown().await;
-        if let Some(exporter) = self.exporter
-            && timeout(EXPORT_DEADLINE, exporter).await.is_err()
-        {
-            warn!("timed out sending the last spans to the collector");
+        if let Some(exporter) = self.exporter {
+            exporter.end().await;
         }
         tokio::join!(
             flush(self.access_log.send_replace(None)),
@@ -130,16 +109,17 @@ pub(super) fn open_access_log(
     config: &NodeConfig,
     metrics: &Metrics,
 ) -> Result<Opened<AccessEntry>, ServerError> {
-    open(
-        config.access_log.path.as_deref(),
-        &metrics.access_log_dropped,
-    )
-    .map_err(ServerError::AccessLog)
+    let open = |path: &Path| {
+        let dropped = metrics.access_log_dropped.clone();
+        AccessLog::open_as(config.access_log.format, file_of(path), dropped)
+    };
+    let opened = config.access_log.path.as_deref().map(open);
+    opened.transpose().map_err(ServerError::AccessLog)
 }
 
-fn open<E: LogEntry>(path: Option<&Path>, dropped: &Counter) -> io::Result<Opened<E>> {
-    let open = |path: &Path| LineLog::open((path != "-").then_some(path), dropped.clone());
-    path.map(open).transpose()
+/// Returns the path, unless it means stdout.
+fn file_of(path: &Path) -> Option<&Path> {
+    (path != "-").then_some(path)
 }
 
 async fn flush<E: LogEntry>(opened: Opened<E>) {

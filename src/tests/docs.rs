@@ -196,6 +196,7 @@ fn every_configuration_key_has_its_line() {
         "src/config/src/file.rs",
         "src/config/src/upkeep.rs",
         "src/config/src/docker.rs",
+        "src/config/src/tracing.rs",
         "src/config/src/listener_tls.rs",
     ] {
         let source = syn::parse_file(&read(file)).unwrap();

@@ -79,6 +79,7 @@ mod spellings;
 mod start;
 mod targets;
 mod teams;
+mod telemetry;
 mod traps;
 mod trials;
 mod upkeep;

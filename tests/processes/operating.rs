@@ -225,7 +225,7 @@ async fn spans_follow_the_conventions_and_only_accepted_ones_count() {
     let script = r#"
         curl -s "$PROXY/$(printf %08000d 0)/[1-600]" >/dev/null
         spans() { curl -s $RAFTGATE_SERVER/metrics | grep "^raftgate_spans_total.*$1"; }
-        soon spans 'exported"} 600$'; spans failed; grep 'not exported' node1/log"#;
+        soon spans 'exported"} 600$'; spans failed; grep 'cannot export' node1/log"#;
     cluster
         .expect(script, 0, &["failed\"} 1\n", "not wanted"])
         .await;

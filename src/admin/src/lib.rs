@@ -256,6 +256,7 @@ fn tasks(shared: &Arc<Shared>) -> Vec<Task> {
         metrics,
         ..
     } = &shared.admin;
+    handlers::metrics::sample_pushes(shared);
     let verdicts = raftgate_controllers::judge::run(Arc::downgrade(&shared.judge), metrics.clone());
     let mut tasks = vec![
         Task::on_admin("verdicts", verdicts),

@@ -186,6 +186,10 @@ pub fn disagreement(one: &ListenerConfig, other: &ListenerConfig) -> Option<&'st
             "trusted_proxies",
             one.trusted_proxies == other.trusted_proxies,
         ),
+        (
+            "ignore_client_sampling",
+            one.role.ignores_sampling == other.role.ignores_sampling,
+        ),
         ("http2", one.http2 == other.http2),
         ("http3", one.role.http3 == other.role.http3),
         (

@@ -30,10 +30,10 @@ pub(super) struct NodeFile {
     pub(super) shutdown_delay: Option<Span>,
     pub(super) shapes: Option<bool>,
     #[serde(default)]
-    pub(super) access_log: LogFile,
+    pub(super) access_log: AccessLogFile,
     #[serde(default)]
     pub(super) audit_log: LogFile,
-    pub(super) tracing: Option<TracingFile>,
+    pub(super) tracing: Option<super::tracing::TracingFile>,
     #[serde(default)]
     pub(super) secrets: SecretsFile,
     #[serde(default)]
@@ -156,6 +156,7 @@ pub(super) struct ListenerFile {
     pub(super) drain_timeout: Option<Span>,
     pub(super) escaped_slashes: Option<EscapedSlashesChoice>,
     pub(super) merge_slashes: Option<bool>,
+    pub(super) ignore_client_sampling: Option<bool>,
     pub(super) header_bytes_max: Option<Size>,
     pub(super) header_read_timeout: Option<Span>,
     pub(super) idle_timeout: Option<Span>,
@@ -189,12 +190,11 @@ pub(super) struct LogFile {
     pub(super) path: Option<PathBuf>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct TracingFile {
-    pub(super) otlp_endpoint: Option<String>,
-    pub(super) sample_ratio: Option<f64>,
-    pub(super) service_name: Option<String>,
+pub(super) struct AccessLogFile {
+    pub(super) path: Option<PathBuf>,
+    pub(super) format: Option<raftgate_observe::LogFormat>,
 }
 
 #[derive(Debug, Default, Deserialize)]

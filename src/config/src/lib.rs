@@ -5,8 +5,8 @@
 //! three sources, each overriding the previous one: a TOML file, `RAFTGATE_...` environment
 //! variables, and flags. [`source`] merges them into one TOML value. [`mod@file`] deserialises that
 //! value and rejects unknown keys by name. [`validate`] converts the result into the types in this
-//! module and rejects invalid or unsupported settings. No other part of the program reads the
-//! environment or the file.
+//! module and rejects invalid or unsupported settings. [`mod@tracing`] adds the `OTEL_`
+//! variables. No other part of the program reads the environment or the file.
 //!
 //! A variable's name is the key's path in upper case, with two underscores between sections:
 //! `RAFTGATE_NODE_ID`, `RAFTGATE_ADMIN__ADDRESS`, `RAFTGATE_LISTENER__0__ADDRESS`. The value is
@@ -31,6 +31,7 @@ mod settings;
 mod source;
 #[cfg(test)]
 mod tests;
+mod tracing;
 mod upkeep;
 mod validate;
 mod value;
@@ -46,6 +47,7 @@ use raftgate_model::spec::ListenerRole;
 use thiserror::Error;
 
 pub use self::docker::DockerSocket;
+pub use self::tracing::TracingConfig;
 pub use acme::{AcmeConfig, AwsIdentity, OutboundProxy, ProviderCredentials, Route53Identity};
 pub use addresses::{TLS_OF_HTTP3, disagreement};
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
@@ -411,11 +413,13 @@ pub enum ClientAuth {
     Request,
 }
 
-/// The access log settings. The log contains one JSON object per request and is off by default.
+/// The access log settings. The log contains one line per request and is off by default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessLogConfig {
     /// The file to append to, or `-` for stdout. `None` disables the access log.
     pub path: Option<PathBuf>,
+    /// The format of the lines. Default `json`.
+    pub format: raftgate_observe::LogFormat,
 }
 
 /// The audit log settings. The log contains one JSON object per write, refusal and backup.
@@ -423,20 +427,6 @@ pub struct AccessLogConfig {
 pub struct AuditLogConfig {
     /// The file to append to, or `-` for stdout. `None` sends the entries to the program's log.
     pub path: Option<PathBuf>,
-}
-
-/// The settings for exporting one span per sampled request, using OTLP over gRPC.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TracingConfig {
-    /// The collector's address as `http://HOST:PORT`. The collector should run close to the node,
-    /// because spans are sent unencrypted.
-    pub otlp_endpoint: String,
-    /// The sampling rate, in parts per million, for requests without a `traceparent`. It is derived
-    /// from `tracing.sample_ratio` (0 to 1, default 1). Other requests follow the sampling flag in
-    /// their `traceparent`.
-    pub sampled_per_million: u32,
-    /// The `service.name` of the spans. Default `raftgate`.
-    pub service_name: String,
 }
 
 /// The sealing key files. Each contains 32 random bytes in base64 or hexadecimal, as created by

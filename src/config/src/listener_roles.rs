@@ -70,6 +70,7 @@ pub(super) fn resolve(index: usize, file: &mut ListenerFile) -> Checked<Listener
         is_named: choice(key("routes"), file.routes.as_deref(), &routes)? == Some(true),
         http3: file.http3 == Some(true),
         merges_slashes: file.merge_slashes == Some(true),
+        ignores_sampling: file.ignore_client_sampling == Some(true),
         ..ListenerRole::default()
     })
 }
@@ -88,6 +89,10 @@ fn stray_key(file: &ListenerFile, mode: StreamMode) -> Option<&'static str> {
         ("debug_headers", file.debug_headers),
         ("hide_names", file.hide_names),
         ("merge_slashes", file.merge_slashes.is_some()),
+        (
+            "ignore_client_sampling",
+            file.ignore_client_sampling.is_some(),
+        ),
         ("min_revision", file.min_revision),
         ("escaped_slashes", file.escaped_slashes.is_some()),
         ("idle_timeout", file.idle_timeout.is_some()),

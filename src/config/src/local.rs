@@ -224,6 +224,12 @@ fn private_paths<'a>(
                 .as_ref()
                 .map(|backup| backup.dir.as_path()),
         ),
+        (
+            "`tracing.key`",
+            node.tracing
+                .as_ref()
+                .and_then(|tracing| Some(tracing.keys.tls.identity.as_ref()?.1.as_path())),
+        ),
         ("the configuration file", own_file),
         ("/proc", Some(Path::new("/proc"))),
     ]

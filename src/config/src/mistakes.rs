@@ -73,6 +73,9 @@ pub(super) fn wrong_brackets(root: &Table) -> Option<(&'static str, String)> {
 /// Adds the fix to serde's `message` about the key at `path`.
 pub(super) fn explain_key(path: &str, message: &str) -> String {
     // A type error would quote the value.
+    if path == "tracing.headers" {
+        return "invalid type: write headers = { NAME = \"VALUE\" }".to_owned();
+    }
     if path.starts_with("admin.tokens") && message.starts_with("invalid ") {
         return "invalid type: write tokens = [{ name = \"NAME\", token = \"SECRET\" }], with all \
                 values in quotes"

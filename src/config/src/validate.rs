@@ -16,14 +16,14 @@ use raftgate_observe::logging::DEFAULT_FILTER;
 
 use super::addresses::{check_address_conflicts, check_exposure, has_ipv6, use_ipv4_wildcards};
 use super::file::{
-    ClusterFile, EscapedSlashesChoice, ListenerFile, NodeFile, PeerTlsFile, SecretsFile,
-    StorageFailureChoice, TracingFile,
+    AccessLogFile, ClusterFile, EscapedSlashesChoice, ListenerFile, NodeFile, PeerTlsFile,
+    SecretsFile, StorageFailureChoice,
 };
 use super::local::{self, ConsoleLogin, LocalConfig};
 use super::upkeep;
 use super::{
     AccessLogConfig, AuditLogConfig, ClusterConfig, ConfigError, EscapedSlashes, ListenerConfig,
-    NodeConfig, OnStorageFailure, PeerTlsConfig, SecretsConfig, TracingConfig,
+    NodeConfig, OnStorageFailure, PeerTlsConfig, SecretsConfig,
 };
 use super::{acme, kubernetes, listener_resources, listener_roles, listener_tls};
 
@@ -93,13 +93,11 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
             Duration::ZERO,
             Duration::ZERO,
         )?,
-        access_log: AccessLogConfig {
-            path: file.access_log.path,
-        },
+        access_log: access_log(file.access_log)?,
         audit_log: AuditLogConfig {
             path: file.audit_log.path,
         },
-        tracing: file.tracing.map(tracing).transpose()?,
+        tracing: file.tracing.map(super::tracing::resolve).transpose()?,
         secrets: secrets(file.secrets)?,
         on_storage_failure: match file.on_storage_failure {
             Some(StorageFailureChoice::Exit) => OnStorageFailure::Exit,
@@ -116,50 +114,15 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
     Ok(config)
 }
 
-fn tracing(file: TracingFile) -> Checked<TracingConfig> {
-    let endpoint = file
-        .otlp_endpoint
-        .ok_or_else(|| ConfigError::key("tracing.otlp_endpoint", "is missing"))?;
-    let refused =
-        |message| ConfigError::key("tracing.otlp_endpoint", format!("`{endpoint}` {message}"));
-    if endpoint.starts_with("https://") {
-        return Err(refused(
-            "is not supported yet; send spans unencrypted to a collector on the same host and let \
-             the collector forward them",
-        ));
+fn access_log(file: AccessLogFile) -> Checked<AccessLogConfig> {
+    if file.format.is_some() && file.path.is_none() {
+        let message =
+            "is missing; `access_log.format` applies only to a file, or to \"-\" for stdout";
+        return Err(ConfigError::key("access_log.path", message));
     }
-    let address = endpoint
-        .strip_prefix("http://")
-        .map(|rest| rest.strip_suffix('/').unwrap_or(rest));
-    if address.is_none_or(|address| host_and_port("tracing.otlp_endpoint", address).is_err()) {
-        return Err(refused(
-            "must be the address of an OTLP/gRPC collector, such as http://127.0.0.1:4317",
-        ));
-    }
-    let ratio = file.sample_ratio.unwrap_or(1.0);
-    if !(0.0..=1.0).contains(&ratio) {
-        return Err(ConfigError::key(
-            "tracing.sample_ratio",
-            format!("must be between 0 and 1 (got {ratio})"),
-        ));
-    }
-    let service_name = file.service_name.unwrap_or_else(|| "raftgate".to_owned());
-    if service_name.is_empty() || service_name.len() > 253 {
-        return Err(ConfigError::key(
-            "tracing.service_name",
-            "must be 1 to 253 bytes",
-        ));
-    }
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "0 to 1,000,000"
-    )]
-    let sampled_per_million = (ratio * 1e6).round() as u32;
-    Ok(TracingConfig {
-        otlp_endpoint: endpoint,
-        sampled_per_million,
-        service_name,
+    Ok(AccessLogConfig {
+        path: file.path,
+        format: file.format.unwrap_or_default(),
     })
 }
 
@@ -534,7 +497,12 @@ pub(super) fn within(key: &str, value: usize, min: usize, max: usize) -> Checked
     }
 }
 
-fn span(key: &str, value: Option<Duration>, default: Duration, min: Duration) -> Checked<Duration> {
+pub(super) fn span(
+    key: &str,
+    value: Option<Duration>,
+    default: Duration,
+    min: Duration,
+) -> Checked<Duration> {
     let value = value.unwrap_or(default);
     if (min..=SPAN_MAX).contains(&value) {
         return Ok(value);

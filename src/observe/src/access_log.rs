@@ -1,13 +1,18 @@
-//! The access log, which has one line of JSON per request. It is disabled by default.
+//! The access log, which has one line per request. It is disabled by default.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::thread::JoinHandle;
 
 use raftgate_model::NodeId;
 use raftgate_model::trial::TrialId;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::line_log::{LineLog, LogEntry};
+use super::combined_format;
+use super::line_log::{self, LineLog, LogEntry};
+use super::metrics::Counter;
 use super::outcome::{RequestOutcome, Side};
 
 /// A handle to the access log.
@@ -146,6 +151,71 @@ pub struct WithOptions<E> {
     /// The later fields.
     #[serde(flatten)]
     pub options: AccessOptions,
+}
+
+/// The headers that a policy's `telemetry` records, by their names in lower case.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecordedHeaders {
+    /// The request's headers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub request_headers: BTreeMap<String, String>,
+    /// The response's headers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub response_headers: BTreeMap<String, String>,
+}
+
+/// All fields of one line.
+#[derive(Debug, Clone, Serialize)]
+pub struct LogLine<E> {
+    /// The fields of every request.
+    #[serde(flatten)]
+    pub entry: E,
+    /// The later fields.
+    #[serde(flatten)]
+    pub options: AccessOptions,
+    /// The recorded headers.
+    #[serde(flatten)]
+    pub headers: RecordedHeaders,
+}
+
+impl<E> LogLine<E> {
+    /// Creates a line without recorded headers.
+    pub fn new(entry: E, options: AccessOptions) -> LogLine<E> {
+        let headers = RecordedHeaders::default();
+        LogLine {
+            entry,
+            options,
+            headers,
+        }
+    }
+}
+
+/// The format of the access log's lines.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// One JSON object.
+    #[default]
+    Json,
+    /// The format `combined` of Apache and nginx.
+    Combined,
+}
+
+impl AccessLog {
+    /// Works like [`LineLog::open`], with a choice of the format.
+    #[doc(hidden)]
+    pub fn open_as(
+        format: LogFormat,
+        path: Option<&Path>,
+        dropped: Counter,
+    ) -> io::Result<(AccessLog, JoinHandle<()>)> {
+        let append = match format {
+            LogFormat::Json => line_log::append_json,
+            LogFormat::Combined => combined_format::append,
+        };
+        LineLog::open_with(append, path, dropped)
+    }
 }
 
 impl LogEntry for AccessEntry {

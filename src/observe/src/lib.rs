@@ -4,6 +4,7 @@
 mod access_log;
 mod audit_log;
 mod background;
+mod combined_format;
 mod consumer_use;
 mod counted_routes;
 mod crash_points;
@@ -16,6 +17,7 @@ mod log_throttle;
 pub mod logging;
 mod machine;
 mod metrics;
+mod otlp;
 mod outcome;
 mod policy_failures;
 mod recent_errors;
@@ -24,13 +26,14 @@ mod requester;
 mod route_series;
 mod scheduling_monitor;
 mod tail;
-mod traces;
 mod traffic;
 mod whole_lines;
 
 pub use self::log_throttle::LogThrottle;
 pub use self::scheduling_monitor::{SchedulingGap, SchedulingMonitor};
-pub use access_log::{AccessEntry, AccessLog, AccessOptions, WithOptions};
+pub use access_log::{
+    AccessEntry, AccessLog, AccessOptions, LogFormat, LogLine, RecordedHeaders, WithOptions,
+};
 pub use audit_log::{AuditEntry, AuditLog, AuditRecord};
 pub use background::{Background, within_patience};
 pub use consumer_use::{CredentialUses, PendingUses};
@@ -40,6 +43,11 @@ pub use known_bugs::{KnownBug, delay_sync};
 pub use line_log::{LineLog, LogEntry};
 pub use machine::Machine;
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
+pub use otlp::{
+    Call, ExportKeys, ExportSettings, LoadTls, OtlpProtocol, Propagator, Propagators, Sampler,
+    Signal, Span, Step, StepKind, Timeline, TlsFiles, Trace, TraceOptions, Traces, TracesError,
+    Variables,
+};
 pub use outcome::{CLIENT_LEFT, RequestOutcome, RequestResult, Side};
 pub use recent_errors::{ErrorExample, ErrorGroup, ErrorKind, ErrorOrigins};
 pub use request_metrics::RequestMetrics;
@@ -47,7 +55,6 @@ pub use requester::{Requester, RequesterFilter};
 pub use route_series::NOT_STORED;
 pub use route_series::RouteSeries;
 pub use tail::{Completed, POLL_TIMEOUT, TailFilter, Tailed};
-pub use traces::{Span, Trace, TraceOptions, Traces, TracesError};
 pub use traffic::{BUCKET_BOUNDS, Counts, FAILING_SHARE, Pair, Range, RecentTraffic, RouteFilter};
 
 /// The destinations that record individual requests.
@@ -57,4 +64,23 @@ pub struct RequestSinks {
     pub access_log: Option<AccessLog>,
     /// The trace exporter. If `None`, no spans or `traceparent` headers are generated.
     pub traces: Option<Traces>,
+}
+
+impl RequestSinks {
+    /// Returns true if the access log is written to a file or exported.
+    #[doc(hidden)]
+    pub fn logs(&self) -> bool {
+        self.access_log.is_some() || self.traces.as_ref().is_some_and(Traces::exports_logs)
+    }
+
+    /// Passes a line to each destination of the access log.
+    #[doc(hidden)]
+    pub fn log(&self, line: LogLine<AccessEntry>, trace: Option<Trace>) {
+        if let Some(traces) = &self.traces {
+            traces.log(&line, trace);
+        }
+        if let Some(log) = &self.access_log {
+            log.record_line(line);
+        }
+    }
 }

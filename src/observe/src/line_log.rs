@@ -1,4 +1,4 @@
-//! A log file with one line of JSON per entry, such as the access log and the audit log.
+//! A log file with one line per entry, such as the access log and the audit log.
 //!
 //! Workers pass entries to a writer thread through a bounded channel, and never wait. If the writer
 //! falls behind because the disk is full or the pipe's reader has stalled, entries are dropped and
@@ -19,7 +19,7 @@ use rustix::fs::OFlags;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use super::access_log::{AccessOptions, WithOptions};
+use super::access_log::{AccessOptions, LogLine, RecordedHeaders};
 use super::log_throttle::LogThrottle;
 use super::metrics::Counter;
 use super::whole_lines::WholeLines;
@@ -40,8 +40,11 @@ pub trait LogEntry: Serialize + Send + 'static {
     const LOG: &'static str;
 }
 
+/// A function that adds an entry's line to a batch.
+type Append<E> = fn(&mut Vec<u8>, &LogLine<E>);
+
 enum Message<E> {
-    Entry(WithOptions<E>),
+    Entry(LogLine<E>),
     /// A request to write, with a sender that the writer drops afterwards.
     Flush(Option<oneshot::Sender<()>>),
 }
@@ -79,12 +82,20 @@ impl<E: LogEntry> LineLog<E> {
     ///
     /// Returns an error if the file cannot be opened or the thread cannot be started.
     pub fn open(path: Option<&Path>, dropped: Counter) -> io::Result<(LineLog<E>, JoinHandle<()>)> {
+        LineLog::open_with(append_json, path, dropped)
+    }
+
+    pub(super) fn open_with(
+        append: Append<E>,
+        path: Option<&Path>,
+        dropped: Counter,
+    ) -> io::Result<(LineLog<E>, JoinHandle<()>)> {
         let target = match path {
             Some(path) => open(path)?,
             None => WholeLines::to_stream(io::stdout())?,
         };
         let path = path.map(Path::to_owned);
-        LineLog::to(target, dropped, move |target| {
+        LineLog::to(target, append, dropped, move |target| {
             match path.as_deref().map(open) {
                 Some(Ok(reopened)) => *target = reopened,
                 Some(Err(error)) => {
@@ -97,6 +108,7 @@ impl<E: LogEntry> LineLog<E> {
 
     fn to<W: Write + Send + 'static>(
         target: WholeLines<W>,
+        append: Append<E>,
         dropped: Counter,
         reopen: impl Fn(&mut WholeLines<W>) + Send + 'static,
     ) -> io::Result<(LineLog<E>, JoinHandle<()>)> {
@@ -112,7 +124,7 @@ impl<E: LogEntry> LineLog<E> {
                     reopen(target);
                 }
             };
-            move || write_all(&queue, target, prepare, &dropped, &is_stalled)
+            move || write_all(&queue, (target, append), prepare, &dropped, &is_stalled)
         };
         let thread = std::thread::Builder::new()
             .name(E::LOG.replace(' ', "-"))
@@ -151,17 +163,12 @@ impl<E: LogEntry> LineLog<E> {
 
     /// Queues an entry, or counts it as dropped if the queue is full.
     pub fn record(&self, entry: E) {
-        self.record_with(entry, AccessOptions::default());
+        self.record_line(LogLine::new(entry, AccessOptions::default()));
     }
 
-    /// Works like [`LineLog::record`], and adds fields to the entry's line.
-    #[doc(hidden)]
-    pub fn record_with(&self, entry: E, options: AccessOptions) {
-        if self
-            .entries
-            .try_send(Message::Entry(WithOptions { entry, options }))
-            .is_err()
-        {
+    /// Works like [`LineLog::record`], with further fields.
+    pub(super) fn record_line(&self, line: LogLine<E>) {
+        if self.entries.try_send(Message::Entry(line)).is_err() {
             self.dropped.inc();
         }
     }
@@ -215,7 +222,7 @@ fn ends_within_line(path: &Path) -> bool {
 /// Writes queued entries in batches until the channel closes. Calls `prepare` before each write.
 fn write_all<W: Write, E: LogEntry>(
     queue: &Receiver<Message<E>>,
-    mut target: WholeLines<W>,
+    (mut target, append): (WholeLines<W>, Append<E>),
     prepare: impl Fn(&mut WholeLines<W>),
     dropped: &Counter,
     is_stalled: &AtomicBool,
@@ -249,13 +256,14 @@ fn write_all<W: Write, E: LogEntry>(
     }
 }
 
-fn append<E: LogEntry>(lines: &mut Vec<u8>, line: &WithOptions<E>) {
+pub(super) fn append_json<E: LogEntry>(lines: &mut Vec<u8>, line: &LogLine<E>) {
     let begin = lines.len();
-    let written = if line.options == AccessOptions::default() {
-        serde_json::to_writer(&mut *lines, &line.entry)
-    } else {
-        serde_json::to_writer(&mut *lines, line)
-    };
+    let written =
+        if line.options == AccessOptions::default() && line.headers == RecordedHeaders::default() {
+            serde_json::to_writer(&mut *lines, &line.entry)
+        } else {
+            serde_json::to_writer(&mut *lines, line)
+        };
     match written {
         Ok(()) => lines.push(b'\n'),
         Err(_) => lines.truncate(begin),
@@ -299,13 +307,7 @@ mod tests {
             ..AccessOptions::default()
         };
         let mut line = Vec::new();
-        append(
-            &mut line,
-            &WithOptions {
-                entry: entry("/"),
-                options,
-            },
-        );
+        append_json(&mut line, &LogLine::new(entry("/"), options));
         assert!(line.ends_with(b"\"cost\":7}\n"));
     }
 
@@ -347,6 +349,7 @@ mod tests {
         let (release, stuck) = std::sync::mpsc::channel();
         let (log, _) = AccessLog::to(
             open(&path).unwrap(),
+            append_json,
             Metrics::new().access_log_dropped,
             move |_| stuck.recv().unwrap(),
         )
@@ -381,8 +384,13 @@ mod tests {
         }
         let (release, stuck) = std::sync::mpsc::channel();
         let dropped = Metrics::new().access_log_dropped;
-        let (log, thread) =
-            AccessLog::to(WholeLines::new(Stuck(stuck)), dropped.clone(), |_| {}).unwrap();
+        let (log, thread) = AccessLog::to(
+            WholeLines::new(Stuck(stuck)),
+            append_json,
+            dropped.clone(),
+            |_| {},
+        )
+        .unwrap();
         for _ in 0..2 * QUEUE_CAPACITY + 2000 {
             log.record(entry("/"));
         }

@@ -3,10 +3,13 @@
 //! Names start with `raftgate_` and end with their base unit (`_seconds`, `_bytes`). Counters end
 //! in `_total`. Label values come from the configuration or from closed sets, never from a client.
 
+use std::fmt;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use prometheus::process_collector::ProcessCollector;
+use prometheus::proto::MetricFamily;
 use prometheus::{
     Encoder, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     TextEncoder, core::Collector,
@@ -46,6 +49,19 @@ pub(super) const COARSE_BUCKETS: [f64; 14] = [
 /// The maximum number of routes whose latency is reported by name.
 const TIMED_ROUTES_MAX: usize = 1_000;
 
+/// A function that sets the gauges which are computed for each scrape.
+type Sample = Arc<dyn Fn(&Metrics) + Send + Sync>;
+
+/// The function with which a push samples, once the admin API has started.
+#[derive(Default)]
+struct Sampling(Option<Sample>);
+
+impl fmt::Debug for Sampling {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Sampling")
+    }
+}
+
 /// Generates [`Metrics`] and its constructor from one declaration per family.
 macro_rules! families {
     ($( $(#[doc = $doc:literal])+ $field:ident : $type:ident = $name:literal $([$($label:literal),+])? ; )+) => {
@@ -69,7 +85,9 @@ macro_rules! families {
             pub(super) failing_logins: Arc<FailingPolicies>,
             pub(super) recent_errors: Arc<super::recent_errors::RecentErrors>,
             pub(super) consumer_uses: Arc<super::consumer_use::ConsumerUses>,
-            sampling: Arc<Mutex<()>>,
+            pub(super) export: Arc<super::otlp::CurrentExport>,
+            pub(super) created: SystemTime,
+            sampling: Arc<Mutex<Sampling>>,
             $( $(#[doc = $doc])+ pub $field: $type, )+
         }
 
@@ -82,7 +100,9 @@ macro_rules! families {
                 Metrics {
                     registry, timed_routes, counted_consumers, counted_routes: Default::default(),
                     named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(),
-                    kept: Arc::default(), failing_scripts: Arc::default(), sampling: Arc::default(),
+                    kept: Arc::default(), failing_scripts: Arc::default(), export: Arc::default(),
+                    created: raftgate_base::time::wall(),
+                    sampling: Arc::default(),
                     failing_logins: Arc::default(), recent_errors: Arc::default(),
                     consumer_uses: Arc::default(), $($field),+
                 }
@@ -175,6 +195,12 @@ families! {
     /// Trace spans. `result` is exported, failed (rejected by the collector, or not reachable) or
     /// overflow (dropped before sending).
     spans: CounterVec = "raftgate_spans_total" ["result"];
+    /// Lines of the access log for the collector. `result` has the same values as for spans.
+    pushed_log_records: CounterVec = "raftgate_pushed_log_records_total" ["result"];
+    /// Data points of metrics for the collector. `result` has the same values as for spans.
+    pushed_points: CounterVec = "raftgate_pushed_points_total" ["result"];
+    /// Signals (traces, metrics and logs) that do not fully reach their collector.
+    exports_failing: Gauge = "raftgate_exports_failing";
     /// Connection attempts to backends, including health checks. `result` is opened or failed.
     upstream_connects: CounterVec = "raftgate_upstream_connects_total" ["service", "result"];
     /// Unix time at which an endpoint stopped receiving requests. Only excluded endpoints have a
@@ -360,6 +386,22 @@ impl Metrics {
 
     /// Calls `sample` to set the gauges that are computed per scrape, then renders all families.
     pub fn render_sampled(&self, sample: impl FnOnce(&Metrics)) -> String {
+        encode(&self.gather_after(sample))
+    }
+
+    /// Sets the function with which pushes compute the same gauges.
+    #[doc(hidden)]
+    pub fn sample_pushes_with(&self, sample: impl Fn(&Metrics) + Send + Sync + 'static) {
+        self.sampling.lock().0 = Some(Arc::new(sample));
+    }
+
+    /// Returns all families for a push.
+    pub(super) fn gather_sampled(&self) -> Vec<MetricFamily> {
+        let sample = self.sampling.lock().0.clone();
+        self.gather_after(|metrics| sample.iter().for_each(|sample| sample(metrics)))
+    }
+
+    fn gather_after(&self, sample: impl FnOnce(&Metrics)) -> Vec<MetricFamily> {
         // Without the lock, one scrape could reset the gauges while another renders them.
         let _one_at_a_time = self.sampling.lock();
         for family in [
@@ -374,19 +416,29 @@ impl Metrics {
             family.reset();
         }
         sample(self);
-        self.render()
+        self.gather()
+    }
+
+    fn gather(&self) -> Vec<MetricFamily> {
+        self.count_results();
+        self.exports_failing
+            .set(self.export_problems().len() as i64);
+        self.registry.gather()
     }
 
     /// Renders all families in the Prometheus text format.
     pub fn render(&self) -> String {
-        self.count_results();
-        let mut text = Vec::new();
-        // Encoding into memory only fails for a family without a name, and all families have one.
-        if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {
-            tracing::error!(%error, "cannot encode metrics");
-        }
-        String::from_utf8_lossy(&text).into_owned()
+        encode(&self.gather())
     }
+}
+
+fn encode(families: &[MetricFamily]) -> String {
+    let mut text = Vec::new();
+    // Encoding into memory only fails for a family without a name, and all families have one.
+    if let Err(error) = TextEncoder::new().encode(families, &mut text) {
+        tracing::error!(%error, "cannot encode metrics");
+    }
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 impl Default for Metrics {

@@ -8,6 +8,7 @@ use http::header;
 use raftgate_model::Timestamp;
 use raftgate_observe::Metrics;
 use raftgate_table::Snapshot;
+use raftgate_table::acme::Wanted;
 use raftgate_table::policy::limit_usage;
 use raftgate_table::troubles::Trouble;
 
@@ -26,39 +27,59 @@ pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
     let cost = if table.uses_acme() { usize::MAX } else { 0 };
     let certificates = offload(cost, move || Ok(of_routes.wanted_certificates())).await;
     let rendered = shared.admin.metrics.render_sampled(|metrics| {
-        sample_cluster(&shared, metrics);
-        sample_proxy(&shared, &table, metrics);
-        metrics
-            .quotas_full
-            .set(super::usage::full(&table).count() as i64);
-        metrics
-            .fallbacks_in_use
-            .set(shared.admin.live.troubles().fallbacks().len() as i64);
-        for (gauge, kind) in [
-            (&metrics.reload_incomplete, Trouble::Reload),
-            (&metrics.issuers_failing, Trouble::Issuer),
-            (&metrics.tasks_panicked, Trouble::Task),
-        ] {
-            gauge.set(shared.admin.live.troubles().get(kind).len() as i64);
-        }
-        metrics
-            .encryption_keys_differ
-            .set(keys::problem(&shared).is_some().into());
-        metrics
-            .credentials_expiring
-            .set(keys::expiring_credentials(&shared, &table).len() as i64);
-        for wanted in certificates.iter().flatten().filter(|it| !it.is_skipped) {
-            let expiry = table
-                .certificate_of(wanted)
-                .map_or(0, |certificate| certificate.chain_end());
-            let family = &metrics.acme_certificate_expiry;
-            family
-                .with_label_values(&[wanted.name.as_str()])
-                .set(expiry);
-        }
+        sample(
+            &shared,
+            &table,
+            certificates.as_deref().unwrap_or_default(),
+            metrics,
+        );
     });
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     ([(header::CONTENT_TYPE, content_type)], rendered).into_response()
+}
+
+/// Lets the pushes to a collector compute the same gauges as a scrape.
+pub(crate) fn sample_pushes(shared: &Arc<Shared>) {
+    let weak = Arc::downgrade(shared);
+    shared.admin.metrics.sample_pushes_with(move |metrics| {
+        if let Some(shared) = weak.upgrade() {
+            let table = shared.admin.live.load();
+            sample(&shared, &table, &table.wanted_certificates(), metrics);
+        }
+    });
+}
+
+fn sample(shared: &Shared, table: &Snapshot, certificates: &[Wanted], metrics: &Metrics) {
+    sample_cluster(shared, metrics);
+    sample_proxy(shared, table, metrics);
+    metrics
+        .quotas_full
+        .set(super::usage::full(table).count() as i64);
+    metrics
+        .fallbacks_in_use
+        .set(shared.admin.live.troubles().fallbacks().len() as i64);
+    for (gauge, kind) in [
+        (&metrics.reload_incomplete, Trouble::Reload),
+        (&metrics.issuers_failing, Trouble::Issuer),
+        (&metrics.tasks_panicked, Trouble::Task),
+    ] {
+        gauge.set(shared.admin.live.troubles().get(kind).len() as i64);
+    }
+    metrics
+        .encryption_keys_differ
+        .set(keys::problem(shared).is_some().into());
+    metrics
+        .credentials_expiring
+        .set(keys::expiring_credentials(shared, table).len() as i64);
+    for wanted in certificates.iter().filter(|it| !it.is_skipped) {
+        let expiry = table
+            .certificate_of(wanted)
+            .map_or(0, |certificate| certificate.chain_end());
+        let family = &metrics.acme_certificate_expiry;
+        family
+            .with_label_values(&[wanted.name.as_str()])
+            .set(expiry);
+    }
 }
 
 fn sample_cluster(shared: &Shared, metrics: &Metrics) {

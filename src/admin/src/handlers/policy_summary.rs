@@ -51,6 +51,7 @@ pub(super) fn sections(
         ("quota", words(table.quotas().contains_key(name), "quota")),
         ("script", words(table.has_script(name), "script")),
         ("cache", words(table.has_cache(name), "cache")),
+        ("telemetry", words(table.has_telemetry(name), "telemetry")),
         ("cors", words(cors.is_some(), "CORS")),
         (
             "securityHeaders",

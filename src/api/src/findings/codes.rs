@@ -438,6 +438,11 @@ codes! {
         "The login of policy {policy:name} has failed in the last minute" detail "{cause}";
     issuer_failing(cause): Problem("IssuerFailing"), "An issuer's keys cannot be fetched"
         detail "Its tokens get 503 once the stored keys are 24 hours old: {cause}";
+    export_failing(cause): Problem("ExportFailing"), "The collector does not get all telemetry"
+        detail "The node cannot export {cause}";
+    traces_not_exported(policy): Notice("ExportFailing"),
+        "{policy:plain} has a `traceShare`, but no collector gets traces"
+        fix "Set `tracing.otlp_endpoint` in the node's file, and reload.";
     quota_full(policy): Problem("QuotaFull"), "The quota of policy {policy:name} has no room for further callers"
         detail "New callers are not counted, and get 503 if it has a limit."
         fix "Remove old ones with `raftgate usage reset --history`.";

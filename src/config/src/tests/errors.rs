@@ -252,19 +252,18 @@ fn errors_name_the_key_and_the_problem() {
         ),
         (
             "[admin]",
-            "[tracing]\notlp_endpoint = \"https://h:4317\"\n[admin]",
-            "`tracing.otlp_endpoint`: `https://h:4317` is not supported yet",
+            "[tracing]\notlp_endpoint = \"http://h:4317\"\nca = 'ca.pem'\n[admin]",
+            "`tracing.ca`: needs an `otlp_endpoint` that starts with https://",
         ),
         (
             "[admin]",
-            "[tracing]\notlp_endpoint = \"http://h:4317/v1/traces\"\n[admin]",
-            "`tracing.otlp_endpoint`: `http://h:4317/v1/traces` must be the address of an \
-             OTLP/gRPC collector",
+            "[tracing]\notlp_endpoint = \"http://h:4317/v1/traces\"\nprotocol = 'grpc'\n[admin]",
+            "`tracing.otlp_endpoint`: has a path, which gRPC does not use",
         ),
         (
             "[admin]",
             "[tracing]\notlp_endpoint = \"h:4317\"\n[admin]",
-            "`h:4317` must be the address of an OTLP/gRPC collector",
+            "`h:4317` must be the address of an OTLP collector",
         ),
         (
             "[admin]",

@@ -189,7 +189,7 @@ fn differences_name_the_changed_keys_and_a_reload_applies_its_own() {
         assert_eq!(names(&present, changed.clone()), expected);
         let mut reloaded = present.clone();
         reloaded.reload(&changed);
-        let needs_restart = matches!(expected[0], "workers" | "tracing");
+        let needs_restart = expected[0] == "workers";
         assert_eq!(
             reloaded,
             if needs_restart {
@@ -202,41 +202,31 @@ fn differences_name_the_changed_keys_and_a_reload_applies_its_own() {
 }
 
 #[test]
-fn tracing_samples_every_request_by_default() {
+fn tracing_keeps_its_headers_out_of_messages() {
     let tracing = |text: &str, variables: &[(&str, &str)]| {
-        read(
-            &GOOD.replacen("[admin]", &format!("{text}\n[admin]"), 1),
-            variables,
-            Overrides::default(),
-        )
-        .unwrap()
-        .tracing
+        let text = GOOD.replacen("[admin]", &format!("{text}\n[admin]"), 1);
+        read(&text, variables, Overrides::default()).map(|config| config.tracing)
     };
-    let config = |endpoint: &str, sampled_per_million, service_name: &str| {
-        Some(TracingConfig {
-            otlp_endpoint: endpoint.to_owned(),
-            sampled_per_million,
-            service_name: service_name.to_owned(),
-        })
-    };
-    assert_eq!(tracing("", &[]), None);
-    let endpoint = ("RAFTGATE_TRACING__OTLP_ENDPOINT", "http://127.0.0.1:4317");
-    assert_eq!(
-        tracing("", &[endpoint]),
-        config("http://127.0.0.1:4317", 1_000_000, "raftgate")
-    );
-    let section = "[tracing]\notlp_endpoint = \"http://otel.example:4317/\"\nsample_ratio = \
-                   0.001\nservice_name = \"edge\"";
-    assert_eq!(
-        tracing(section, &[]),
-        config("http://otel.example:4317/", 1_000, "edge")
-    );
-    assert_eq!(
-        tracing("", &[endpoint, ("RAFTGATE_TRACING__SAMPLE_RATIO", "0")])
-            .unwrap()
-            .sampled_per_million,
-        0
-    );
+    assert_eq!(tracing("", &[]).unwrap(), None);
+    let endpoint = ("RAFTGATE_TRACING__OTLP_ENDPOINT", "https://otel.example");
+    let section = "[tracing]\nsample_ratio = 0.001\nheaders = { X-Key = 'hunter2' }";
+    let config = tracing(section, &[endpoint]).unwrap().unwrap();
+    assert_eq!(config.otlp_endpoint.as_deref(), Some(endpoint.1));
+    assert_eq!(config.keys.ratio.unwrap().0, 1_000);
+    assert_eq!(config.keys.headers["x-key"], "hunter2");
+    assert!(!format!("{config:?}").contains("hunter2"));
+    for headers in [
+        "'x-key=hunter2'",
+        "{ x-key = ['hunter2'] }",
+        "{ x-key = \"hunter2\\nb\" }",
+    ] {
+        let error = tracing(&format!("[tracing]\nheaders = {headers}"), &[endpoint]);
+        let error = error.unwrap_err().to_string();
+        assert!(
+            error.contains("tracing.headers") && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
 }
 
 #[test]

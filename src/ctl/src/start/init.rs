@@ -295,6 +295,11 @@ hide_names = {is_public}
 # Logs one JSON object per request. The path "-" means standard output.
 # [access_log]
 # path = {log}
+
+# Sends traces to an OpenTelemetry collector.
+# [tracing]
+# otlp_endpoint = "http://127.0.0.1:4317"
+# sample_ratio = 0.01
 "#
         )
     }

@@ -192,8 +192,11 @@ impl Downstream {
             listener: Some(listener.name.clone()),
             entry,
         };
+        let table = self.worker().live.load();
+        let AccessEntry { host, path, .. } = &tailed.entry;
+        let logged = table.listener_telemetry(&listener.name, host, path).logged;
         self.worker()
-            .write_entry(tailed, Some(error.outcome()), true);
+            .write_entry(tailed, Some(error.outcome()), true, logged);
         serialize_response(error.status(), headers, &body)
     }
 }

@@ -76,6 +76,8 @@ impl Exchange<'_> {
         }
         if !decision.policies.is_empty() {
             self.response_headers.take(&decision.policies, head);
+            self.record
+                .follow_policies(&matched.snapshot, &decision.policies, &head.headers);
         }
         if let Some(cors) = filter::cors(&rule.filters) {
             self.response_headers.share_by_rule(cors, head);

@@ -143,6 +143,7 @@ impl Exchange<'_> {
             record.note_grpc_status(head.headers());
         }
         record.note_status(head.status());
+        record.note_response_headers(head.headers());
         record.with_use(|entry| {
             entry.note_response(kind_of(
                 &content,

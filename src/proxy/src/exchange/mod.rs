@@ -183,7 +183,10 @@ impl Exchange<'_> {
             let admitted = self.admit(&mut request)?;
             if admitted.options.min_revision {
                 let waiters = &connection.worker().revision_waiters;
-                Box::pin(waiters.wait(&request.head.headers)).await?;
+                let start = time::now();
+                let waited = Box::pin(waiters.wait(&request.head.headers)).await;
+                self.record.note_delay("wait for a revision", start);
+                waited?;
             }
             request.describe_client(connection, &admitted);
             if before_routes::applies(&request.head, &admitted) {
@@ -344,7 +347,7 @@ impl<'c> Exchange<'c> {
             .inspect_err(|_| self.record.note_refused_target(head))?;
         self.options = admitted.options;
         self.record
-            .note_target(admitted.authority.host(), head.uri.path());
+            .note_target(admitted.authority.host(), head, admitted.path.0.as_deref());
         if !headers::count_down(&head.method, &mut head.headers) {
             return Err(respond_as_last_hop(&head.method)?.into());
         }

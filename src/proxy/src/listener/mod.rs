@@ -146,6 +146,13 @@ impl Listener {
         }
     }
 
+    /// Returns true if only trusted proxies decide on sampling. All HTTP listeners here agree on that.
+    pub(super) fn ignores_sampling(&self) -> bool {
+        self.roles
+            .iter()
+            .any(|listener| listener.role.ignores_sampling)
+    }
+
     /// Returns the time at which the address or the listener `name` began to drain, if it has.
     pub(super) fn drained_since(&self, name: Option<&str>) -> Option<Instant> {
         let removed = || self.removed.lock().get(name?).copied();

@@ -58,6 +58,7 @@ pub(super) async fn connect(
         client: client.address(),
     };
     let chain = matched.connection_policies(client.listener.name(), &client.host, Some(&service));
+    record.logged = table.telemetry(&chain, client.listener.name()).logged;
     connection
         .decide(&chain, &worker.checks)
         .await

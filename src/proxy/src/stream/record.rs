@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use http::{Method, StatusCode};
 use raftgate_base::time;
+use raftgate_model::spec::Logged;
 use raftgate_model::spec::StreamMode;
 use raftgate_model::trial::{Response, Sender};
 use raftgate_model::{Kind, Name, Revision};
@@ -70,6 +71,8 @@ pub(super) struct StreamRecord {
     pub(super) revision: Revision,
     pub(super) service: Option<Name>,
     pub(super) ending: Ending,
+    /// The connections that the policies log, or `None` for all.
+    pub(super) logged: Option<Logged>,
     shape: Option<Box<PendingShape>>,
     observation: Option<Box<Observation>>,
 }
@@ -77,6 +80,7 @@ pub(super) struct StreamRecord {
 impl StreamRecord {
     pub(super) fn begin(worker: &Rc<Worker>, client: &Client<'_>) -> StreamRecord {
         worker.metrics.streams_active.inc();
+        let table = worker.live.load();
         StreamRecord {
             worker: Rc::clone(worker),
             started: time::now(),
@@ -90,6 +94,9 @@ impl StreamRecord {
             revision: Revision::ZERO,
             service: None,
             ending: Ending::Drained,
+            logged: table
+                .listener_telemetry(client.listener.name(), &client.host, "/")
+                .logged,
             shape: None,
             observation: None,
         }
@@ -232,7 +239,6 @@ impl StreamRecord {
 impl Drop for StreamRecord {
     fn drop(&mut self) {
         let metrics = &self.worker.metrics;
-        let access_log = &self.worker.recorders.access_log;
         let completed = Completed {
             route: self.rule.as_ref().map_or("", |(it, _)| it.route.as_str()),
             service: self.service.as_ref().map_or("", Name::as_str),
@@ -256,7 +262,7 @@ impl Drop for StreamRecord {
                 .inc();
         }
         let has_failed = !matches!(self.ending, Ending::Closed | Ending::Drained);
-        if has_failed || metrics.tails.is_active() || access_log.borrow().is_some() {
+        if has_failed || metrics.tails.is_active() || self.worker.recorders.has_sinks.get() {
             self.worker.write_entry(
                 Tailed {
                     entry: self.entry(&completed),
@@ -264,6 +270,7 @@ impl Drop for StreamRecord {
                 },
                 None,
                 has_failed,
+                self.logged,
             );
         }
     }

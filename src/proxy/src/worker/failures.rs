@@ -5,6 +5,8 @@ use std::net::IpAddr;
 
 use raftgate_base::time;
 use raftgate_model::Timestamp;
+use raftgate_model::spec::Logged;
+use raftgate_observe::LogLine;
 use raftgate_observe::kept::{Fault, KeptRequest};
 use raftgate_observe::{AccessOptions, RequestOutcome, Tailed};
 
@@ -23,12 +25,13 @@ pub(crate) struct Handshake<'a> {
 
 impl Worker {
     /// Passes a connection's entry to the tails and the access log, and keeps it if it has failed. Only a
-    /// malformed request has an `outcome`.
+    /// malformed request has an `outcome`. `logged` is the selection of the connection's policies.
     pub(crate) fn write_entry(
         &self,
         tailed: Tailed,
         outcome: Option<RequestOutcome>,
         has_failed: bool,
+        logged: Option<Logged>,
     ) {
         let record = KeptRequest {
             outcome,
@@ -47,8 +50,9 @@ impl Worker {
         if has_failed {
             self.keep(record);
         }
-        if let Some(log) = &*self.recorders.access_log.borrow() {
-            log.record_with(tailed.entry, options);
+        if logged.is_none_or(|logged| logged.includes(has_failed, || self.random())) {
+            let line = LogLine::new(tailed.entry, options);
+            self.recorders.sinks.borrow().log(line, None);
         }
     }
 

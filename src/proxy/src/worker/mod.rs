@@ -28,7 +28,7 @@ use raftgate_base::membership::MembershipLease;
 use raftgate_base::time;
 use raftgate_config::Settings;
 use raftgate_model::Name;
-use raftgate_observe::{AccessLog, Metrics, RequestSinks, Traces};
+use raftgate_observe::{Metrics, RequestSinks, Traces};
 use raftgate_script::{Runner, STACK_BYTES};
 use raftgate_table::policy::{Checks, LogoutQueue};
 use raftgate_table::{Live, OpenListener};
@@ -108,8 +108,8 @@ pub(super) enum Command {
     Respond(Bytes, oneshot::Sender<Option<Bytes>>),
     /// Drop the sender, which shows that all earlier commands have been followed.
     Confirm(oneshot::Sender<()>),
-    /// Replace the access log.
-    SetAccessLog(Option<AccessLog>),
+    /// Replace the access log and the exporter.
+    SetSinks(RequestSinks),
     /// Send copies of the listening sockets.
     CopySockets(oneshot::Sender<Vec<io::Result<OwnedFd>>>),
     /// Start no further request, and then drop the sender.
@@ -181,21 +181,30 @@ pub(super) struct Worker {
 #[derive(Debug)]
 pub(super) struct Recorders {
     pub(super) counters: Counters,
-    pub(super) access_log: RefCell<Option<AccessLog>>,
-    pub(super) traces: Option<Traces>,
+    pub(super) sinks: RefCell<RequestSinks>,
+    /// Whether the sinks log or trace, which every request checks.
+    pub(super) has_sinks: Cell<bool>,
     pub(super) sampler: sampler::Sampler,
     pub(super) consumer_uses: RefCell<raftgate_observe::PendingUses>,
 }
 
 impl Recorders {
     fn new(setup: &Setup) -> Recorders {
-        Recorders {
+        let recorders = Recorders {
             counters: Counters::new(&setup.metrics),
-            access_log: RefCell::new(setup.sinks.access_log.clone()),
-            traces: setup.sinks.traces.clone(),
+            sinks: RefCell::default(),
+            has_sinks: Cell::default(),
             sampler: sampler::Sampler::new(Arc::clone(&setup.shapes)),
             consumer_uses: RefCell::default(),
-        }
+        };
+        recorders.set_sinks(setup.sinks.clone());
+        recorders
+    }
+
+    fn set_sinks(&self, sinks: RequestSinks) {
+        let is_tracing = sinks.traces.as_ref().and_then(Traces::tracer).is_some();
+        self.has_sinks.set(is_tracing || sinks.logs());
+        self.sinks.replace(sinks);
     }
 
     fn begin_second(&self, metrics: &Metrics) {
@@ -461,7 +470,7 @@ impl ListenerSlots {
                     response.send(members::respond(&worker, &message).await)
                 });
             }
-            Command::SetAccessLog(log) => drop(self.worker.recorders.access_log.replace(log)),
+            Command::SetSinks(sinks) => self.worker.recorders.set_sinks(sinks),
             Command::Confirm(confirmation) => drop(confirmation),
             Command::CopySockets(copies) => {
                 let _ = copies.send(

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raftgate_base::limits::Limits;
 use raftgate_base::membership::MembershipLease;
 use raftgate_config::Settings;
-use raftgate_observe::{AccessLog, Metrics, RequestSinks};
+use raftgate_observe::{Metrics, RequestSinks};
 use raftgate_table::impact::Shapes;
 use raftgate_table::policy::{Checks, IssuerKeys, LogoutQueue};
 use raftgate_table::{Live, OpenListener, UdpProblem};
@@ -224,11 +224,11 @@ impl ProxyHandle {
         }
     }
 
-    /// Replaces the access log.
+    /// Replaces the access log and the exporter.
     #[doc(hidden)]
-    pub fn set_access_log(&self, log: Option<&AccessLog>) {
+    pub fn set_sinks(&self, sinks: &RequestSinks) {
         for worker in self.workers.iter() {
-            let _ = worker.send(Command::SetAccessLog(log.cloned()));
+            let _ = worker.send(Command::SetSinks(sinks.clone()));
         }
     }
 

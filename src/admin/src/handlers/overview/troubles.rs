@@ -2,6 +2,7 @@
 
 use raftgate_checks::{Cause, Finding, codes};
 use raftgate_model::Kind;
+use raftgate_model::spec::PerMillion;
 use raftgate_table::Snapshot;
 use raftgate_table::troubles::Trouble;
 
@@ -50,11 +51,31 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
         codes::fallback_in_use((Kind::Service, &name), cause)
             .caused_by(Cause::Service(name.to_string()))
     });
+    let metrics = &shared.admin.metrics;
+    let of_exports = metrics
+        .export_problems()
+        .into_iter()
+        .map(codes::export_failing);
     of_reload
+        .chain(of_exports)
+        .chain(idle_telemetry(shared, table))
         .chain(of_tasks)
         .chain(of_issuers)
         .chain(of_fallbacks)
         .chain(of_quotas)
         .chain(of_balancers)
+        .collect()
+}
+
+/// Returns a finding for each policy that asks for traces which this node does not export.
+fn idle_telemetry(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
+    let exporter = shared.admin.metrics.exporter();
+    if exporter.is_some_and(|exporter| exporter.tracer().is_some()) {
+        return Vec::new();
+    }
+    let sections = table.telemetry_sections();
+    let tracing = sections.filter(|(_, section)| section.traced > Some(PerMillion::NONE));
+    tracing
+        .map(|(name, _)| codes::traces_not_exported((Kind::Policy, name)))
         .collect()
 }

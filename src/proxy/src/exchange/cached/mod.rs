@@ -18,6 +18,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Body as _;
+use raftgate_base::time;
 use raftgate_observe::{AccessOptions, Counter};
 use raftgate_table::Matched;
 use raftgate_table::policy::cache_bypass;
@@ -267,7 +268,9 @@ impl Cached<'_> {
             }
             let flight = match turn {
                 Turn::Waits(waiter) => {
+                    let start = time::now();
                     let result = within(connection, deadline, pin!(waiter.result())).await;
+                    record.note_delay("wait for the cache", start);
                     let is_own = |(key, entry): &(Key, Arc<Entry>)| {
                         lookup.accepts(key, entry, request.headers()) && !self.is_purged(key, entry)
                     };

@@ -23,11 +23,15 @@ impl ExchangeRecord {
     /// Adds the time from `start` until now to that of the guards and scripts.
     pub(crate) fn note_policy_time(&mut self, start: Instant) {
         self.failure.policy_seconds += time::since(start).as_secs_f64();
+        if let Some(tracing) = self.tracing() {
+            tracing.note_rest("policies", start);
+        }
     }
 
     /// Adds the time from `start` until now to the wait for a connection under `maxConnections`.
     pub(crate) fn note_queue_time(&mut self, start: Instant) {
         self.failure.queue_seconds += time::since(start).as_secs_f64();
+        self.note_delay("wait for a connection", start);
     }
 
     /// Returns the side that has taken most of the time, if the backend's headers have come much later than

@@ -1,10 +1,13 @@
 //! Builds the entry of an exchange for the access log, tails and traces.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftgate_base::time;
-use raftgate_model::{Name, client_info};
-use raftgate_observe::{AccessEntry, AccessOptions, RequestOutcome, Requester, Span, Tailed};
+use raftgate_model::Name;
+use raftgate_observe::{
+    AccessEntry, AccessOptions, LogLine, RequestOutcome, Requester, Span, Tailed, Timeline,
+};
 use raftgate_table::Service;
 
 use super::{ExchangeRecord, LogFields};
@@ -28,13 +31,18 @@ impl ExchangeRecord {
             consumer: self.failure.consumer.as_ref().map_or("", Name::as_str),
         };
         let tails = worker.metrics.tails.reserve_for(&completed, &requester);
-        let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
-        if tails.is_empty() && !is_sampled && worker.recorders.access_log.borrow().is_none() {
+        let tracing = fields.tracing.take();
+        let trace = tracing.as_ref().map(|tracing| tracing.trace);
+        let sampled = tracing.filter(|tracing| tracing.trace.is_sampled);
+        let is_logged =
+            worker.recorders.sinks.borrow().logs() && self.is_logged(fields.logged, outcome);
+        if tails.is_empty() && sampled.is_none() && !is_logged {
             return;
         }
         let pattern = fields.pattern.take();
         let method = std::mem::take(&mut fields.method);
-        let state = std::mem::take(&mut fields.trace_state);
+        let headers = std::mem::take(&mut fields.headers);
+        let is_grpc = fields.is_grpc;
         let options = AccessOptions {
             trial: self.served_by(),
             grpc_status: self.failure.grpc_status,
@@ -45,7 +53,12 @@ impl ExchangeRecord {
                 .filter(|seconds| *seconds > 0.0),
             ..fields.cache.with_outcome(outcome, self.status.as_u16())
         };
-        let entry = self.entry(*fields, duration);
+        let mut line = LogLine {
+            entry: self.entry(*fields, duration),
+            options,
+            headers,
+        };
+        let entry = &line.entry;
         for tail in tails {
             let tailed = Tailed {
                 scheme: Some(self.scheme()),
@@ -57,36 +70,41 @@ impl ExchangeRecord {
             };
             tail.push_with(tailed, options);
         }
-        let worker = self.connection.worker();
-        if let (Some(traces), Some(trace)) = (
-            &worker.recorders.traces,
-            self.trace.filter(|trace| trace.is_sampled),
-        ) {
-            let scheme = client_info::scheme(self.connection.secured().is_some());
-            let ended = time::wall();
-            // Under the conventions for server spans, a client error is not a failure.
-            let failure = (outcome.status >= 500)
-                .then(|| self.error.map_or(outcome.status.to_string(), str::to_owned));
-            let version = entry.protocol.trim_start_matches("HTTP/");
-            traces.record_with(
-                Span {
-                    trace,
-                    state,
-                    method,
-                    ended,
-                    scheme,
-                    version,
-                    pattern,
-                    entry: AccessEntry {
-                        error: failure,
-                        ..entry.clone()
-                    },
-                },
+        let sinks = self.connection.worker().recorders.sinks.borrow();
+        if let Some((traces, tracing)) = sinks.traces.as_ref().zip(sampled) {
+            let LogLine { entry, headers, .. } = match is_logged {
+                true => line.clone(),
+                false => {
+                    std::mem::replace(&mut line, LogLine::new(AccessEntry::default(), options))
+                }
+            };
+            let timeline = Timeline {
+                steps: self.end_steps(&tracing, outcome),
                 options,
-            );
+                headers,
+                is_grpc,
+                request_bytes: self
+                    .failure
+                    .upload
+                    .as_ref()
+                    .map(|upload| upload.total_bytes()),
+                reading_seconds: self.failure.reading_seconds.into(),
+            };
+            let span = Span {
+                trace: tracing.trace,
+                state: tracing.state,
+                method,
+                ended: time::wall()
+                    - time::since(self.started).saturating_sub(Duration::from_secs_f64(duration)),
+                scheme: self.scheme(),
+                version: entry.protocol.trim_start_matches("HTTP/"),
+                pattern,
+                entry,
+            };
+            traces.record_with(span, timeline);
         }
-        if let Some(log) = &*worker.recorders.access_log.borrow() {
-            log.record_with(entry, options);
+        if is_logged {
+            sinks.log(line, trace);
         }
     }
 

@@ -126,12 +126,18 @@ impl ExchangeRecord {
     pub(crate) fn note_refused_target(&mut self, head: &request::Parts) {
         let of_header = || hostname::host_of(head.headers.get(HOST)?.to_str().ok()?);
         let host = head.uri.host().or_else(of_header).unwrap_or_default();
-        self.note_target(&host.to_ascii_lowercase(), head.uri.path());
+        self.note_target(&host.to_ascii_lowercase(), head, None);
     }
 
     /// Records the result of the last attempt, which ends now.
     #[cold]
     pub(crate) fn note_failed_attempt(&mut self, result: &dyn Display) {
+        if let Some(tracing) = self.tracing() {
+            tracing.with_attempt(|call, _, end| {
+                call.error = Some(cut(&result.to_string()));
+                *end = Some(self.seconds());
+            });
+        }
         self.end_attempt(result, None);
     }
 
@@ -168,6 +174,7 @@ impl ExchangeRecord {
             result: "waited for an endpoint".to_owned(),
         };
         self.wait.get_or_insert_default().seconds += seconds;
+        self.note_delay("wait for an endpoint", start);
         let attempts = &mut self.failure.setbacks().attempts;
         attempts.truncate(ATTEMPTS_MAX - 1);
         attempts.push(attempt);
@@ -176,6 +183,16 @@ impl ExchangeRecord {
     /// Adds the last attempt to the record, unless it has failed and is already there.
     #[cold]
     pub(super) fn close_attempt(&mut self) {
+        if let Some(tracing) = self
+            .tracing()
+            .filter(|_| self.failure.attempt_started.is_some())
+        {
+            let response = self.failure.attempt_status.zip(self.upstream_seconds);
+            tracing.with_attempt(|call, start, end| {
+                call.response = response;
+                *end = Some(response.map_or(self.seconds(), |(_, seconds)| start + seconds));
+            });
+        }
         match self.failure.attempt_status.take() {
             Some(status) => {
                 self.end_attempt(&format_args!("status {status}"), self.upstream_seconds)

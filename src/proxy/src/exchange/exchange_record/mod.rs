@@ -9,7 +9,9 @@ mod entry;
 mod failure;
 mod judged;
 mod policies;
+mod propagation;
 mod service;
+mod telemetry;
 pub(crate) mod trace;
 
 use std::collections::BTreeMap;
@@ -18,12 +20,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::header::{REFERER, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
+use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Version, request};
 use raftgate_base::time;
 use raftgate_model::Revision;
+use raftgate_model::spec::Logged;
 use raftgate_model::trial::TrialId;
-use raftgate_observe::{AccessOptions, Completed, RequestOutcome, Trace};
-use raftgate_table::{CompiledRule, Matched, Service, UsualCounter};
+use raftgate_observe::{
+    AccessOptions, Completed, Propagators, RecordedHeaders, RequestOutcome, Traces,
+};
+use raftgate_table::{CompiledRule, Matched, Service, UsualCounter, is_grpc};
 use raftgate_upstream::{Admission, ClientBody, InFlight};
 
 use self::client::Reported;
@@ -31,7 +36,7 @@ use self::counters::{Counters, Labels, method_label};
 use self::delays::SLOW_SECONDS;
 use self::ending::Awaited;
 use self::failure::FailureFacts;
-use self::trace::TraceParent;
+use self::trace::Tracing;
 use super::bill::Bill;
 use super::forward::outcome::Outcome;
 use super::wait::Wait;
@@ -68,7 +73,6 @@ pub(crate) struct ExchangeRecord {
     upstream_seconds: Option<f64>,
     error: Option<&'static str>,
     request_id: RequestId,
-    trace: Option<Trace>,
     log: Option<Box<LogFields>>,
     /// The guard that counts the request against the service's limits while it is in progress.
     admission: Option<Box<Admission>>,
@@ -100,7 +104,13 @@ pub(crate) struct ExchangeRecord {
 #[derive(Debug, Default)]
 struct LogFields {
     trace_id: Option<String>,
-    trace_state: String,
+    tracing: Option<Tracing>,
+    /// The requests that the policies log, or `None` for all.
+    logged: Option<Logged>,
+    headers: RecordedHeaders,
+    /// The headers to record once there is a response.
+    response_headers: Vec<HeaderName>,
+    is_grpc: bool,
 
     method: Method,
     error_detail: Option<String>,
@@ -118,6 +128,38 @@ struct LogFields {
     cache: AccessOptions,
 }
 
+impl LogFields {
+    #[inline(never)]
+    fn of(
+        connection: &Downstream,
+        request: &Request<ClientBody>,
+        started: Instant,
+    ) -> Box<LogFields> {
+        let headers = request.headers();
+        let sinks = connection.worker().recorders.sinks.borrow();
+        let tracer = sinks.traces.as_ref().and_then(Traces::tracer);
+        let tracing = tracer.map(|tracer| Tracing::begin(connection, tracer, headers, started));
+        let trace_id = match &tracing {
+            Some(tracing) => Some(tracing.trace.trace_id),
+            None => propagation::read(Propagators::W3C, headers)
+                .ids
+                .map(|(id, _)| id),
+        };
+        let logged = |name| sinks.logs().then(|| headers.get(name)).flatten();
+        let user_agent = tracer.map_or_else(|| logged(USER_AGENT), |_| headers.get(USER_AGENT));
+        Box::new(LogFields {
+            trace_id: trace_id.map(|id| id.to_string()),
+            is_grpc: tracing.is_some() && is_grpc(request.method(), headers),
+            tracing,
+            method: request.method().clone(),
+            path: request.uri().path().to_owned(),
+            user_agent: user_agent.map(|value| header_text(value.as_bytes())),
+            referer: logged(REFERER).map(|value| header_text(without_query(value.as_bytes()))),
+            ..LogFields::default()
+        })
+    }
+}
+
 impl ExchangeRecord {
     /// Starts the record for a new request. It is boxed because it travels with the response body,
     /// which the HTTP library moves several times.
@@ -129,37 +171,9 @@ impl ExchangeRecord {
         connection.begin_exchange();
         connection.worker().metrics.requests_active.inc();
         let worker = connection.worker();
-        let logs = worker.recorders.access_log.borrow().is_some();
-        let traces = worker.recorders.traces.as_ref();
-        let is_tailed = worker.metrics.tails.needs_details();
-        let parent = if logs || is_tailed || traces.is_some() {
-            TraceParent::of(request.headers())
-        } else {
-            None
-        };
-        let trace = traces.map(|traces| trace::begin(traces, parent, worker));
-        let is_sampled = trace.is_some_and(|trace| trace.is_sampled);
-        let log = (logs || is_tailed || is_sampled).then(|| {
-            let logged = |name| logs.then(|| request.headers().get(name)).flatten();
-            let trace_id = trace
-                .map(|trace| trace.trace_id)
-                .or(parent.map(|parent| parent.trace_id));
-
-            Box::new(LogFields {
-                trace_state: trace
-                    .map(|trace| trace::state(trace, request.headers()))
-                    .unwrap_or_default(),
-
-                method: request.method().clone(),
-                trace_id: trace_id.map(|id| id.to_string()),
-                path: request.uri().path().to_owned(),
-                user_agent: logged(USER_AGENT).map(|it| header_text(it.as_bytes())),
-                referer: logged(REFERER).map(|it| header_text(without_query(it.as_bytes()))),
-
-                ..LogFields::default()
-            })
-        });
         let started = time::now();
+        let log = (worker.recorders.has_sinks.get() || worker.metrics.tails.needs_details())
+            .then(|| LogFields::of(connection, request, started));
         Box::new(ExchangeRecord {
             started,
             use_key: worker.uses.add(Some(connection), Kind::Request, started),
@@ -179,7 +193,6 @@ impl ExchangeRecord {
             request_id: RequestId::of(request.headers(), present, || {
                 connection.worker().random_id()
             }),
-            trace,
             log,
             admission: None,
             outcome: Outcome::Failure,
@@ -214,11 +227,19 @@ impl ExchangeRecord {
         self.started
     }
 
-    /// Records the requested host and path.
-    pub(crate) fn note_target(&mut self, host: &str, path: &str) {
+    /// Records the requested host and path. `normal_path` is the one that policies compare.
+    #[inline]
+    pub(crate) fn note_target(
+        &mut self,
+        host: &str,
+        head: &request::Parts,
+        normal_path: Option<&str>,
+    ) {
+        let path = head.uri.path();
         self.failure.set_target(host, path);
         if let Some(log) = &mut self.log {
             log.host = host.to_owned();
+            self.follow_listener(host, normal_path.unwrap_or(path), &head.headers);
         }
     }
 
@@ -231,15 +252,8 @@ impl ExchangeRecord {
         }
         if let (Some(log), Some(matched)) = (&mut self.log, matched) {
             log.captures = logged_captures(matched);
-            let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
-            log.pattern = is_sampled.then(|| matched.route_match().path.value.to_string());
-        }
-    }
-
-    /// Adds the trace context to the backend request if tracing is enabled.
-    pub(crate) fn pass_trace_on(&self, headers: &mut HeaderMap) {
-        if let Some(trace) = self.trace {
-            trace::pass_on(trace, headers);
+            let is_traced = log.tracing.is_some();
+            log.pattern = is_traced.then(|| matched.route_match().path.value.to_string());
         }
     }
 

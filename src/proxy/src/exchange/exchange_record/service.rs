@@ -4,12 +4,12 @@ use std::rc::{Rc, Weak};
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Request, StatusCode};
 use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_observe::{LogThrottle, RequestOutcome, Side};
 use raftgate_table::Service;
-use raftgate_upstream::{Admission, BodyProgress, Endpoint};
+use raftgate_upstream::{Admission, BodyProgress, Endpoint, RequestBody};
 
 use super::ExchangeRecord;
 use super::ending::{Awaited, INCOMPLETE};
@@ -42,14 +42,18 @@ impl ExchangeRecord {
         self.admission = Some(Box::new(admission));
     }
 
-    /// Records an attempt to send the request to an endpoint.
-    pub(crate) fn note_try(&mut self, endpoint: &Rc<Endpoint>) {
+    /// Records an attempt to send `request` to an endpoint.
+    #[inline]
+    pub(crate) fn note_try(&mut self, endpoint: &Rc<Endpoint>, request: &mut Request<RequestBody>) {
         if self.attempts > 0 {
             self.close_attempt();
         }
         self.attempts += 1;
         self.failure.endpoint = Some(Rc::clone(endpoint.place()));
         self.with_use(|entry| entry.place = Some(Rc::clone(endpoint.place())));
+        if let Some(tracing) = self.tracing() {
+            self.trace_attempt(tracing, request);
+        }
     }
 
     /// Records the start of that attempt, and the ways in which the client can affect it.

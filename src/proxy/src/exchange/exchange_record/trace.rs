@@ -1,202 +1,259 @@
-//! W3C Trace Context: reads the client's trace headers and writes those for the backend.
+//! Decides whether a request is sampled, and collects the steps that become its spans.
 
-use http::{HeaderMap, HeaderName, HeaderValue};
-use itertools::Itertools as _;
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use http::{HeaderMap, HeaderValue};
 use opentelemetry::trace::{SpanId, TraceId};
-use raftgate_observe::{Trace, Traces};
+use raftgate_base::time;
+use raftgate_model::spec::PerMillion;
+use raftgate_observe::{Call, Propagator, Propagators, Sampler, Step, StepKind, Trace};
 
-use crate::worker::Worker;
+use super::propagation::{self, Context, Sent, TRACESTATE};
+use crate::connection::Downstream;
 
-const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
-/// The limits of `tracestate` (Trace Context 3.3): the number of members, and the size of one
-/// `key=value` member.
-const STATE_MEMBERS_MAX: usize = 32;
-const STATE_MEMBER_BYTES_MAX: usize = 513;
+/// The shortest delay that gets a span.
+const DELAY_MIN: Duration = Duration::from_millis(1);
+/// The number of steps of one request. Later calls have the request's span as their parent.
+const STEPS_MAX: usize = 64;
 
-/// The parsed `traceparent` header of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct TraceParent {
-    pub(crate) trace_id: TraceId,
-    parent: SpanId,
-    is_sampled: bool,
-    is_random: bool,
+/// A request's part in its trace.
+#[derive(Debug)]
+pub(crate) struct Tracing {
+    pub(super) trace: Trace,
+    /// The client's `tracestate`.
+    pub(super) state: String,
+    formats: Propagators,
+    /// The node's share.
+    ratio: PerMillion,
+    /// The client's decision, if it counts.
+    followed: Option<bool>,
+    /// The random number that a share must cover.
+    point: u64,
+    /// Whether a service has got the decision, which therefore cannot change.
+    is_fixed: Cell<bool>,
+    started: Instant,
+    pub(super) steps: RefCell<Vec<Step>>,
 }
 
-impl TraceParent {
-    /// Parses `traceparent` (version "-" trace id "-" parent id "-" flags). Returns `None` if it is
-    /// absent or invalid.
-    pub(crate) fn of(headers: &HeaderMap) -> Option<TraceParent> {
-        let mut values = headers.get_all(TRACEPARENT).iter();
-        let value = values.next()?.to_str().ok()?;
-        let mut parts = value.split('-');
-        let [version, trace, parent, flags] =
-            [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
-        let is_hex = |part: &str, length| {
-            part.len() == length && part.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+impl Tracing {
+    /// Continues the client's trace, or starts a new one.
+    pub(super) fn begin(
+        connection: &Downstream,
+        (sampler, formats): (Sampler, Propagators),
+        headers: &HeaderMap,
+        started: Instant,
+    ) -> Tracing {
+        let worker = connection.worker();
+        let Context {
+            ids,
+            is_sampled,
+            is_random,
+        } = propagation::read(formats, headers);
+        let is_trusted = connection.is_trusted() || !connection.listener().ignores_sampling();
+        // Zero is not a valid ID.
+        let trace_id = ids.map_or_else(|| TraceId::from(worker.random_id().max(1)), |(id, _)| id);
+        // A client could otherwise choose an ID that every share covers.
+        let point = if is_trusted {
+            Sampler::point_of(trace_id)
+        } else {
+            worker.random()
         };
-        let is_valid = is_hex(version, 2)
-            && version != "ff"
-            && is_hex(trace, 32)
-            && is_hex(parent, 16)
-            && is_hex(flags, 2);
-        // Later versions may append parts, but version 00 may not.
-        let ends = version != "00" || parts.next().is_none();
-        if !is_valid || !ends || values.next().is_some() {
+        let followed = is_sampled.filter(|_| is_trusted && sampler.follows_callers);
+        let mut tracing = Tracing {
+            trace: Trace {
+                trace_id,
+                // The steps get the following IDs.
+                span_id: SpanId::from(worker.random().clamp(1, u64::MAX - STEPS_MAX as u64)),
+                parent: ids.map(|(_, parent)| parent),
+                is_sampled: false,
+                is_random,
+            },
+            state: ids.map(|_| propagation::state(headers)).unwrap_or_default(),
+            formats,
+            ratio: sampler.ratio,
+            followed,
+            point,
+            is_fixed: Cell::new(false),
+            started,
+            steps: RefCell::default(),
+        };
+        tracing.decide(None);
+        tracing
+    }
+
+    /// Decides with a policy's share, or else with the node's, unless a service already has the decision.
+    /// A share above zero leaves no gap in a trace that the client samples.
+    pub(super) fn decide(&mut self, of_policy: Option<PerMillion>) {
+        self.trace.is_sampled = match of_policy {
+            _ if self.is_fixed.get() => return,
+            None => self
+                .followed
+                .unwrap_or_else(|| self.ratio.covers(self.point)),
+            Some(PerMillion::NONE) => false,
+            Some(share) => self.followed == Some(true) || share.covers(self.point),
+        };
+    }
+
+    /// Returns the context below one of the gateway's spans. Without spans, the client's stays the parent.
+    fn sent(&self, span_id: SpanId) -> Sent {
+        let trace = self.trace;
+        Sent {
+            trace_id: trace.trace_id,
+            span_id: trace
+                .parent
+                .filter(|_| !trace.is_sampled)
+                .unwrap_or(span_id),
+            is_sampled: trace.is_sampled || self.followed == Some(true),
+            is_random: trace.is_random,
+        }
+    }
+
+    /// Makes the request's span the parent of the receiver's spans.
+    pub(super) fn pass_on(&self, headers: &mut HeaderMap) {
+        self.pass_on_as(self.trace.span_id, headers);
+    }
+
+    fn pass_on_as(&self, span_id: SpanId, headers: &mut HeaderMap) {
+        self.is_fixed.set(true);
+        if self.trace.parent.is_none() && self.formats.has(Propagator::TraceContext) {
+            // `tracestate` must be dropped without a valid `traceparent` (Trace Context 3.3).
+            headers.remove(TRACESTATE);
+        }
+        self.sent(span_id).write_all(self.formats, headers);
+    }
+
+    fn seconds_at(&self, time: Instant) -> f64 {
+        time.saturating_duration_since(self.started).as_secs_f64()
+    }
+
+    /// Adds a step, and returns its ID, if the request is sampled.
+    fn add(
+        &self,
+        start: Instant,
+        end: Option<Instant>,
+        kind: impl FnOnce() -> StepKind,
+    ) -> Option<SpanId> {
+        let mut steps = self.steps.borrow_mut();
+        if !self.trace.is_sampled || steps.len() == STEPS_MAX {
             return None;
         }
-        let trace_id = TraceId::from_hex(trace).ok()?;
-        let parent = SpanId::from_hex(parent).ok()?;
-        let flags = u8::from_str_radix(flags, 16).ok()?;
-        let is_sampled = flags & 1 != 0;
-        let is_random = flags & 2 != 0;
-        (trace_id != TraceId::INVALID && parent != SpanId::INVALID).then_some(TraceParent {
-            trace_id,
-            parent,
-            is_sampled,
-            is_random,
-        })
-    }
-}
-
-/// Continues the client's trace with its sampling decision, or starts a new trace.
-pub(crate) fn begin(traces: &Traces, parent: Option<TraceParent>, worker: &Worker) -> Trace {
-    // Zero is not a valid ID.
-    let span_id = SpanId::from(worker.random().max(1));
-    if let Some(TraceParent {
-        trace_id,
-        parent,
-        is_sampled,
-        is_random,
-    }) = parent
-    {
-        return Trace {
-            trace_id,
-            span_id,
-            parent: Some(parent),
-            is_sampled,
-            is_random,
-        };
-    }
-    let trace_id = TraceId::from(worker.random_id().max(1));
-    Trace {
-        trace_id,
-        span_id,
-        parent: None,
-        is_sampled: traces.samples(trace_id),
-        is_random: false,
-    }
-}
-
-/// Returns the client's `tracestate` lines as one list, for the span. The list is empty without a
-/// valid `traceparent`.
-pub(crate) fn state(trace: Trace, headers: &HeaderMap) -> String {
-    let lines = headers
-        .get_all(TRACESTATE)
-        .iter()
-        .filter(|_| trace.parent.is_some())
-        .filter_map(|line| line.to_str().ok());
-    let members = lines.flat_map(|line| line.split(',')).map(str::trim);
-    members
-        .filter(|member| member.contains('=') && member.len() <= STATE_MEMBER_BYTES_MAX)
-        .take(STATE_MEMBERS_MAX)
-        .join(",")
-}
-
-/// Sets `traceparent` for the backend. The gateway creates no span for an unsampled client trace,
-/// so in that case the trace headers are forwarded unchanged.
-pub(crate) fn pass_on(trace: Trace, headers: &mut HeaderMap) {
-    if !trace.is_sampled && trace.parent.is_some() {
-        return;
-    }
-    if trace.parent.is_none() {
-        // `tracestate` must be dropped without a valid `traceparent` (Trace Context 3.3).
-        headers.remove(TRACESTATE);
-    }
-    let value = format!(
-        "00-{}-{}-{:02x}",
-        trace.trace_id,
-        trace.span_id,
-        trace.flags()
-    );
-    headers.insert(
-        TRACEPARENT,
-        HeaderValue::try_from(value).expect("hexadecimal digits and dashes are a valid value"),
-    );
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn map(lines: &[&str]) -> HeaderMap {
-        lines
-            .iter()
-            .map(|value| (TRACEPARENT, HeaderValue::from_str(value).unwrap()))
-            .collect()
+        let own = u64::from_be_bytes(self.trace.span_id.to_bytes());
+        let id = SpanId::from(own + 1 + steps.len() as u64);
+        steps.push(Step {
+            id,
+            start: self.seconds_at(start),
+            end: end.map(|end| self.seconds_at(end)),
+            kind: kind(),
+        });
+        Some(id)
     }
 
-    #[test]
-    fn level_2_flags_are_forwarded_and_unknown_flags_are_not() {
-        for (flags, passed) in [("03", "-03"), ("01", "-01"), ("ff", "-03"), ("02", "-02")] {
-            let mut headers = map(&[&format!(
-                "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}"
-            )]);
-            let TraceParent {
-                trace_id,
-                parent,
-                is_sampled,
-                is_random,
-            } = TraceParent::of(&headers).unwrap();
-            pass_on(
-                Trace {
-                    trace_id,
-                    span_id: 7.into(),
-                    parent: Some(parent),
-                    is_sampled,
-                    is_random,
-                },
-                &mut headers,
-            );
-            assert!(
-                headers[TRACEPARENT].to_str().unwrap().ends_with(passed),
-                "{headers:?}"
-            );
+    /// Adds a delay, unless it was too short to matter.
+    pub(super) fn note_delay(&self, name: &'static str, start: Instant, end: Instant) {
+        if end.saturating_duration_since(start) >= DELAY_MIN {
+            self.add(start, Some(end), || StepKind::Delay(name));
         }
     }
 
-    #[test]
-    fn only_a_valid_traceparent_names_a_trace() {
-        let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
-        let parent = "00f067aa0ba902b7";
-        let known = |is_sampled| {
-            Some((
-                TraceId::from_hex(trace).unwrap(),
-                SpanId::from_hex(parent).unwrap(),
-                is_sampled,
-            ))
-        };
-        let table = [
-            (format!("00-{trace}-{parent}-01"), known(true)),
-            (format!("00-{trace}-{parent}-00"), known(false)),
-            // Only the lowest bit indicates that the trace is sampled (Trace Context 3.2.2.5).
-            (format!("00-{trace}-{parent}-fe"), known(false)),
-            (format!("01-{trace}-{parent}-03-more"), known(true)),
-            (format!("00-{trace}-{parent}-01-more"), None),
-            (format!("ff-{trace}-{parent}-01"), None),
-            (format!("00-{}-{parent}-01", trace.to_uppercase()), None),
-            (format!("00-{}-{parent}-01", "0".repeat(32)), None),
-            (format!("00-{trace}-{}-01", "0".repeat(16)), None),
-            (format!("00-{trace}-{parent}"), None),
-            ("00-ab-cd-01".to_owned(), None),
-        ];
-        for (value, expected) in table {
-            let found = TraceParent::of(&map(&[&value]))
-                .map(|found| (found.trace_id, found.parent, found.is_sampled));
-            assert_eq!(found, expected, "{value}");
+    /// Adds the time since `start` as a delay, unless the calls of that time explain nearly all of it.
+    pub(super) fn note_rest(&self, name: &'static str, start: Instant) {
+        let since = self.seconds_at(start);
+        let steps = self.steps.borrow();
+        let within = steps.iter().filter(|step| step.start >= since);
+        let explained: f64 = within.filter_map(|step| Some(step.end? - step.start)).sum();
+        drop(steps);
+        if time::since(start).as_secs_f64() - explained >= DELAY_MIN.as_secs_f64() {
+            self.note_delay(name, start, time::now());
         }
-        let value = format!("00-{trace}-{parent}-01");
-        assert_eq!(TraceParent::of(&map(&[&value, &value])), None);
-        assert_eq!(TraceParent::of(&HeaderMap::new()), None);
+    }
+
+    /// Begins an attempt, which becomes the parent in those `headers` that no filter has removed or replaced.
+    pub(super) fn begin_attempt(&self, call: impl FnOnce() -> Call, headers: &mut HeaderMap) {
+        if !self.trace.is_sampled {
+            return;
+        }
+        let id = self.add(time::now(), None, || StepKind::Attempt(call()));
+        let sent = self.sent(id.unwrap_or(self.trace.span_id));
+        for format in self.formats.iter() {
+            let ids = propagation::read_as(format, headers).and_then(|context| context.ids);
+            if ids.is_some_and(|(trace_id, _)| trace_id == sent.trace_id) {
+                sent.write(format, headers);
+            }
+        }
+    }
+
+    /// Changes the latest attempt, with its start and its end.
+    pub(super) fn with_attempt(&self, change: impl FnOnce(&mut Call, f64, &mut Option<f64>)) {
+        let mut steps = self.steps.borrow_mut();
+        let latest = steps
+            .iter_mut()
+            .rev()
+            .find_map(|step| match &mut step.kind {
+                StepKind::Attempt(call) => Some((call, step.start, &mut step.end)),
+                _ => None,
+            });
+        if let Some((call, start, end)) = latest {
+            change(call, start, end);
+        }
+    }
+
+    /// Begins a policy's call. If the client leaves meanwhile, the call lasts until the request's end.
+    pub(crate) fn begin_call(&self, purpose: &'static str, service: &str) -> TracedCall<'_> {
+        let call = || Call {
+            service: service.to_owned(),
+            ..Call::default()
+        };
+        let id = self.add(time::now(), None, || StepKind::Call(purpose, call()));
+        TracedCall { tracing: self, id }
+    }
+}
+
+/// A policy's call within a trace.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TracedCall<'a> {
+    tracing: &'a Tracing,
+    id: Option<SpanId>,
+}
+
+impl TracedCall<'_> {
+    fn change(self, change: impl FnOnce(&mut Call, f64, &mut Option<f64>)) {
+        let mut steps = self.tracing.steps.borrow_mut();
+        let step = steps.iter_mut().find(|step| Some(step.id) == self.id);
+        if let Some(Step {
+            kind: StepKind::Call(_, call),
+            start,
+            end,
+            ..
+        }) = step
+        {
+            change(call, *start, end);
+        }
+    }
+
+    /// Makes the call's span the parent of what `endpoint` does for `request`.
+    pub(crate) fn note_request<B>(self, request: &mut http::Request<B>, endpoint: &str) {
+        let tracing = self.tracing;
+        let headers = request.headers_mut();
+        tracing.pass_on_as(self.id.unwrap_or(tracing.trace.span_id), headers);
+        if let Ok(state) = HeaderValue::from_str(&tracing.state)
+            && !state.is_empty()
+        {
+            headers.entry(TRACESTATE).or_insert(state);
+        }
+        self.change(|call, _, _| {
+            call.method = request.method().clone();
+            endpoint.clone_into(&mut call.endpoint);
+        });
+    }
+
+    /// Ends the call with its response's status, or with the reason why it has none.
+    pub(crate) fn end(self, result: Result<u16, &'static str>) {
+        let now = self.tracing.seconds_at(time::now());
+        self.change(|call, start, end| {
+            *end = Some(now);
+            call.response = result.ok().map(|status| (status, now - start));
+            call.error = result.err().map(str::to_owned);
+        });
     }
 }

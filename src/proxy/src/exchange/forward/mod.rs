@@ -13,6 +13,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
+use raftgate_base::time;
 use raftgate_model::spec::Rule;
 use raftgate_table::Service;
 use raftgate_upstream::{
@@ -96,7 +97,7 @@ pub(super) async fn forward(
                 continue;
             }
         };
-        record.note_try(&endpoint);
+        record.note_try(&endpoint, &mut request);
         if backend.names_endpoint() {
             set_host(request.headers_mut(), &endpoint);
         }
@@ -160,7 +161,9 @@ pub(super) async fn forward(
             }
         };
         if !next.wait.is_zero() {
+            let start = time::now();
             let waited = within(connection, None, pin!(tokio::time::sleep(next.wait))).await;
+            record.note_delay("pause before a retry", start);
             waited.ok_or_else(|| ProxyError::response_timeout(&service.id.name))?;
         }
         newer = Some(current_version(destination, record));

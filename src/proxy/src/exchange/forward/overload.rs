@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::Request;
+use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_model::spec::OverloadPolicy;
 use raftgate_table::Service;
@@ -27,9 +28,12 @@ pub(crate) async fn send(
     let worker = destination.connection.worker();
     let admission = match &service.spec.overload {
         None => None,
-        Some(policy) => Box::pin(admit(worker, service, policy, backend.foreign_team()))
-            .await
-            .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?,
+        Some(policy) => {
+            let start = time::now();
+            let admitted = Box::pin(admit(worker, service, policy, backend.foreign_team())).await;
+            record.note_delay("wait in the service's queue", start);
+            admitted.map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?
+        }
     };
     let forwarded = forward(destination, request, options, admission.as_ref(), record).await;
     let Some(mut admission) = admission else {

@@ -22,6 +22,7 @@ use raftgate_upstream::RequestBody;
 use super::service_call::{CallError, ServiceCall};
 use crate::connection::Downstream;
 use crate::exchange::admit::Admitted;
+use crate::exchange::exchange_record::trace::Tracing;
 use crate::exchange::prepare::backend::Backend;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
@@ -42,6 +43,7 @@ pub(crate) struct AuthServices<'a> {
     pub(crate) backend: Option<&'a Backend<'a>>,
     /// The identity headers that the client sent, which are no longer in `head`.
     pub(crate) removed: &'a HeaderMap,
+    pub(crate) tracing: Option<&'a Tracing>,
 }
 
 impl AuthService for AuthServices<'_> {
@@ -54,6 +56,9 @@ impl AuthService for AuthServices<'_> {
             // The request has no body and no side effects, whatever its method is.
             is_repeatable: true,
             response_bytes_max: RESPONSE_BYTES_MAX,
+            traced: self
+                .tracing
+                .map(|tracing| tracing.begin_call("authorization", settings.service.as_str())),
         };
         let response = call.send(|| self.request(settings, hidden)).await;
         if let Some(outcome) = response

@@ -170,6 +170,7 @@ impl Exchange<'_> {
             chain,
             backend,
             removed: caller.removed(),
+            tracing: self.record.tracing(),
         };
         let checks = &connection.worker().checks;
         let mut confinement = Confinement::default();

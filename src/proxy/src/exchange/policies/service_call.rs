@@ -14,6 +14,7 @@ use raftgate_upstream::{InFlight, RequestBody, Reuse, UpstreamBody, Upstreams};
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::Downstream;
+use crate::exchange::exchange_record::trace::TracedCall;
 use crate::exchange::forward::outcome::{PassiveCheck, is_provoked};
 use crate::exchange::forward::overload;
 use crate::exchange::prepare::backend::{names_endpoint, set_host};
@@ -40,6 +41,23 @@ pub(crate) enum CallError {
     TooLarge,
 }
 
+impl CallError {
+    fn as_str(self) -> &'static str {
+        match self {
+            CallError::NoService => "the service does not exist",
+            CallError::OverLimit => "the service has reached its limits, or its breaker is open",
+            CallError::NoCertificate => "the client certificate is missing",
+            CallError::NoEndpoint => "no healthy endpoint",
+            CallError::NoConnection => "no connection",
+            CallError::InvalidRequest => "the request is not valid",
+            CallError::TimedOut => "no response in time",
+            CallError::Closed => "the connection was closed before a response",
+            CallError::Truncated => "the response was truncated",
+            CallError::TooLarge => "the response is too large",
+        }
+    }
+}
+
 /// A call to a service in the table that matched the request.
 pub(crate) struct ServiceCall<'a> {
     pub(crate) connection: &'a Downstream,
@@ -49,11 +67,25 @@ pub(crate) struct ServiceCall<'a> {
     /// Whether the request is sent again although the service may have received it.
     pub(crate) is_repeatable: bool,
     pub(crate) response_bytes_max: usize,
+    /// The call's span, if this node traces.
+    pub(crate) traced: Option<TracedCall<'a>>,
 }
 
 impl ServiceCall<'_> {
     /// Sends the request that `build` returns for each attempt.
     pub(crate) async fn send(
+        &self,
+        build: impl Fn() -> Option<Request<RequestBody>>,
+    ) -> Result<Response<Bytes>, CallError> {
+        let result = self.admit_and_send(build).await;
+        if let Some(traced) = self.traced {
+            let status = result.as_ref().map(|response| response.status().as_u16());
+            traced.end(status.map_err(|error| error.as_str()));
+        }
+        result
+    }
+
+    async fn admit_and_send(
         &self,
         build: impl Fn() -> Option<Request<RequestBody>>,
     ) -> Result<Response<Bytes>, CallError> {
@@ -154,6 +186,9 @@ impl ServiceCall<'_> {
             let mut request = request.ok_or(CallError::InvalidRequest)?;
             if names_endpoint(self.matched, service, [&[], &[]]) {
                 set_host(request.headers_mut(), &endpoint);
+            }
+            if let Some(traced) = self.traced {
+                traced.note_request(&mut request, endpoint.address());
             }
             let sent = connection.send(&endpoint, Box::new(request), |_| {});
             let error = match timeout_at(deadline, sent).await {

@@ -323,7 +323,8 @@ impl Scripts {
                     share
                         .grow(call.request.body().len())
                         .map_err(|_| ProxyError::scripts_busy())?;
-                    job.call_response = Some(Box::pin(send(routed, &job.script, *call)).await);
+                    job.call_response =
+                        Some(Box::pin(send(routed, &job.script, *call, record)).await);
                     check_time(record)?;
                 }
             }
@@ -533,7 +534,12 @@ fn own_reply(response: Response<Bytes>) -> Reply {
 }
 
 /// Makes a script's call. As in Envoy, a failure becomes a response with 503 or 504.
-async fn send(routed: Routed<'_>, script: &Script, call: Call) -> Response<Bytes> {
+async fn send(
+    routed: Routed<'_>,
+    script: &Script,
+    call: Call,
+    record: &ExchangeRecord,
+) -> Response<Bytes> {
     let (mut head, body) = call.request.into_parts();
     if !body.is_empty() || !head.method.is_safe() {
         head.headers.insert(CONTENT_LENGTH, body.len().into());
@@ -545,6 +551,9 @@ async fn send(routed: Routed<'_>, script: &Script, call: Call) -> Response<Bytes
         timeout: call.timeout,
         is_repeatable: head.method.is_idempotent(),
         response_bytes_max: script.body_bytes_max.max(CALL_RESPONSE_BYTES),
+        traced: record
+            .tracing()
+            .map(|tracing| tracing.begin_call("script", call.service.as_str())),
     };
     let build = || {
         Some(Request::from_parts(

@@ -1,5 +1,8 @@
 //! Tests the spans that a collector receives, and the trace context that backends receive.
 
+mod policies;
+mod steps;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -18,7 +21,9 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use raftgate_base::time;
 use raftgate_model::Kind::{Route, Service};
-use raftgate_observe::{Metrics, RequestSinks, TraceOptions, Traces};
+use raftgate_observe::{
+    AccessLog, ExportKeys, Metrics, RequestSinks, TraceOptions, Traces, Variables,
+};
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -60,7 +65,23 @@ impl Collector {
         (collector, address)
     }
 
+    /// Returns the requests' own spans.
     fn spans(&self) -> Vec<Span> {
+        let mut spans = self.all_spans();
+        spans.retain(|span| span.kind() == SpanKind::Server);
+        spans
+    }
+
+    /// Returns the spans below `parent`, in their order.
+    fn children(&self, parent: &Span) -> Vec<Span> {
+        let mut spans = self.all_spans();
+        spans.retain(|span| {
+            span.parent_span_id == parent.span_id && span.trace_id == parent.trace_id
+        });
+        spans
+    }
+
+    fn all_spans(&self) -> Vec<Span> {
         let all = self.0.lock().unwrap();
         let scopes = all
             .iter()
@@ -125,11 +146,83 @@ fn gateway(backend: &Backend, traces: Traces) -> Gateway {
     )
 }
 
+/// A gateway that exports to a collector and writes an access log. Its route `r` leads to `backend`.
+struct Traced {
+    gateway: Gateway,
+    collector: Collector,
+    log: tempfile::NamedTempFile,
+    _runtime: Runtime,
+}
+
+impl Traced {
+    fn start(backend: &Backend, keys: ExportKeys) -> Traced {
+        Traced::on(Gateway::to(backend), keys)
+    }
+
+    fn on(gateway: Gateway, mut keys: ExportKeys) -> Traced {
+        let runtime = runtime();
+        let (collector, address) = Collector::start(&runtime);
+        keys.endpoint = format!("http://{address}").parse().ok();
+        let settings = Variables::default().complete(&keys);
+        let (traces, work) = Traces::new(&settings, 1, |_| unreachable!(), &gateway.metrics);
+        runtime.spawn(work);
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let dropped = gateway.metrics.access_log_dropped.clone();
+        let handle = gateway.handle.as_ref().unwrap();
+        handle.set_sinks(&RequestSinks {
+            access_log: Some(AccessLog::open(Some(log.path()), dropped).unwrap().0),
+            traces: Some(traces),
+        });
+        runtime.block_on(handle.changes_applied());
+        Traced {
+            gateway,
+            collector,
+            log,
+            _runtime: runtime,
+        }
+    }
+
+    /// Sends a GET with further header lines.
+    fn get(&self, path: &str, headers: &str) -> String {
+        self.gateway
+            .request(&format!("GET {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n"))
+    }
+
+    /// Waits for the span of `path`, and returns the paths of all spans.
+    fn traced_until(&self, path: &str) -> Vec<String> {
+        let paths = || {
+            Vec::from_iter(
+                self.collector
+                    .spans()
+                    .iter()
+                    .map(|span| value(span, "url.path")),
+            )
+        };
+        block_until("the span", || paths().iter().any(|own| own == path));
+        paths()
+    }
+
+    /// Waits for the line of `path`, and returns all lines.
+    fn logged_until(&self, path: &str) -> Vec<serde_json::Value> {
+        let read = || std::fs::read_to_string(self.log.path()).unwrap();
+        block_until("the line", || {
+            read().ends_with('\n') && read().contains(&format!("\"{path}\""))
+        });
+        read().lines().map(|line| line.parse().unwrap()).collect()
+    }
+}
+
+/// Returns an attribute of a span, or an empty text.
+fn value(span: &Span, key: &str) -> String {
+    attributes(&span.attributes).remove(key).unwrap_or_default()
+}
+
 fn attributes(all: &[KeyValue]) -> BTreeMap<String, String> {
     let text = |value: &Value| match value {
         Value::StringValue(text) => text.clone(),
         Value::IntValue(number) => number.to_string(),
         Value::DoubleValue(number) => number.to_string(),
+        Value::ArrayValue(list) => format!("{:?}", list.values[0].value.as_ref().unwrap()),
         other => format!("{other:?}"),
     };
     all.iter()
@@ -163,7 +256,7 @@ fn a_span_describes_a_request_with_its_template_captures() {
     ));
     assert_eq!(status(&response), 200);
     let span = collector.span();
-    let own = hex(&span.span_id);
+    let own = hex(&collector.children(&span)[0].span_id);
     assert_eq!(
         (hex(&span.trace_id), hex(&span.parent_span_id)),
         (TRACE.to_owned(), PARENT.to_owned())
@@ -172,7 +265,7 @@ fn a_span_describes_a_request_with_its_template_captures() {
     assert_eq!(
         field(seen, "traceparent"),
         Some(&*format!("00-{TRACE}-{own}-01")),
-        "the backend's parent is this span"
+        "the backend's parent is the attempt"
     );
     assert_eq!(field(seen, "tracestate"), Some("a=b"));
     assert_eq!(
@@ -212,6 +305,7 @@ fn a_span_describes_a_request_with_its_template_captures() {
         ("raftgate.endpoint", &endpoint),
         ("raftgate.kind", "Route"),
         ("raftgate.request_id", "id1"),
+        ("raftgate.result", "succeeded"),
         ("raftgate.revision", "1"),
         ("raftgate.route", "r"),
         ("raftgate.rule", "user"),
@@ -237,7 +331,7 @@ fn a_span_describes_a_request_with_its_template_captures() {
         (Some("edge"), Some("3"))
     );
     block_until("the count", || {
-        metrics.spans.with_label_values(&["exported"]).get() == 1
+        metrics.spans.with_label_values(&["exported"]).get() == 2
     });
 }
 
@@ -327,7 +421,7 @@ fn the_sampling_decision_of_an_incoming_trace_is_respected() {
         Some(&*format!(
             "00-{}-{}-01",
             hex(&span.trace_id),
-            hex(&span.span_id)
+            hex(&collector.children(&span)[0].span_id)
         ))
     );
     assert_eq!(attributes(&span.attributes)["url.path"], "/users/4");
@@ -368,10 +462,12 @@ fn an_unresponsive_collector_loses_spans_but_no_requests() {
     let backend = Backend::responding(OK);
     let gateway = gateway(&backend, traces);
     let mut client = gateway.connect();
-    block_until("an export that fails", || {
-        client.send("GET /users/1 HTTP/1.1\r\nHost: a\r\n\r\n");
-        assert_eq!(status(&client.response()), 200);
-        metrics.spans.with_label_values(&["failed"]).get() > 0
+    block_until("a full queue", || {
+        for _ in 0..500 {
+            client.send("GET /nowhere HTTP/1.1\r\nHost: a\r\n\r\n");
+            assert_eq!(status(&client.response()), 404);
+        }
+        metrics.spans.with_label_values(&["overflow"]).get() > 0
     });
     drop((client, gateway));
     task.abort();

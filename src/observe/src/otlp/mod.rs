@@ -1,0 +1,321 @@
+//! Sends traces, access logs and metrics to a collector with OpenTelemetry's protocol (OTLP). All are
+//! disabled by default.
+//!
+//! Workers pass each request's data through a bounded queue, and never wait. If the queue is full, the
+//! data is dropped and counted. One future for each signal encodes it, and sends it in batches.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `settings`, `variables` | combine the node's file with the `OTEL_` variables |
+//! | `spans`, `logs`, `metrics`, `values` | encode the records |
+//! | `export` | batches, retries, counts and reports |
+//! | `collector` | sends one message, over gRPC or HTTP |
+//!
+//! OpenTelemetry's own exporter is deliberately not used. It accepts only the metrics of its own SDK,
+//! and reports a partial success as a full one.
+
+mod collector;
+mod export;
+mod logs;
+mod metrics;
+mod settings;
+mod spans;
+#[cfg(test)]
+mod tests;
+mod values;
+mod variables;
+
+use std::sync::{Arc, Weak};
+use std::time::SystemTime;
+
+use futures_util::future::{BoxFuture, FutureExt as _, join_all};
+use http::Method;
+use opentelemetry::trace::{SpanId, TraceId};
+use parking_lot::Mutex;
+use raftgate_base::time;
+use raftgate_model::spec::PerMillion;
+use thiserror::Error;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+pub use self::collector::LoadTls;
+use self::export::{Exporter, Problems};
+pub use self::settings::{
+    ExportKeys, ExportSettings, OtlpProtocol, Propagator, Propagators, Sampler, Signal, TlsFiles,
+};
+pub use self::spans::{Call, Step, StepKind, Timeline};
+pub use self::variables::Variables;
+use crate::access_log::{AccessEntry, LogLine};
+use crate::metrics::{Counter, Metrics};
+
+/// The maximum number of queued requests, for each signal.
+const QUEUE_CAPACITY: usize = 4096;
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// The settings for sampling and exporting spans.
+#[derive(Debug, Clone)]
+pub struct TraceOptions {
+    /// The collector's address, as `http://HOST:PORT`.
+    pub endpoint: String,
+    /// The sampling rate, in parts per million, for requests that carry no sampling decision.
+    pub sampled_per_million: u32,
+    /// The `service.name` of all spans.
+    pub service_name: String,
+    /// This node's ID, exported as `service.instance.id`.
+    pub node_id: u64,
+}
+
+/// An error from setting up the trace exporter.
+#[derive(Debug, Error)]
+#[error(transparent)]
+pub struct TracesError(Cause);
+
+impl From<tonic::transport::Error> for TracesError {
+    fn from(error: tonic::transport::Error) -> TracesError {
+        TracesError(error.into())
+    }
+}
+
+impl TracesError {
+    /// Creates an error with this message, which names its configuration key.
+    #[doc(hidden)]
+    pub fn new(message: String) -> TracesError {
+        TracesError(message.into())
+    }
+}
+
+/// A request's position in its trace (W3C Trace Context), and its sampling decision.
+#[derive(Debug, Clone, Copy)]
+pub struct Trace {
+    /// The ID of the trace.
+    pub trace_id: TraceId,
+    /// The ID of this request's span.
+    pub span_id: SpanId,
+    /// The ID of the caller's span, if any.
+    pub parent: Option<SpanId>,
+    /// Whether a span is recorded.
+    pub is_sampled: bool,
+    /// Whether the caller marked the trace ID as random (Trace Context Level 2).
+    pub is_random: bool,
+}
+
+impl Trace {
+    /// Returns the trace flags for the `traceparent` header.
+    pub fn flags(self) -> u8 {
+        u8::from(self.is_sampled) | u8::from(self.is_random) << 1
+    }
+}
+
+/// The data of one span: an access log entry plus trace-specific fields.
+#[derive(Debug)]
+pub struct Span {
+    /// The span's position in its trace.
+    pub trace: Trace,
+    /// The caller's `tracestate`.
+    pub state: String,
+    /// The request method, as the client sent it.
+    pub method: Method,
+    /// The time at which the response ended.
+    pub ended: SystemTime,
+    /// The value of `url.scheme`.
+    pub scheme: &'static str,
+    /// The value of `network.protocol.version`.
+    pub version: &'static str,
+    /// The path pattern of the matched rule. It comes from the configuration, so its cardinality is
+    /// low.
+    pub pattern: Option<String>,
+    /// The access log entry of the request.
+    pub entry: AccessEntry,
+}
+
+/// A handle that accepts spans from any thread. Clones share one export task, which sends the
+/// remaining spans and exits when the last clone is dropped.
+#[derive(Debug, Clone)]
+pub struct Traces(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    spans: Option<Queue<(Span, Timeline)>>,
+    logs: Option<Queue<logs::Logged>>,
+    sampler: Sampler,
+    propagators: Propagators,
+    problems: Arc<Problems>,
+    _stop: DropGuard,
+}
+
+#[derive(Debug)]
+struct Queue<T> {
+    sender: mpsc::Sender<T>,
+    overflow: Counter,
+}
+
+impl<T> Queue<T> {
+    fn new(exporter: &Exporter) -> (Queue<T>, mpsc::Receiver<T>) {
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let overflow = exporter.counter("overflow");
+        (Queue { sender, overflow }, receiver)
+    }
+
+    /// Queues an item that has this number of `records`, or counts them as dropped.
+    fn push(&self, item: T, records: usize) {
+        if self.sender.try_send(item).is_err() {
+            self.overflow.inc_by(records as u64);
+        }
+    }
+}
+
+/// The exporter of a node, for as long as it is in use.
+#[derive(Debug, Default)]
+pub(crate) struct CurrentExport(Mutex<Weak<Shared>>);
+
+impl Metrics {
+    /// Selects the exporter whose problems are reported.
+    #[doc(hidden)]
+    pub fn set_exporter(&self, traces: Option<&Traces>) {
+        *self.export.0.lock() = traces.map_or_else(Weak::new, |traces| Arc::downgrade(&traces.0));
+    }
+
+    /// Returns a sentence for each signal that does not fully reach its collector.
+    #[doc(hidden)]
+    pub fn export_problems(&self) -> Vec<String> {
+        let current = self.export.0.lock().upgrade();
+        current.map_or_else(Vec::new, |shared| shared.problems.list(time::now()))
+    }
+
+    /// Returns the handle of the running exporter, if there is one.
+    #[doc(hidden)]
+    pub fn exporter(&self) -> Option<Traces> {
+        self.export.0.lock().upgrade().map(Traces)
+    }
+}
+
+impl Traces {
+    /// Starts the export task on the current Tokio runtime. The task exits after the last clone of
+    /// the handle is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the endpoint is not a valid URL. An unreachable collector is not an
+    /// error.
+    pub fn start(
+        options: TraceOptions,
+        metrics: &Metrics,
+    ) -> Result<(Traces, JoinHandle<()>), TracesError> {
+        let endpoint = ExportKeys::parse_endpoint(&options.endpoint).map_err(TracesError::new)?;
+        let keys = ExportKeys {
+            endpoint: Some(endpoint),
+            protocol: Some(OtlpProtocol::Grpc),
+            signals: Some(vec![Signal::Traces]),
+            ratio: Some(PerMillion(options.sampled_per_million).min(PerMillion::ALL)),
+            service_name: Some(options.service_name).filter(|name| name != "raftgate"),
+            ..ExportKeys::default()
+        };
+        let settings = Variables::of_process().complete(&keys);
+        let no_tls: LoadTls = |_| Err("the library sends only to http:// endpoints".into());
+        let (traces, work) = Traces::new(&settings, options.node_id, no_tls, metrics);
+        metrics.set_exporter(Some(&traces));
+        Ok((traces, tokio::spawn(work)))
+    }
+
+    /// Returns a handle, and the work that exports its signals until the last clone is dropped.
+    #[doc(hidden)]
+    pub fn new(
+        settings: &ExportSettings,
+        node_id: u64,
+        load_tls: LoadTls,
+        metrics: &Metrics,
+    ) -> (Traces, BoxFuture<'static, ()>) {
+        let stop = CancellationToken::new();
+        let mut shared = Shared {
+            spans: None,
+            logs: None,
+            sampler: settings.sampler,
+            propagators: settings.propagators,
+            problems: Arc::default(),
+            _stop: stop.clone().drop_guard(),
+        };
+        let resource = values::resource(settings, node_id);
+        let mut work = Vec::new();
+        for destination in &settings.destinations {
+            let collector = collector::Collector::new(destination.clone(), load_tls);
+            let exporter = Exporter::new(collector, &resource, metrics, &shared.problems, &stop);
+            work.push(match destination.signal {
+                Signal::Traces => {
+                    let (queue, receiver) = Queue::new(&exporter);
+                    shared.spans = Some(queue);
+                    let methods = settings.known_methods.clone();
+                    let encode = move |(span, timeline)| spans::encode(span, timeline, &methods);
+                    exporter.drain(receiver, encode).boxed()
+                }
+                Signal::Logs => {
+                    let (queue, receiver) = Queue::new(&exporter);
+                    shared.logs = Some(queue);
+                    exporter.drain(receiver, logs::encode).boxed()
+                }
+                Signal::Metrics => {
+                    let metrics = metrics.clone();
+                    let gather = move || metrics::encode(&metrics);
+                    exporter.repeat(settings.metrics_interval, gather).boxed()
+                }
+            });
+        }
+        (Traces(Arc::new(shared)), join_all(work).map(drop).boxed())
+    }
+
+    /// Returns true if a trace that starts at this gateway is sampled.
+    pub fn samples(&self, trace_id: TraceId) -> bool {
+        self.0.sampler.ratio.covers(Sampler::point_of(trace_id))
+    }
+
+    /// Returns the sampler and the formats of headers, if spans are exported.
+    #[doc(hidden)]
+    pub fn tracer(&self) -> Option<(Sampler, Propagators)> {
+        let shared = &*self.0;
+        shared
+            .spans
+            .as_ref()
+            .map(|_| (shared.sampler, shared.propagators))
+    }
+
+    /// Queues a span, or counts it as dropped if the queue is full.
+    pub fn record(&self, span: Span) {
+        self.record_with(span, Timeline::default());
+    }
+
+    /// Works like [`Traces::record`], with the request's steps and later fields.
+    #[doc(hidden)]
+    pub fn record_with(&self, mut span: Span, timeline: Timeline) {
+        if let Some(queue) = &self.0.spans {
+            shorten(&mut span.entry);
+            let records = 1 + timeline.steps.len();
+            queue.push((span, timeline), records);
+        }
+    }
+
+    /// Returns true if the access log is exported.
+    #[doc(hidden)]
+    pub fn exports_logs(&self) -> bool {
+        self.0.logs.is_some()
+    }
+
+    /// Queues a copy of an access log's line, if those are exported.
+    pub(crate) fn log(&self, line: &LogLine<AccessEntry>, trace: Option<Trace>) {
+        if let Some(queue) = &self.0.logs {
+            let mut line = line.clone();
+            shorten(&mut line.entry);
+            let time = time::wall();
+            queue.push(logs::Logged { line, trace, time }, 1);
+        }
+    }
+}
+
+/// Cuts the texts whose length a client chooses, so that a full queue needs little memory.
+fn shorten(entry: &mut AccessEntry) {
+    const TEXT_BYTES_MAX: usize = 2048;
+    let texts = [&mut entry.path, &mut entry.host, &mut entry.request_id];
+    for text in texts.into_iter().filter(|text| text.len() > TEXT_BYTES_MAX) {
+        *text = format!("{}…", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
+    }
+}
