@@ -206,6 +206,12 @@ step_http3() {
     check env MIB=100 ROUNDS=100 tests/run http3 clients changes floods next_to_peers
 }
 
+step_telemetry() {
+    after build
+    needs telemetry jaeger
+    check tests/run telemetry jaeger frozen
+}
+
 step_upgrades() {
     after build-tests build-next level-11 level-18 level-27 level-36 level-42 level-45
     needs haproxy acme deploys
@@ -247,7 +253,7 @@ step_kubernetes-faults() { kubernetes rollouts outages registry drain; }
 
 step_kubernetes-guides() {
     needs acme ngtcp2-client
-    kubernetes manual http3 migration acme
+    kubernetes manual http3 telemetry migration acme
     for families in 6 6,4; do check env FAMILIES=$families tests/run kubernetes families; done
 }
 

@@ -8,6 +8,7 @@
 # With NOT_FOUND=1, no route matches the requests.
 # With TRIAL=1, a trial of the route runs in its last step, so that half of the requests get the change.
 # POLICY=gzip compresses 20 KB of JSON, and POLICY=cache measures a hit of 1 KiB. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
+# With TRACED=1, every request is traced and exported over HTTP, and the exporter's thread counts too. The PROGRAM `envoy` measures all threads of Envoy.
 set -euo pipefail
 . "$(dirname "$0")/three-nodes.sh"
 . "$(dirname "$0")/samples.sh"
@@ -39,7 +40,9 @@ case ${POLICY-} in
     *) echo "POLICY must be limit, key, quota, script, jwt, cache or gzip" >&2; exit 2 ;;
 esac
 [ -z "${WRITES-}" ] || requests=1000
-start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }"
+start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }
+    server { listen 127.0.0.1:18569; client_max_body_size 0; return 200; }"
+[ -z "${TRACED-}" ] || export OTEL_EXPORTER_OTLP_ENDPOINT=http://127.0.0.1:18569
 counting=(valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts")
 is_in_last_step() { grep -q '"step":3' <<<"$(curl -fs 127.0.0.1:18581/v1/trials)"; }
 start_raftgate() {
@@ -71,6 +74,24 @@ start_haproxy() {
     "${counting[@]}" haproxy -db -f "$work/haproxy.cfg" 2>"$work/log" & node=$! pids+=($!)
     within 60 curl -fs 127.0.0.1:18591
 }
+start_envoy() {
+    [ -z "${POLICY-}" ] || { echo "Envoy is measured only without a policy" >&2; exit 2; }
+    local type='"@type": type.googleapis.com/envoy' tracing='' clusters='' port
+    [ -z "${TRACED-}" ] || tracing="tracing: {provider: {name: otlp, typed_config: {$type.config.trace.v3.OpenTelemetryConfig,
+        http_service: {http_uri: {uri: 'http://127.0.0.1:18569/v1/traces', cluster: '18569', timeout: 10s}}}}, spawn_upstream_span: true},"
+    for port in 18569 18570; do
+        clusters+="{name: '$port', load_assignment: {cluster_name: '$port',
+            endpoints: [{lb_endpoints: [{endpoint: {address: {socket_address: {address: 127.0.0.1, port_value: $port}}}}]}]}},"
+    done
+    # By default, Envoy sends a message for every five spans.
+    echo "{layered_runtime: {layers: [{name: batches, static_layer: {tracing.opentelemetry.min_flush_spans: 100}}]},
+        static_resources: {clusters: [$clusters], listeners: [{address: {socket_address: {address: 127.0.0.1, port_value: 18591}},
+        filter_chains: [{filters: [{name: http, typed_config: {$type.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager,
+        stat_prefix: all, $tracing http_filters: [{name: router, typed_config: {$type.extensions.filters.http.router.v3.Router}}],
+        route_config: {virtual_hosts: [{name: all, domains: ['*'], routes: [{match: {prefix: /}, route: {cluster: '18570'}}]}]}}}]}]}]}}" >"$work/envoy.yaml"
+    "${counting[@]}" "$1" --concurrency 1 --disable-hot-restart -l error -c "$work/envoy.yaml" 2>"$work/log" & node=$! pids+=($!)
+    within 300 curl -fs 127.0.0.1:18591
+}
 # Usage: send COUNT. Prints the size of all bodies.
 send() {
     if [ -n "${WRITES-}" ]; then
@@ -91,7 +112,11 @@ send() {
 }
 for program in "${programs[@]}"; do
     rm -rf "$work/data" "$work"/counts*
-    if [ "${program##*/}" = haproxy ]; then start_haproxy; else start_raftgate "$program"; fi
+    case ${program##*/} in
+        haproxy) start_haproxy ;;
+        envoy) start_envoy "$program" ;;
+        *) start_raftgate "$program" ;;
+    esac
     send 1000 >/dev/null
     callgrind_control --zero "$node" >/dev/null 2>&1
     started=$SECONDS
@@ -102,8 +127,8 @@ for program in "${programs[@]}"; do
     fi
     callgrind_control --dump "$node" >/dev/null 2>&1
     # HAProxy has only one thread.
-    threads=("$(grep -lE 'raftgate(::|_)proxy::(exchange|connection)::' "$work"/counts.1-* || echo "$work/counts.1-01")")
-    [ -z "${WRITES-}" ] || threads=("$work"/counts.1-*)
+    mapfile -t threads < <(grep -lE 'raftgate(::|_)(proxy::(exchange|connection)|observe::otlp::(spans|export))::' "$work"/counts.1-* || echo "$work/counts.1-01")
+    [[ -z ${WRITES-} && ${program##*/} != envoy ]] || threads=("$work"/counts.1-*)
     [ -z "${PROFILE-}" ] || install -D -t "$PROFILE" "${threads[@]}"
     count=$(awk -v requests=$requests '/^totals: / { sum += $2 } END { printf "%d", sum / requests }' "${threads[@]}")
     echo "$program: $count, for a body of $((bytes / requests)) bytes"
