@@ -12,8 +12,10 @@ use tracing::warn;
 
 use super::{ServerError, system};
 
-/// The maximum time that shutdown waits for the collector.
-const EXPORT_DEADLINE: Duration = Duration::from_secs(2);
+/// The maximum time that a shutdown waits for the collector.
+pub(super) const SHUTDOWN_WAIT: Duration = Duration::from_secs(2);
+/// The same for the old process of a restart, which delays nothing because the new one already serves.
+pub(super) const RESTART_WAIT: Duration = Duration::from_secs(20);
 
 /// A running exporter. Once it and all clones of its handle are dropped, it sends the rest and ends.
 #[derive(Debug)]
@@ -56,10 +58,10 @@ impl Exporter {
     }
 
     /// Waits for the last export. Call this after the proxy has stopped.
-    pub(super) async fn end(self) {
+    pub(super) async fn end(self, wait: Duration) {
         drop(self.traces);
-        if timeout(EXPORT_DEADLINE, self.ended).await.is_err() {
-            warn!("timed out sending the last spans to the collector");
+        if timeout(wait, self.ended).await.is_err() {
+            warn!("timed out sending the last telemetry to the collector, so it is lost");
         }
     }
 }

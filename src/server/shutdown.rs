@@ -50,7 +50,7 @@ impl Server {
         let node = self.node.node_id();
         self.leave_raft().await;
         self.tasks.stop(End::WithProcess).await;
-        self.sinks.end().await;
+        self.sinks.end(super::exporter::SHUTDOWN_WAIT).await;
         info!(node, "stopped");
     }
 

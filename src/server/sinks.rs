@@ -5,6 +5,7 @@ use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use raftgate_config::NodeConfig;
 use raftgate_observe::{
     AccessEntry, AccessLog, AuditRecord, LineLog, LogEntry, Metrics, RequestSinks,
@@ -90,12 +91,11 @@ impl Sinks {
     }
 
     /// Flushes the remaining entries and spans. Call this after the proxy has stopped.
-    pub(super) async fn end(mut self) {
+    pub(super) async fn end(mut self, export_wait: Duration) {
         self.reopening.shutdown().await;
-        if let Some(exporter) = self.exporter {
-            exporter.end().await;
-        }
+        let exported = OptionFuture::from(self.exporter.map(|exporter| exporter.end(export_wait)));
         tokio::join!(
+            exported,
             flush(self.access_log.send_replace(None)),
             flush(self.audit_log)
         );

@@ -13,11 +13,14 @@ use crate::{AccessEntry, LogLine};
 const MONTHS: [&str; 12] = [
     "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
 ];
-/// The length at which a field is cut, because some readers have a buffer of 4 KiB for a line.
-const FIELD_BYTES_MAX: usize = 1024;
+/// The length at which a field is cut, and the one from which a line gets no further header. GoAccess
+/// would take the rest of a line above 4 KiB for another.
+const FIELD_BYTES_MAX: usize = 900;
+const LINE_BYTES_MAX: usize = 3100;
 
 pub(super) fn append(lines: &mut Vec<u8>, line: &LogLine<AccessEntry>) {
     let entry = &line.entry;
+    let start = lines.len();
     word(lines, &entry.client);
     lines.extend(b" - ");
     word(lines, entry.consumer.as_deref().unwrap_or_default());
@@ -46,6 +49,10 @@ pub(super) fn append(lines: &mut Vec<u8>, line: &LogLine<AccessEntry>) {
         .iter()
         .chain(&headers.response_headers)
     {
+        if lines.len() - start > LINE_BYTES_MAX {
+            quoted(lines, "...");
+            break;
+        }
         quoted(lines, &format!("{name}: {value}"));
     }
     lines.push(b'\n');

@@ -219,7 +219,7 @@ impl Server {
             pass_logout(logout, &mut successor).await;
         }
         pass_usage(&self.live, &mut last_report, &mut successor).await;
-        self.sinks.end().await;
+        self.sinks.end(crate::server::exporter::RESTART_WAIT).await;
         info!("the old process has stopped");
         outcome.map_err(system("the new process"))
     }

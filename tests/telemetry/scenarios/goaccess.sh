@@ -7,7 +7,7 @@ within 30 curl -fs 127.0.0.1:9001
 put Service shop '{endpoints: [127.0.0.1:9001]}'
 put Route shop '{rules: [{backendRefs: [shop]}]}'
 put TCPRoute raw '{listeners: [tcp], rules: [{backendRefs: [shop]}]}'
-put Policy tenants "{listeners: [default], telemetry: {requestHeaders: [X-Tenant]}}"
+put Policy tenants "{listeners: [default], telemetry: {requestHeaders: [X-Tenant, X-Zone]}}"
 sent=0
 request() {
     curl -s -o /dev/null "$@" || true
@@ -27,7 +27,8 @@ request $gateway/ --http1.0 -A '' -H 'X-Tenant: a" "b'
 request $gateway/ -X PROPFIND
 request $gateway/ -X OPTIONS --request-target '*'
 request $gateway/ -A '" 401 1 "-" "\' -e $'https://\xff\xc3\xbc.test/\t?secret'
-request "$gateway/$(printf '%%22%.0s' {1..3000})" -A "$(printf '"%.0s' {1..3000})" -e "$(printf '"%.0s' {1..3000})"
+request "$gateway/$(printf '%%22%.0s' {1..3000})" -A "$(printf '"%.0s' {1..3000})" -e "$(printf '"%.0s' {1..3000})" \
+    -H "X-Tenant: $(printf '"%.0s' {1..300})" -H "X-Zone: $(printf '"%.0s' {1..300})"
 request $gateway/%0A10.0.0.1%20-%20-
 request 127.0.1.1:8082/
 raw 'GET /"\x20401 HTTP/1.1\r\nHost: a\r\n\r\n'

@@ -134,6 +134,10 @@ impl Collector {
         }
     }
 
+    pub(super) fn redirect(&mut self, destination: Destination) {
+        *self = Collector::new(destination, self.load_tls);
+    }
+
     pub(super) fn signal(&self) -> Signal {
         self.destination.signal
     }
@@ -147,17 +151,22 @@ impl Collector {
     }
 
     /// Compresses and frames a message.
-    pub(super) fn body_of(&self, mut message: Vec<u8>) -> Bytes {
+    pub(super) fn body_of(&self, message: &[u8]) -> Bytes {
+        let prefix = if self.is_grpc() { 5 } else { 0 };
+        let mut body = vec![0; prefix];
         if self.destination.gzip {
-            let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-            let compressed = encoder.write_all(&message).and_then(|()| encoder.finish());
-            message = compressed.expect("writing to memory does not fail");
+            let mut encoder = GzEncoder::new(body, Compression::fast());
+            let compressed = encoder.write_all(message).and_then(|()| encoder.finish());
+            body = compressed.expect("writing to memory does not fail");
+        } else {
+            body.extend_from_slice(message);
         }
         if self.is_grpc() {
-            let length = (message.len() as u32).to_be_bytes();
-            message = [&[u8::from(self.destination.gzip)][..], &length, &message].concat();
+            let length = (body.len() - prefix) as u32;
+            body[0] = u8::from(self.destination.gzip);
+            body[1..prefix].copy_from_slice(&length.to_be_bytes());
         }
-        message.into()
+        body.into()
     }
 
     /// Makes one attempt to send a body.

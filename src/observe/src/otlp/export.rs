@@ -11,11 +11,11 @@ use prost::Message;
 use raftgate_base::backoff::{Backoff, jittered};
 use raftgate_base::time;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::Signal;
 use super::collector::{Collector, Retry};
+use super::settings::{Destination, Signal};
 use crate::{Counter, CounterVec, LogThrottle, Metrics};
 
 /// The time for which a batch waits for further records, in several naps. Workers need not wake a
@@ -24,6 +24,8 @@ const NAPS: [Duration; 10] = [Duration::from_millis(20); 10];
 /// The size at which a batch is sent. Collectors accept 4 MiB by default.
 const BATCH_BYTES: usize = 1024 * 1024;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+/// The time for which an exporter that has been stopped still retries.
+const LAST_RETRY_TIME: Duration = Duration::from_secs(15);
 /// The time after which a batch is dropped instead of being retried.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const FIRST_ROUND_DELAY: Duration = Duration::from_secs(2);
@@ -95,13 +97,20 @@ struct OfScope {
     records: Vec<Vec<u8>>,
 }
 
-/// The latest problem of each signal, and the time at which it stops counting.
+/// The state that the exporters of all signals share with their handle.
 #[derive(Debug, Default)]
-pub(super) struct Problems(Mutex<BTreeMap<Signal, (String, Option<Instant>)>>);
+pub(super) struct Link {
+    /// The latest problem of each signal, and the time at which it stops counting.
+    problems: Mutex<BTreeMap<Signal, (String, Option<Instant>)>>,
+    /// The collectors that a reload has set, which also get the records that are still waiting.
+    pub(super) successors: Mutex<Vec<Destination>>,
+    /// The sign that the node stops, or has replaced these exporters.
+    pub(super) stop: CancellationToken,
+}
 
-impl Problems {
-    pub(super) fn list(&self, now: Instant) -> Vec<String> {
-        let mut all = self.0.lock();
+impl Link {
+    pub(super) fn problems(&self, now: Instant) -> Vec<String> {
+        let mut all = self.problems.lock();
         all.retain(|_, (_, end)| end.is_none_or(|end| now < end));
         all.values().map(|(text, _)| text.clone()).collect()
     }
@@ -113,12 +122,10 @@ pub(super) struct Exporter {
     counted: CounterVec,
     /// The count of overflows that have been reported.
     overflow: u64,
-    problems: Arc<Problems>,
+    link: Arc<Link>,
     failing: LogThrottle<()>,
-    /// The sign that the node stops, or has replaced this exporter.
-    stop: CancellationToken,
-    /// Whether an export has failed after that, so that the remaining records are dropped.
-    has_given_up: bool,
+    /// The end of all retries, once this exporter has been stopped.
+    last_end: Option<tokio::time::Instant>,
 }
 
 impl Exporter {
@@ -126,8 +133,7 @@ impl Exporter {
         collector: Collector,
         resource: &Resource,
         metrics: &Metrics,
-        problems: &Arc<Problems>,
-        stop: &CancellationToken,
+        link: &Arc<Link>,
     ) -> Exporter {
         let counted = match collector.signal() {
             Signal::Traces => &metrics.spans,
@@ -139,10 +145,9 @@ impl Exporter {
             resource: resource.clone(),
             counted: counted.clone(),
             overflow: counted.with_label_values(&["overflow"]).get(),
-            problems: Arc::clone(problems),
+            link: Arc::clone(link),
             failing: LogThrottle::default(),
-            stop: stop.clone(),
-            has_given_up: false,
+            last_end: None,
         }
     }
 
@@ -167,7 +172,7 @@ impl Exporter {
                     encode(item)
                         .into_iter()
                         .for_each(|record| batch.push(record));
-                } else if let Some(nap) = naps.next().filter(|_| !self.stop.is_cancelled()) {
+                } else if let Some(nap) = naps.next().filter(|_| !self.link.stop.is_cancelled()) {
                     sleep(nap).await;
                 } else {
                     break;
@@ -182,7 +187,7 @@ impl Exporter {
         // An early first round shows a wrong setting while the operator is still looking.
         self.pause(interval.min(FIRST_ROUND_DELAY)).await;
         loop {
-            let is_last = self.stop.is_cancelled();
+            let is_last = self.link.stop.is_cancelled();
             let next = now() + interval;
             let mut records = gather().into_iter().peekable();
             while records.peek().is_some() {
@@ -202,7 +207,7 @@ impl Exporter {
     }
 
     async fn pause(&self, time: Duration) {
-        self.stop.run_until_cancelled(sleep(time)).await;
+        self.link.stop.run_until_cancelled(sleep(time)).await;
     }
 
     async fn export(&mut self, batch: Batch, retry_time: Duration) {
@@ -226,12 +231,10 @@ impl Exporter {
 
     /// Sends a message until it is accepted, and returns the number of its records that were lost.
     async fn deliver(&mut self, message: Vec<u8>, retry_time: Duration) -> u64 {
-        let body = self.collector.body_of(message);
         let end = now() + retry_time;
         let mut failures = 0;
-        while !self.has_given_up {
-            let is_last = self.stop.is_cancelled();
-            let failure = match self.collector.send(body.clone()).await {
+        while self.follow_stop() {
+            let failure = match self.collector.send(self.collector.body_of(&message)).await {
                 Ok(partial) if partial.rejected > 0 => {
                     let cause = format!("it has rejected some: {}", partial.message);
                     self.report(&cause, Some(LOSS_REPORTED_FOR));
@@ -247,17 +250,34 @@ impl Exporter {
             let backoff = BACKOFF.delay(failures);
             let backoff = jittered(backoff / 2, backoff, fastrand::f64());
             failures += 1;
-            match failure.retry {
+            let pause = match failure.retry {
                 Retry::Never => break,
-                Retry::Soon => self.pause(backoff).await,
-                Retry::After(pause) => self.pause(pause.clamp(backoff, PAUSE_MAX)).await,
+                Retry::Soon => backoff,
+                Retry::After(pause) => pause.clamp(backoff, PAUSE_MAX),
+            };
+            match self.last_end {
+                Some(last_end) => sleep_until(last_end.min(now() + pause)).await,
+                None => self.pause(pause).await,
             }
-            self.has_given_up = is_last;
             if now() >= end {
                 break;
             }
         }
         u64::MAX
+    }
+
+    /// Switches to the collector that a reload has set. Returns false if a stopped exporter must give up.
+    fn follow_stop(&mut self) -> bool {
+        let signal = self.collector.signal();
+        let mut successors = self.link.successors.lock();
+        if let Some(successor) = successors
+            .extract_if(.., |next| next.signal == signal)
+            .next()
+        {
+            self.collector.redirect(successor);
+        }
+        !self.link.stop.is_cancelled()
+            || now() < *self.last_end.get_or_insert(now() + LAST_RETRY_TIME)
     }
 
     fn note_success(&mut self) {
@@ -268,7 +288,7 @@ impl Exporter {
             return self.report(cause, Some(LOSS_REPORTED_FOR));
         }
         let signal = self.collector.signal();
-        let mut problems = self.problems.0.lock();
+        let mut problems = self.link.problems.lock();
         if problems.get(&signal).is_some_and(|(_, end)| end.is_none()) {
             problems.remove(&signal);
             self.failing.end(&());
@@ -279,11 +299,11 @@ impl Exporter {
     /// Reports a problem for this `time`, or else until the next success.
     fn report(&self, cause: &str, time: Option<Duration>) {
         let signal = self.collector.signal();
-        let text = format!("{} for {}: {cause}", signal.as_str(), self.collector.url());
+        let text = format!("{} to {}: {cause}", signal.as_str(), self.collector.url());
         if let Some(times) = self.failing.note((), time::now()) {
             tracing::warn!(times, "cannot export {text}");
         }
         let end = time.map(|time| time::now() + time);
-        self.problems.0.lock().insert(signal, (text, end));
+        self.link.problems.lock().insert(signal, (text, end));
     }
 }

@@ -37,10 +37,10 @@ use raftgate_model::spec::PerMillion;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 
 pub use self::collector::LoadTls;
-use self::export::{Exporter, Problems};
+use self::export::{Exporter, Link};
 pub use self::settings::{
     ExportKeys, ExportSettings, OtlpProtocol, Propagator, Propagators, Sampler, Signal, TlsFiles,
 };
@@ -141,7 +141,8 @@ struct Shared {
     logs: Option<Queue<logs::Logged>>,
     sampler: Sampler,
     propagators: Propagators,
-    problems: Arc<Problems>,
+    destinations: Vec<settings::Destination>,
+    link: Arc<Link>,
     _stop: DropGuard,
 }
 
@@ -171,9 +172,17 @@ impl<T> Queue<T> {
 pub(crate) struct CurrentExport(Mutex<Weak<Shared>>);
 
 impl Metrics {
-    /// Selects the exporter whose problems are reported.
+    /// Selects the exporter whose problems are reported. The former one sends its rest to the same collectors.
     #[doc(hidden)]
     pub fn set_exporter(&self, traces: Option<&Traces>) {
+        if let Some((former, next)) = self.exporter().zip(traces) {
+            former
+                .0
+                .link
+                .successors
+                .lock()
+                .clone_from(&next.0.destinations);
+        }
         *self.export.0.lock() = traces.map_or_else(Weak::new, |traces| Arc::downgrade(&traces.0));
     }
 
@@ -181,7 +190,7 @@ impl Metrics {
     #[doc(hidden)]
     pub fn export_problems(&self) -> Vec<String> {
         let current = self.export.0.lock().upgrade();
-        current.map_or_else(Vec::new, |shared| shared.problems.list(time::now()))
+        current.map_or_else(Vec::new, |shared| shared.link.problems(time::now()))
     }
 
     /// Returns the handle of the running exporter, if there is one.
@@ -227,20 +236,21 @@ impl Traces {
         load_tls: LoadTls,
         metrics: &Metrics,
     ) -> (Traces, BoxFuture<'static, ()>) {
-        let stop = CancellationToken::new();
+        let link = Arc::<Link>::default();
         let mut shared = Shared {
             spans: None,
             logs: None,
             sampler: settings.sampler,
             propagators: settings.propagators,
-            problems: Arc::default(),
-            _stop: stop.clone().drop_guard(),
+            destinations: settings.destinations.clone(),
+            link: Arc::clone(&link),
+            _stop: link.stop.clone().drop_guard(),
         };
         let resource = values::resource(settings, node_id);
         let mut work = Vec::new();
         for destination in &settings.destinations {
             let collector = collector::Collector::new(destination.clone(), load_tls);
-            let exporter = Exporter::new(collector, &resource, metrics, &shared.problems, &stop);
+            let exporter = Exporter::new(collector, &resource, metrics, &link);
             work.push(match destination.signal {
                 Signal::Traces => {
                     let (queue, receiver) = Queue::new(&exporter);

@@ -293,7 +293,18 @@ async fn a_lost_batch_is_a_problem_until_an_export_succeeds() {
     assert_eq!(results(&metrics, 4).await, [2, 2]);
     assert!(metrics.export_problems()[0].ends_with("it has rejected some: old"));
     let later = time::now() + Duration::from_secs(61);
-    assert_eq!(traces.0.problems.list(later), [""; 0]);
+    assert_eq!(traces.0.link.problems(later), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_corrected_collector_gets_the_spans_that_were_waiting() {
+    let (former, metrics) = exporting_to(&["503 Busy\r\nretry-after: 200"]);
+    former.record(span());
+    raftgate_testing::wait::until("the failure", || !metrics.export_problems().is_empty()).await;
+    let (next, _) = exporting_to(&["200 OK"]);
+    metrics.set_exporter(Some(&next));
+    drop(former);
+    assert_eq!(results(&metrics, 1).await, [1, 0]);
 }
 
 #[tokio::test]
@@ -326,7 +337,7 @@ async fn a_frozen_collector_costs_a_batch_after_a_minute_and_delays_no_shutdown_
 
     (0..QUEUE_CAPACITY).for_each(|_| traces.record(span()));
     drop(traces);
-    tokio::time::timeout(Duration::from_secs(11), task)
+    tokio::time::timeout(Duration::from_secs(26), task)
         .await
         .unwrap()
         .unwrap();

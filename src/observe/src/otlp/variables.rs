@@ -65,7 +65,14 @@ impl Variables {
         let mut destinations = Vec::from_iter(destinations.into_iter().flatten());
         destinations.retain(|_| !is_disabled || keys.endpoint.is_some());
         let propagators = self.get("OTEL_PROPAGATORS", |text| {
-            Ok(Propagators::of(&list(text, choice)?))
+            let warn = |reason: &String| {
+                let warning =
+                    format!("an entry of the variable OTEL_PROPAGATORS is ignored: {reason}");
+                self.warnings.borrow_mut().insert(warning);
+            };
+            let entries = list(text, |entry| Ok(choice(entry).inspect_err(warn).ok()))?;
+            let known = Vec::from_iter(entries.into_iter().flatten());
+            Ok((!known.is_empty()).then(|| Propagators::of(&known)))
         });
         let interval = self.get("OTEL_METRIC_EXPORT_INTERVAL", milliseconds);
         let methods = self.get("OTEL_INSTRUMENTATION_HTTP_KNOWN_METHODS", text);
@@ -73,7 +80,10 @@ impl Variables {
         ExportSettings {
             destinations,
             sampler: self.sampler(keys),
-            propagators: keys.propagators.or(propagators).unwrap_or(Propagators::W3C),
+            propagators: keys
+                .propagators
+                .or(propagators.flatten())
+                .unwrap_or(Propagators::W3C),
             metrics_interval: (keys.metrics_interval.or(interval))
                 .unwrap_or(Duration::from_secs(60)),
             resource: self.resource(keys),

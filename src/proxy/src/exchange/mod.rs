@@ -277,7 +277,10 @@ impl Exchange<'_> {
             let Some(scripts) = self.scripts.take() else {
                 return Ok(reply);
             };
-            Ok(Box::pin(scripts.on_response(routed, reply, &mut self.record)).await?)
+            let start = time::now();
+            let reply = Box::pin(scripts.on_response(routed, reply, &mut self.record)).await;
+            self.record.trace_policy_time(start);
+            Ok(reply?)
         }
     }
 }

@@ -87,10 +87,14 @@ impl Snapshot {
         all.filter_map(|(name, options)| Some((name, options.telemetry.as_ref()?)))
     }
 
-    /// Returns true if any policy reads a credential from this header, whose name does not show that.
+    /// Returns true if a policy reads a credential from this header, whose name does not show that. A team's
+    /// policy counts only in the request's `chain`, because the team could otherwise hide any header for all.
     #[doc(hidden)]
-    pub fn is_unusual_credential(&self, name: &HeaderName) -> bool {
-        let mut lists = self.policies.unusual_credentials.values();
-        lists.any(|names| names.contains(name))
+    pub fn is_unusual_credential(&self, header: &HeaderName, chain: &[AttachedPolicy]) -> bool {
+        let counts = |policy: &Name| {
+            self.team_of(policy).is_none() || chain.iter().any(|attached| attached.name == *policy)
+        };
+        let mut lists = self.policies.unusual_credentials.iter();
+        lists.any(|(policy, headers)| headers.contains(header) && counts(policy))
     }
 }

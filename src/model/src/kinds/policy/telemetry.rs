@@ -94,26 +94,16 @@ pub struct Telemetry {
 impl Telemetry {
     /// Returns true if a header's name suggests that it carries a credential or a cookie.
     pub fn suggests_credential(name: &HeaderName) -> bool {
-        const WORDS: [&str; 12] = [
-            "authorization",
-            "auth",
-            "cookie",
-            "token",
-            "secret",
-            "password",
-            "credential",
-            "apikey",
-            "jwt",
-            "session",
-            "signature",
-            "assertion",
-        ];
+        const WORDS: &str = "apikey assertion auth authorization cookie credential csrf jwt oidc otp pass passwd \
+                             password pwd secret session signature token xsrf";
         let name = name.as_str().replace('_', "-");
         // Authorization services name the caller in these.
         let name = name.trim_start_matches("x-auth-request-");
         name.contains("api-key")
             || name == "sec-websocket-protocol"
-            || name.split('-').any(|word| WORDS.contains(&word))
+            || name
+                .split('-')
+                .any(|word| WORDS.split(' ').any(|known| known == word))
     }
 }
 
@@ -205,6 +195,9 @@ fn share(field: &Cursor<'_>, report: &mut Report) -> Option<PerMillion> {
 
 fn recordable(text: &str) -> Result<HeaderName, String> {
     let name = header_name(text)?;
+    if text.contains('*') {
+        return Err("must be one header's name, because patterns are not supported".to_owned());
+    }
     if Telemetry::suggests_credential(&name) {
         return Err(format!(
             "{name} may carry a credential or a cookie, so it cannot be recorded; remove it"
@@ -255,6 +248,7 @@ mod tests {
             "Proxy-Authorization",
             "Set-Cookie",
             "X_API_KEY",
+            "X-Amzn-Oidc-Data",
             "X-Auth-Request-Access-Token",
         ] {
             let error = parsed(json!({"responseHeaders": [name]})).unwrap_err();

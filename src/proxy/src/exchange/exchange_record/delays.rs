@@ -23,6 +23,11 @@ impl ExchangeRecord {
     /// Adds the time from `start` until now to that of the guards and scripts.
     pub(crate) fn note_policy_time(&mut self, start: Instant) {
         self.failure.policy_seconds += time::since(start).as_secs_f64();
+        self.trace_policy_time(start);
+    }
+
+    /// Shows that time only in the trace.
+    pub(crate) fn trace_policy_time(&self, start: Instant) {
         if let Some(tracing) = self.tracing() {
             tracing.note_rest("policies", start);
         }

@@ -154,7 +154,7 @@ impl LogFields {
             method: request.method().clone(),
             path: request.uri().path().to_owned(),
             user_agent: user_agent.map(|value| header_text(value.as_bytes())),
-            referer: logged(REFERER).map(|value| header_text(without_query(value.as_bytes()))),
+            referer: logged(REFERER).map(|value| url_text(value.as_bytes())),
             ..LogFields::default()
         })
     }
@@ -407,10 +407,14 @@ fn logged_captures(matched: &Matched) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Removes the query and the fragment from a URL, because they often contain secrets.
-fn without_query(url: &[u8]) -> &[u8] {
-    let mut parts = url.split(|byte| matches!(byte, b'?' | b'#'));
-    parts.next().unwrap_or_default()
+/// Returns a URL without its user, query and fragment, because they often contain secrets.
+fn url_text(url: &[u8]) -> String {
+    let url = String::from_utf8_lossy(url);
+    let url = url.split(['?', '#']).next().unwrap_or_default();
+    let (scheme, rest) = url.split_at(url.find("//").map_or(0, |slashes| slashes + 2));
+    let authority = rest.split('/').next().unwrap_or_default();
+    let start = authority.rfind('@').map_or(0, |at| at + 1);
+    cut(&[scheme, &rest[start..]].concat())
 }
 
 fn header_text(value: &[u8]) -> String {

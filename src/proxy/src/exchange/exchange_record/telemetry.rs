@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use http::header::{LOCATION, REFERER};
 use http::{HeaderMap, HeaderName, Request};
 use itertools::Itertools as _;
 use raftgate_base::time;
 use raftgate_model::spec::{Logged, Telemetry};
-use raftgate_observe::{Call, RequestOutcome, Side, Step};
+use raftgate_observe::{Call, RequestOutcome, Side, Step, StepKind};
 use raftgate_table::{AttachedPolicy, Snapshot};
 
 use super::trace::Tracing;
-use super::{ExchangeRecord, cut, without_query};
+use super::{ExchangeRecord, cut, header_text, url_text};
 
 /// The recorded value of a header from which a policy reads credentials.
 const HIDDEN: &str = "[credential]";
@@ -21,18 +20,24 @@ const HIDDEN: &str = "[credential]";
 fn recorded(
     names: &[HeaderName],
     headers: &HeaderMap,
-    table: &Snapshot,
+    is_credential: impl Fn(&HeaderName) -> bool,
 ) -> BTreeMap<String, String> {
     let value = |name: &HeaderName| {
-        if table.is_unusual_credential(name) {
+        if is_credential(name) {
             return HIDDEN.to_owned();
         }
-        let has_url = name == REFERER || name == LOCATION;
-        let lines = headers.get_all(name).iter().map(|line| match has_url {
-            true => without_query(line.as_bytes()),
-            false => line.as_bytes(),
+        let mut words = name.as_str().split(['-', '_']);
+        let has_url = words.any(|word| {
+            matches!(
+                word,
+                "uri" | "url" | "path" | "location" | "referer" | "link"
+            )
         });
-        cut(&lines.map(String::from_utf8_lossy).join(", "))
+        let mut lines = headers.get_all(name).iter().map(|line| match has_url {
+            true => url_text(line.as_bytes()),
+            false => header_text(line.as_bytes()),
+        });
+        cut(&lines.join(", "))
     };
     let present = names.iter().filter(|name| headers.contains_key(*name));
     present
@@ -52,7 +57,9 @@ impl ExchangeRecord {
     pub(super) fn follow_listener(&mut self, host: &str, path: &str, headers: &HeaderMap) {
         let table = self.connection.worker().live.load();
         let telemetry = table.listener_telemetry(self.listener_name(host), host, path);
-        self.follow(telemetry, headers, &table);
+        self.follow(telemetry, headers, |name| {
+            table.is_unusual_credential(name, &[])
+        });
     }
 
     /// Applies the policies of the request's rule, service and listener.
@@ -65,17 +72,24 @@ impl ExchangeRecord {
     ) {
         if let Some(log) = &self.log {
             let telemetry = table.telemetry(chain, self.listener_name(&log.host));
-            self.follow(telemetry, headers, table);
+            self.follow(telemetry, headers, |name| {
+                table.is_unusual_credential(name, chain)
+            });
         }
     }
 
-    fn follow(&mut self, telemetry: Telemetry, headers: &HeaderMap, table: &Snapshot) {
+    fn follow(
+        &mut self,
+        telemetry: Telemetry,
+        headers: &HeaderMap,
+        is_credential: impl Fn(&HeaderName) -> bool,
+    ) {
         let Some(log) = &mut self.log else { return };
         if let Some(tracing) = &mut log.tracing {
             tracing.decide(telemetry.traced);
         }
         log.logged = telemetry.logged;
-        log.headers.request_headers = recorded(&telemetry.request_headers, headers, table);
+        log.headers.request_headers = recorded(&telemetry.request_headers, headers, is_credential);
         log.response_headers = telemetry.response_headers;
     }
 
@@ -88,7 +102,9 @@ impl ExchangeRecord {
             .filter(|log| !log.response_headers.is_empty())
         {
             let table = self.connection.worker().live.load();
-            log.headers.response_headers = recorded(&log.response_headers, headers, &table);
+            log.headers.response_headers = recorded(&log.response_headers, headers, |name| {
+                table.is_unusual_credential(name, &[])
+            });
         }
     }
 
@@ -129,12 +145,21 @@ impl ExchangeRecord {
     /// end of its body.
     pub(super) fn end_steps(&self, tracing: &Tracing, outcome: RequestOutcome) -> Vec<Step> {
         let facts = &self.failure;
-        tracing.with_attempt(|call, _, end| {
+        let has_later_step = tracing
+            .steps
+            .borrow()
+            .last()
+            .is_some_and(|step| !matches!(step.kind, StepKind::Attempt(_)));
+        tracing.with_attempt(|call, start, end| {
             call.response = call
                 .response
                 .or(facts.attempt_status.zip(self.upstream_seconds));
             if call.response.is_some() && facts.is_of_backend {
-                *end = None;
+                // The time of a script that sees the response is not the backend's.
+                *end = call
+                    .response
+                    .filter(|_| has_later_step)
+                    .map(|(_, seconds)| start + seconds);
                 call.grpc_status = facts.grpc_status;
                 let is_broken = outcome.side == Some(Side::Endpoint);
                 call.error = self.error.filter(|_| is_broken).map(str::to_owned);

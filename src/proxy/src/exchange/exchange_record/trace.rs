@@ -156,15 +156,18 @@ impl Tracing {
         }
     }
 
-    /// Adds the time since `start` as a delay, unless the calls of that time explain nearly all of it.
+    /// Adds the gaps that the steps since `start` leave as delays.
     pub(super) fn note_rest(&self, name: &'static str, start: Instant) {
-        let since = self.seconds_at(start);
+        let at = |seconds| self.started + Duration::from_secs_f64(seconds);
         let steps = self.steps.borrow();
-        let within = steps.iter().filter(|step| step.start >= since);
-        let explained: f64 = within.filter_map(|step| Some(step.end? - step.start)).sum();
+        let within = steps
+            .iter()
+            .filter(|step| step.start >= self.seconds_at(start));
+        let taken = Vec::from_iter(within.filter_map(|step| Some((at(step.start), at(step.end?)))));
         drop(steps);
-        if time::since(start).as_secs_f64() - explained >= DELAY_MIN.as_secs_f64() {
-            self.note_delay(name, start, time::now());
+        let mut gap_start = start;
+        for (start, end) in taken.into_iter().chain([(time::now(), time::now())]) {
+            self.note_delay(name, std::mem::replace(&mut gap_start, end), start);
         }
     }
 

@@ -147,7 +147,7 @@ fn no_route_logs_less_than_its_listeners_policy() {
 #[test]
 fn chosen_headers_are_recorded_without_credentials_and_queries() {
     let backend = Backend::responding(
-        "HTTP/1.1 302 Found\r\nLocation: /in?code=1\r\nContent-Length: 0\r\n\r\n",
+        "HTTP/1.1 302 Found\r\nLocation: //me:pw@a/in@?code=1\r\nContent-Length: 0\r\n\r\n",
     );
     let mut traced = Traced::start(&backend, ExportKeys::default());
     add_route(
@@ -175,7 +175,7 @@ fn chosen_headers_are_recorded_without_credentials_and_queries() {
         line["requestHeaders"],
         json!({"x-tenant": "a, b", "x-door": "[credential]"})
     );
-    assert_eq!(line["responseHeaders"], json!({"location": "/in"}));
+    assert_eq!(line["responseHeaders"], json!({"location": "//a/in@"}));
     let span = traced.collector.span();
     assert_eq!(
         value(&span, "http.request.header.x-tenant"),
@@ -183,7 +183,7 @@ fn chosen_headers_are_recorded_without_credentials_and_queries() {
     );
     assert_eq!(
         value(&span, "http.response.header.location"),
-        "StringValue(\"/in\")"
+        "StringValue(\"//a/in@\")"
     );
     assert!(!format!("{span:?}").contains("hunter2"));
 }

@@ -44,7 +44,8 @@ fn each_call_and_each_attempt_is_a_span_and_the_parent_of_its_service() {
     let backend = slow(&["HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n", OK]);
     let helper = slow(&[OK]);
     let mut traced = Traced::start(&backend, ExportKeys::default());
-    let script = r#"function envoy_on_request(h) h:httpCall("t", {[":method"] = "PUT", [":path"] = "/"}) end"#;
+    let script = r#"function envoy_on_request(h) h:httpCall("t", {[":method"] = "PUT", [":path"] = "/"}) end
+        envoy_on_response = envoy_on_request"#;
     let policy = json!({
         "externalAuth": {"backendRef": {"name": "t"}, "http": {"allowedHeaders": ["x-a"]}, "timeout": "1m"},
         "script": {"source": script, "services": ["t"]},
@@ -62,14 +63,15 @@ fn each_call_and_each_attempt_is_a_span_and_the_parent_of_its_service() {
     assert_eq!(status(&response), 200);
     let request = traced.collector.span();
     let steps = traced.collector.children(&request);
-    assert_eq!(described(&request), "GET / 400 200");
+    assert_eq!(described(&request), "GET / 500 200");
     assert_eq!(
         Vec::from_iter(steps.iter().map(described)),
         [
             "GET t 100 200",
             "PUT t 100 200",
             "GET s 100 503 failed",
-            "GET s 100 200"
+            "GET s 100 200",
+            "PUT t 100 200"
         ]
     );
     let parents = [(&helper, 0), (&helper, 1), (&backend, 0), (&backend, 1)];
