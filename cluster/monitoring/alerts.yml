@@ -332,6 +332,12 @@ groups:
         annotations:
           summary: "A quota has no room for further callers"
           remedy: docs/reference/quotas.md#accuracy-and-limits
+      - alert: RaftgateBufferingSkipped
+        expr: sum by (instance, reason) (increase(raftgate_buffering_skipped_total{reason!="client_share"}[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} streams bodies that it should buffer ({{ $labels.reason }})"
+          remedy: docs/reference/service.md#buffering
       - alert: RaftgateExportFailing
         expr: raftgate_exports_failing > 0
         for: 5m

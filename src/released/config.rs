@@ -161,6 +161,10 @@ impl NodeConfig {
             ("backup", local.backup.is_some()),
             ("cluster.tls.ca_key", config.renewal.is_some()),
             ("requests.memory", local.request_memory.is_some()),
+            (
+                "buffers",
+                local.buffers != internal::BufferConfig::default(),
+            ),
             ("docker", local.docker.is_some()),
             ("cache.memory", local.cache_memory.is_some()),
         ];

@@ -195,6 +195,7 @@ fn every_configuration_key_has_its_line() {
     for file in [
         "src/config/src/file.rs",
         "src/config/src/upkeep.rs",
+        "src/config/src/buffers.rs",
         "src/config/src/docker.rs",
         "src/config/src/tracing.rs",
         "src/config/src/listener_tls.rs",

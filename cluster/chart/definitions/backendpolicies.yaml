@@ -63,6 +63,18 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              buffering:
+                description: Keeps slow clients from occupying the backend. `{}` buffers both directions. Without it, bodies are streamed.
+                nullable: true
+                properties:
+                  requests:
+                    description: 'Whether a request''s body is read completely before it is forwarded. Default: `true`.'
+                    type: boolean
+                  responses:
+                    description: 'Whether a response''s body is read as fast as the backend sends it. Default: `true`.'
+                    type: boolean
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               closeWhenDown:
                 description: For `tcp`. Whether open connections are reset if their endpoint is removed or stops being healthy.
                 type: boolean
@@ -431,8 +443,9 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader fallback retryBuffer waitForEndpoint credentials grpcWeb loadBalancing connectTimeout healthCheck limits breaker",
+        "spec": "targetRefs protocol tls proxyProtocol closeWhenDown hostHeader fallback retryBuffer waitForEndpoint buffering credentials grpcWeb loadBalancing connectTimeout healthCheck limits breaker",
         "spec.breaker": "errorPercent window minRequests openFor probes",
+        "spec.buffering": "requests responses",
         "spec.credentials": "headers allowRegistrations forHealthCheck",
         "spec.credentials.headers": "*",
         "spec.credentials.headers.*": "secretKeyRef",

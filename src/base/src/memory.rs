@@ -18,8 +18,6 @@ static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| {
 pub static SCRIPT_BODIES: LazyLock<Budget> = LazyLock::new(|| Budget::of(*LIMIT, 8));
 /// The Lua states.
 pub static SCRIPT_STATES: LazyLock<Budget> = LazyLock::new(|| Budget::of(*LIMIT, 8));
-/// The request bodies that are kept for another attempt.
-pub static KEPT_BODIES: LazyLock<Budget> = LazyLock::new(|| Budget::of(*LIMIT, 16));
 
 /// A part of the memory limit that all threads share.
 #[derive(Debug)]
@@ -53,6 +51,11 @@ impl Budget {
         };
         self.used.load(Ordering::Relaxed) > self.bytes_max - reserved
     }
+}
+
+/// Returns `bytes`, or the limit divided by `divisor` if that is less.
+pub fn at_most(bytes: u64, divisor: u64) -> u64 {
+    LIMIT.map_or(bytes, |limit| bytes.min(limit / divisor))
 }
 
 /// Returns 128 MiB, or the limit divided by `divisor` if that is less.

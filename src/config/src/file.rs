@@ -44,6 +44,8 @@ pub(super) struct NodeFile {
     pub(super) cache: MemoryFile,
     #[serde(default)]
     pub(super) requests: MemoryFile,
+    #[serde(default)]
+    pub(super) buffers: super::buffers::BuffersFile,
     pub(super) docker: Option<super::docker::DockerFile>,
     pub(super) backup: Option<super::upkeep::BackupFile>,
     #[serde(default)]

@@ -99,6 +99,7 @@ const SECTIONS: [&[Key]; 5] = [
         console_login = "admin.oidc.console": Reload,
         cache_memory = "cache.memory": Reload,
         request_memory = "requests.memory": Reload,
+        buffers = "buffers": Reload,
         docker = "docker": Reload,
         zone = "zone": Reload,
         backup = "backup": Reload,

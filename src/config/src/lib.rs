@@ -17,6 +17,7 @@
 mod acme;
 mod addresses;
 mod admin;
+mod buffers;
 mod docker;
 mod file;
 mod keys;
@@ -51,6 +52,7 @@ pub use self::tracing::TracingConfig;
 pub use acme::{AcmeConfig, AwsIdentity, OutboundProxy, ProviderCredentials, Route53Identity};
 pub use addresses::{TLS_OF_HTTP3, disagreement};
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
+pub use buffers::BufferConfig;
 pub use keys::{Applied, Key};
 pub use kubernetes::KubernetesConnection;
 pub use listener_resources::ListenerResources;

@@ -36,6 +36,8 @@ pub struct LocalConfig {
     pub cache_memory: Option<u64>,
     /// The key `requests.memory`, in bytes.
     pub request_memory: Option<u64>,
+    /// The section `buffers`.
+    pub buffers: super::BufferConfig,
     /// The key `docker.socket`.
     pub docker: Option<super::DockerSocket>,
     /// The key `zone`.

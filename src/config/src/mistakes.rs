@@ -9,7 +9,8 @@ use toml::{Table, Value};
 use super::file::NodeFile;
 
 /// The top-level sections.
-pub(super) const SECTIONS: [&str; 9] = [
+pub(super) const SECTIONS: [&str; 10] = [
+    "buffers",
     "backup",
     "cluster",
     "admin",

@@ -69,6 +69,7 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
                 .docker
                 .map(|docker| docker.resolve(file.cluster.ephemeral))
                 .transpose()?,
+            buffers: super::buffers::resolve(file.buffers)?,
             cache_memory: local::cache_memory(&file.cache)?,
             zone: file.zone.filter(|zone| !zone.is_empty()),
             backup: file

@@ -57,11 +57,15 @@ use std::time::Duration;
 /// | 46 | an active check's `expectedBody` |
 /// | 47 | marks on endpoints; a service's `waitForEndpoint` |
 /// | 48 | a policy's `telemetry`; a listener's `ignoreClientSampling` |
+/// | 49 | a service's `buffering` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    49
+    50
 } else {
-    48
+    49
 };
+
+/// The feature level required for a service's `buffering`.
+pub const BUFFERING_LEVEL: u32 = 49;
 
 /// The feature level required for a policy's `telemetry`, and for a listener's `ignoreClientSampling`.
 pub const TELEMETRY_LEVEL: u32 = 48;

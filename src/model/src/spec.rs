@@ -62,6 +62,7 @@ pub use super::kinds::route::spec::*;
 pub use super::kinds::route::variable::{HeaderTemplate, TemplatePart, Variable};
 pub use super::kinds::route::{parse_route, read_route};
 pub use super::kinds::service::balancing::{BalancingPolicy, LoadBalancing};
+pub use super::kinds::service::buffering::Buffering;
 pub use super::kinds::service::credentials::BackendCredentials;
 pub use super::kinds::service::failover::Failover;
 pub use super::kinds::service::health_check::*;

@@ -192,6 +192,11 @@ families! {
     admin_refusals: CounterVec = "raftgate_admin_refusals_total" ["status"];
     /// Expiry of each token that is still valid and was created for more than 14 days, as Unix time.
     token_expiry: GaugeVec = "raftgate_token_expiry_timestamp_seconds" ["account", "token"];
+    /// Bytes of the bodies that are kept for buffering, retries and mirrors. `medium` is memory or disk.
+    buffered_bytes: GaugeVec = "raftgate_buffered_bytes" ["medium"];
+    /// Bodies that were streamed although their service buffers. `direction` is request or response, and
+    /// `reason` is memory, disk, client_share, free_space or error.
+    buffering_skipped: CounterVec = "raftgate_buffering_skipped_total" ["service", "direction", "reason"];
     /// Trace spans. `result` is exported, failed (rejected by the collector, or not reachable) or
     /// overflow (dropped before sending).
     spans: CounterVec = "raftgate_spans_total" ["result"];

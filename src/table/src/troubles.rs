@@ -14,7 +14,31 @@ use crate::policy::client_address;
 /// The time for which a claimed address is remembered.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(600);
 const CLAIMS_MAX: usize = 16;
-const FALLBACK_LIFETIME: Duration = Duration::from_secs(60);
+
+/// An event at a service that is reported for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Event {
+    /// The service has passed a request to its fallback.
+    Fallback,
+    /// A body was streamed, because the node's buffers were full or had failed.
+    Unbuffered,
+    /// A body was streamed, because its client had used up its share of the buffers.
+    ShareUsedUp,
+    /// A request is open only because its client is slow.
+    SlowClient,
+    /// A response was late while that was the case.
+    QueuedBehindSlowClient,
+}
+
+impl Event {
+    fn lifetime(self) -> Duration {
+        Duration::from_secs(match self {
+            Event::SlowClient => 3,
+            Event::Fallback | Event::Unbuffered | Event::ShareUsedUp => 60,
+            Event::QueuedBehindSlowClient => 600,
+        })
+    }
+}
 
 /// A kind of problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,8 +57,8 @@ pub struct Troubles {
     texts: Mutex<BTreeMap<Trouble, Vec<String>>>,
     /// The latest public client that each untrusted private peer has named.
     claims: Mutex<BTreeMap<IpAddr, (IpAddr, Instant)>>,
-    /// The latest use of each service's fallback, and its cause.
-    fallbacks: Mutex<BTreeMap<Name, (String, Instant)>>,
+    /// The latest event of each kind at each service, and its cause.
+    events: Mutex<BTreeMap<(Event, Name), (String, Instant)>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -65,17 +89,27 @@ impl Troubles {
         lock(&self.texts).get(&kind).cloned().unwrap_or_default()
     }
 
-    /// Records that a service has passed a request to its fallback.
-    pub fn note_fallback(&self, service: &Name, cause: String) {
-        lock(&self.fallbacks).insert(service.clone(), (cause, time::now()));
+    /// Records an event.
+    pub fn note(&self, event: Event, service: &Name, cause: String) {
+        lock(&self.events).insert((event, service.clone()), (cause, time::now()));
     }
 
-    /// Returns the services that have done so in the last minute, each with the latest cause.
-    pub fn fallbacks(&self) -> Vec<(Name, String)> {
-        let mut all = lock(&self.fallbacks);
-        all.retain(|_, (_, at)| time::since(*at) < FALLBACK_LIFETIME);
-        all.iter()
-            .map(|(name, (cause, _))| (name.clone(), cause.clone()))
+    /// Records that a service has responded late, which may be due to its slow clients.
+    pub fn note_late_response(&self, service: &Name) {
+        let slow = lock(&self.events)
+            .get(&(Event::SlowClient, service.clone()))
+            .map(|(_, at)| *at);
+        if slow.is_some_and(|at| time::since(at) < Event::SlowClient.lifetime()) {
+            self.note(Event::QueuedBehindSlowClient, service, String::new());
+        }
+    }
+
+    /// Returns the services at which an event was recent, each with the latest cause.
+    pub fn recent(&self, event: Event) -> Vec<(Name, String)> {
+        let mut all = lock(&self.events);
+        all.retain(|(kind, _), (_, at)| time::since(*at) < kind.lifetime());
+        let own = all.iter().filter(|((kind, _), _)| *kind == event);
+        own.map(|((_, name), (cause, _))| (name.clone(), cause.clone()))
             .collect()
     }
 

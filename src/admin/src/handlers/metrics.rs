@@ -10,7 +10,7 @@ use raftgate_observe::Metrics;
 use raftgate_table::Snapshot;
 use raftgate_table::acme::Wanted;
 use raftgate_table::policy::limit_usage;
-use raftgate_table::troubles::Trouble;
+use raftgate_table::troubles::{Event, Trouble};
 
 use super::accounts::lasting_tokens;
 use super::overview::keys;
@@ -57,7 +57,7 @@ fn sample(shared: &Shared, table: &Snapshot, certificates: &[Wanted], metrics: &
         .set(super::usage::full(table).count() as i64);
     metrics
         .fallbacks_in_use
-        .set(shared.admin.live.troubles().fallbacks().len() as i64);
+        .set(shared.admin.live.troubles().recent(Event::Fallback).len() as i64);
     for (gauge, kind) in [
         (&metrics.reload_incomplete, Trouble::Reload),
         (&metrics.issuers_failing, Trouble::Issuer),

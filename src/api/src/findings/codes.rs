@@ -438,6 +438,15 @@ codes! {
         "The login of policy {policy:name} has failed in the last minute" detail "{cause}";
     issuer_failing(cause): Problem("IssuerFailing"), "An issuer's keys cannot be fetched"
         detail "Its tokens get 503 once the stored keys are 24 hours old: {cause}";
+    buffering_skipped(service, cause): Problem("BufferingSkipped"),
+        "Bodies of service {service:name} were streamed instead of buffered in the last minute" detail "{cause}."
+        fix "Give the node's `[buffers]` more room, or another `dir`.";
+    buffer_share_used_up(service): Notice("BufferingSkipped"),
+        "A client of service {service:name} has used up its share of the buffers, so its bodies were streamed"
+        fix "If that client is a load balancer, add it to `trusted_proxies`. Otherwise raise `buffers.disk`.";
+    slow_clients(service): Notice("BufferingSkipped"),
+        "Requests to service {service:name} were late while slow clients kept others open there"
+        fix "If its workers serve one request at a time, give the service `buffering`.";
     export_failing(cause): Problem("ExportFailing"), "The collector does not get all telemetry"
         detail "The node cannot export {cause}";
     traces_not_exported(policy): Notice("ExportFailing"),

@@ -92,6 +92,11 @@ pub(super) fn judge<'a>(reader: &mut Reader<'_>, others: impl Iterator<Item = (&
             reader.refuse(name, UNKNOWN_GUARD);
         } else if UNSUPPORTED.contains(&name) && (!is_default || name == "proxy-next-upstream") {
             reader.differs(name, "is not supported, and is ignored");
+        } else if matches!(name, "proxy-buffering" | "proxy-request-buffering") && value == "on" {
+            reader.differs(
+                name,
+                "is ignored; give the Service a BackendPolicy with `buffering`",
+            );
         }
     }
     // ingress-nginx may run with another prefix, and another controller may have served the Ingress.

@@ -45,6 +45,7 @@ fn annotations_get_their_verdicts() {
         ),
         ("proxy-body-size=large", Differs),
         ("custom-http-errors=404", Differs),
+        ("proxy-buffering=on", Differs),
         ("upstream-vhost=$http_x_target", Differs),
         ("limit-rps=5", Differs),
         ("auth-type=basic & auth-secret=shop/users", Differs),

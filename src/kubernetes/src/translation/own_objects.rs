@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgate_model::managed::{ObjectType, Resolver, SECRET_LABEL, validated};
+use raftgate_model::schema::walk::feature_level;
 use raftgate_model::spec::{check_bundle, may_be_guard};
 use raftgate_model::{Kind, Name};
 use raftgate_table::FALLBACK_CHAIN_MAX;
@@ -251,6 +252,12 @@ pub(super) fn backend_fields(reader: &Reader<'_>, policy: &Object, plans: bool) 
     }
     if let Some(valid) = valid.as_object_mut() {
         valid.retain(|name, _| fields.get(name).is_some());
+    }
+    // The cluster would refuse the whole write.
+    let level = feature_level(Kind::Service, valid.to_string().as_bytes());
+    if level > reader.feature_level() {
+        let message = format!("it needs `raftgate cluster raise-feature-level {level}`");
+        return Err(Fault::new(INVALID, message));
     }
     Ok(valid)
 }

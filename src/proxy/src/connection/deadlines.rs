@@ -39,6 +39,16 @@ impl Downstream {
         self.exchange.idle_millis.set(NonZeroU32::new(millis));
     }
 
+    /// Returns true if the exchange waits for its client to send or to read.
+    pub(crate) fn is_clients_turn(&self) -> bool {
+        let exchange = &self.exchange;
+        let progress = exchange.progress.borrow();
+        progress
+            .as_ref()
+            .is_some_and(|progress| progress.state() == BodyState::Awaited)
+            || (exchange.has_response_started.get() && !exchange.awaits_source.get())
+    }
+
     /// Suspends the idle timeout until the result is dropped.
     pub(crate) fn keep_active(&self) -> Active<'_> {
         self.exchange.is_waiting.set(true);

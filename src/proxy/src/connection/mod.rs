@@ -27,6 +27,7 @@ mod lingering_close;
 mod min_rate;
 mod peer;
 mod pending;
+mod registration;
 pub(super) mod revocation;
 mod streams;
 pub(super) mod tunnel;
@@ -50,6 +51,7 @@ use self::io::Watched;
 use self::min_rate::MinRate;
 use self::peer::Peer;
 pub(super) use self::pending::Arrival;
+use self::registration::Registration;
 use self::revocation::Standing;
 pub(super) use self::streams::STREAMS_MAX;
 use self::tunnel::Tunnel;
@@ -137,6 +139,8 @@ struct ExchangeState {
     has_backend_failed: Cell<bool>,
     /// Whether part of the current response body has been queued for writing.
     has_response_started: Cell<bool>,
+    /// Whether the response has waited for its source since the last chunk was queued.
+    awaits_source: Cell<bool>,
     /// The progress of the request body, tracked for HTTP/2 streams and for the rate check.
     progress: RefCell<Option<Rc<BodyProgress>>>,
     /// The unsent interim responses of the current exchange.
@@ -337,6 +341,7 @@ impl Downstream {
     pub(super) fn note_response_bytes(&self, bytes: usize) {
         self.note_progress();
         self.exchange.has_response_started.set(true);
+        self.exchange.awaits_source.set(false);
         if let Some(min_rate) = &self.min_rate {
             min_rate.note_response_chunk(bytes);
         }
@@ -344,6 +349,7 @@ impl Downstream {
 
     /// Records that the client has read all available response data.
     pub(super) fn note_awaiting_backend(&self) {
+        self.exchange.awaits_source.set(true);
         if let Some(min_rate) = &self.min_rate {
             min_rate.note_awaiting_backend();
         }
@@ -528,32 +534,6 @@ pub(super) async fn serve<I>(
     let has_tried = connection.secured().is_some() || connection.http1.messages_begun.get() > 0;
     if connection.peer.is_new.get() && has_tried && !connection.is_ending() {
         connection.note_use(false);
-    }
-}
-
-/// A guard that unregisters a connection or stream from the worker's tick, regardless of how its
-/// task ends.
-#[derive(Debug)]
-pub(super) struct Registration {
-    connection: Rc<Downstream>,
-    id: u64,
-}
-
-impl Registration {
-    pub(super) fn new(connection: &Rc<Downstream>) -> Registration {
-        Registration {
-            id: connection.worker().connections.add(Rc::clone(connection)),
-            connection: Rc::clone(connection),
-        }
-    }
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        self.connection
-            .worker()
-            .connections
-            .remove(self.id, &self.connection);
     }
 }
 

@@ -14,6 +14,7 @@ use raftgate_model::overrides::remove_where;
 use raftgate_model::spec::Filter;
 use raftgate_table::decision::Decision;
 use raftgate_table::policy::is_impersonal;
+use raftgate_table::troubles::Event;
 use raftgate_table::{AttachedPolicy, Attachment, Snapshot};
 use raftgate_upstream::wire::Trailers;
 use raftgate_upstream::{ClientBody, Keep, RequestBody, StreamBody};
@@ -220,7 +221,7 @@ impl Exchange<'_> {
             .fallbacks
             .with_label_values(&[name.as_str()])
             .inc();
-        worker.live.troubles().note_fallback(name, cause);
+        worker.live.troubles().note(Event::Fallback, name, cause);
         if let Some(wait) = self
             .record
             .wait

@@ -8,6 +8,7 @@ use raftgate_table::is_grpc;
 use raftgate_upstream::ClientBody;
 
 use super::Exchange;
+use super::buffer::response::may_buffer;
 use super::exchange_record::ExchangeRecord;
 use super::grpc_web::Inflater;
 use super::respond::body::ResponseBody;
@@ -151,6 +152,10 @@ impl Exchange<'_> {
                 asked.is_grpc || web_call.is_some(),
             ))
         });
+        if record.buffers_response {
+            record.buffers_response =
+                !asked.is_grpc && web_call.is_none() && may_buffer(head.headers());
+        }
         if record.watched.is_some() {
             record.note_headers(&mut head);
         }
@@ -190,12 +195,12 @@ fn into_body(
             let may_have_trailers = may_be_call || body.size_hint().exact().is_none();
             let trailers = trailers_after(connection.protocol(), head, may_have_trailers);
             ResponseBody::backend(body, trailers, deadline.map(Into::into), record)
-                .compressed(coding)
+                .completed(coding)
         }
-        Content::File(body) => ResponseBody::file(body, record).compressed(coding),
-        Content::Buffered(body) => ResponseBody::whole(body, record).compressed(coding),
+        Content::File(body) => ResponseBody::file(body, record).completed(coding),
+        Content::Buffered(body) => ResponseBody::whole(body, record).completed(coding),
         Content::Filling { body, deadline } => {
-            ResponseBody::filling(body, deadline.map(Into::into), record).compressed(coding)
+            ResponseBody::filling(body, deadline.map(Into::into), record).completed(coding)
         }
         Content::Tunnel(upstream) => {
             connection.set_tunnel(Tunnel {

@@ -6,13 +6,13 @@
 //! | match | load the table once, for revision, trial and rule; choose the backend; get the [decision](raftgate_table::decision) that the other phases execute | `find_rule`, `draw`, `decide` |
 //! | guard | authenticate and authorize the client; apply its quotas | `policies`, `bill` |
 //! | script | run the policies' scripts; again after the next phase | `scripts` |
-//! | respond | apply the filters, and get the response from a file, the cache or a backend | `prepare`; `serve_file`, `cached` or `forward`; `respond` |
+//! | respond | apply the filters, and get the response from a file, the cache or a backend | `buffer`, `prepare`; `serve_file`, `cached` or `forward`; `respond` |
 //! | finish | show an error page, add the gateway's headers, compress | `finish` |
 //!
 //! If a service fails and has a fallback, [`Exchange::call_service`] runs again (`failover`). If it
 //! has no endpoint for now, the request may wait, and then starts again with the match (`wait`).
 //!
-//! Bodies are streamed in both directions independently of these phases. The exchange ends, and is
+//! Unless a service buffers them, bodies are streamed independently of these phases. The exchange ends, and is
 //! counted, logged and traced (`exchange_record`), when its [`ResponseBody`] is dropped.
 
 #![expect(
@@ -22,6 +22,7 @@
 
 pub(super) mod admit;
 mod bill;
+mod buffer;
 mod cached;
 mod decide;
 mod draw;
@@ -46,7 +47,7 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_table::Matched;
 use raftgate_table::decision::{Decision, Ending};
-use raftgate_upstream::ClientBody;
+use raftgate_upstream::{ClientBody, RequestBody};
 
 use self::admit::{
     Admitted, admit, before_routes, remove_false_preflight, respond_as_last_hop, set_client_headers,
@@ -99,6 +100,7 @@ pub(super) fn serve(
             scripts: None,
             cache: None,
             web_call: None,
+            buffered: None,
             counted: Vec::new(),
         };
         let (head, body) = request.into_parts();
@@ -132,6 +134,8 @@ struct Exchange<'c> {
     /// The request's view of the cache, if its rule has one.
     cache: Option<Box<Lookup>>,
     web_call: Option<WebCall>,
+    /// The client's own body, if a service has buffered it.
+    buffered: Option<Box<RequestBody>>,
     /// The policies that the request has passed on its way to a service that has not served it.
     counted: Vec<Name>,
 }
@@ -263,8 +267,18 @@ impl Exchange<'_> {
             if !backend.is_plain() || backend.service.awaits_registry {
                 Box::pin(self.complete_backend(routed, &request, backend)).await;
             }
-            let prepared = self.prepare(routed, request, backend)?;
-            let reply = self.fetch(&routed, &decision, backend, prepared).await;
+            let buffering = backend
+                .options
+                .map(|options| options.buffering)
+                .unwrap_or_default();
+            self.record.buffers_response = buffering.responses;
+            let reply = if buffering.requests {
+                self.buffer_and_fetch((routed, &decision), backend, request, spare.as_deref_mut())
+                    .await?
+            } else {
+                let prepared = self.prepare(routed, request, backend, None)?;
+                self.fetch(&routed, &decision, backend, prepared).await
+            };
 
             // Fail over, or let the scripts see the response.
             let next = spare.and_then(|spare| self.fail_over(dispatch, &decision, *spare, &reply));
@@ -421,15 +435,22 @@ impl<'c> Exchange<'c> {
         }
     }
 
-    /// Turns the client's request into the backend's.
+    /// Turns the client's request into the backend's. `buffered` replaces its body.
     #[inline(always)]
     pub(super) fn prepare(
         &mut self,
         routed: Routed<'_>,
         request: Incoming,
         backend: &mut Backend<'_>,
+        buffered: Option<RequestBody>,
     ) -> Result<Prepared, ProxyError> {
-        let mut prepared = prepare(routed, request, backend, self.caller.take(), &self.record)?;
+        let mut prepared = prepare(
+            routed,
+            (request, buffered),
+            backend,
+            self.caller.take(),
+            &self.record,
+        )?;
         if let Some(sub_path) = &mut backend.sub_path {
             sub_path.send(prepared.request.headers_mut())?;
         }

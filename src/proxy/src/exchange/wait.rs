@@ -160,6 +160,9 @@ impl Exchange<'_> {
             else {
                 return reply;
             };
+            if let Some(buffered) = self.buffered.as_ref().and_then(|body| body.again()) {
+                original.body = buffered;
+            }
             self.record.leave_service();
             self.record.note_service(&service);
             self.record.with_use(|entry| entry.starts_again = true);

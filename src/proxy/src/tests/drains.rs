@@ -104,7 +104,7 @@ fn held() -> (Backend, mpsc::Sender<&'static str>) {
     (backend, sender)
 }
 
-fn rest(mut client: Client) -> Vec<u8> {
+pub(super) fn rest(mut client: Client) -> Vec<u8> {
     let mut bytes = client.rest();
     drop(client.stream.read_to_end(&mut bytes));
     bytes

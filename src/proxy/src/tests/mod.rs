@@ -8,6 +8,7 @@ mod authority;
 mod balancing;
 mod blame;
 mod bodies;
+mod buffering;
 mod cache;
 mod cache_fetches;
 mod clock;

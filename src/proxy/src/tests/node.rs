@@ -109,7 +109,7 @@ impl Gateway {
         self.configure(|config| config.cache_memory = Some(bytes));
     }
 
-    fn configure(&self, change: impl FnOnce(&mut LocalConfig)) {
+    pub(super) fn configure(&self, change: impl FnOnce(&mut LocalConfig)) {
         let mut config = raftgate_config::NodeConfig::clone(&self.settings.get());
         change(&mut config.local);
         self.settings.set(config);

@@ -33,6 +33,7 @@ use raftgate_script::{Runner, STACK_BYTES};
 use raftgate_table::policy::{Checks, LogoutQueue};
 use raftgate_table::{Live, OpenListener};
 use raftgate_table::{Service, Snapshot};
+use raftgate_upstream::Budgets;
 use raftgate_upstream::balance::Points;
 use raftgate_upstream::census::UseReport;
 use raftgate_upstream::{EndpointRegistry, MarkList, TlsClients, Upstreams};
@@ -72,6 +73,7 @@ pub(super) struct Setup {
     pub(super) metrics: Metrics,
     pub(super) sinks: RequestSinks,
     pub(super) settings: Settings,
+    pub(super) budgets: Arc<Budgets>,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
     pub(super) renewals: Arc<Renewals>,
@@ -169,6 +171,7 @@ pub(super) struct Worker {
     pub(super) scripts: Runner,
     pub(super) trials: trials::WorkerTrials,
     cache: CacheHandle,
+    budgets: Arc<Budgets>,
     /// The size of the bodies in memory for the scripts of each team or policy.
     script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
     /// The sequence for weighted choices, and the generator of all other random numbers.
@@ -258,7 +261,9 @@ impl Worker {
     fn new(setup: &Setup) -> Worker {
         let Setup { live, metrics, .. } = setup;
         let (clients, endpoints) = (Arc::clone(&setup.clients), Arc::clone(&setup.endpoints));
+        setup.budgets.enter();
         Worker {
+            budgets: Arc::clone(&setup.budgets),
             revision_waiters: RevisionWaiters::new(live),
             uses: uses::Uses::default(),
             waiting: waiting::Waiting::new(Arc::clone(&setup.waiting)),
@@ -313,8 +318,14 @@ impl Worker {
         Arc::clone(self.cache.current.borrow_mut().get_or_insert_with(current))
     }
 
-    /// Frees what scripts no longer need, and lets the cache follow a reload.
+    /// Frees what scripts no longer need, lets the cache follow a reload, and updates the gauges of memory.
     fn sweep_middleware(&self) {
+        for (medium, bytes) in ["memory", "disk"].into_iter().zip(self.budgets.used()) {
+            self.metrics
+                .buffered_bytes
+                .with_label_values(&[medium])
+                .set(bytes.cast_signed());
+        }
         self.scripts.sweep();
         self.script_bytes
             .borrow_mut()
@@ -404,6 +415,7 @@ async fn run_worker(setup: Setup) {
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&table, worker.now());
             worker.sweep_middleware();
+            worker.note_slow_clients();
             worker.connections.check_grants(&table);
             worker.recorders.begin_second(&worker.metrics);
             slots.all.retain(|_, slot| !slot.is_over(index));

@@ -9,8 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use itertools::Itertools as _;
 use raftgate_base::time;
+use raftgate_model::Name;
 use raftgate_observe::KnownBug;
+use raftgate_table::troubles::Event;
 use raftgate_table::{CompiledRule, Live, Matched, Snapshot};
 use raftgate_upstream::Endpoint;
 use raftgate_upstream::census::{
@@ -76,6 +79,17 @@ impl Entry {
     pub(crate) fn note_response(&mut self, kind: Kind) {
         self.table = None;
         self.kind = kind;
+    }
+
+    /// Returns a copy that has this entry's place. This entry is then at no endpoint.
+    pub(crate) fn take_place(&mut self) -> Entry {
+        Entry {
+            connection: self.connection.clone(),
+            rule: self.rule.clone(),
+            table: None,
+            place: self.place.take(),
+            ..*self
+        }
     }
 
     fn kind(&self) -> Kind {
@@ -221,6 +235,10 @@ impl Use {
         }
     }
 
+    pub(crate) fn worker(&self) -> &Worker {
+        &self.worker
+    }
+
     pub(crate) fn with<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
         self.worker.uses.with(self.key, change)
     }
@@ -267,6 +285,26 @@ impl Worker {
                     waiting: 0,
                 }
             }
+        }
+    }
+
+    /// Reports the services at which a request is open only because its client is slow.
+    pub(super) fn note_slow_clients(&self) {
+        let entries = self.uses.0.borrow();
+        let is_slow = |entry: &&Entry| {
+            entry.kind() == Kind::Request
+                && self.now().saturating_duration_since(entry.started) >= Duration::from_secs(1)
+                && entry
+                    .connection
+                    .as_ref()
+                    .is_some_and(|connection| connection.is_clients_turn())
+        };
+        let slow = entries.iter().map(|(_, entry)| entry).filter(is_slow);
+        let services = slow.filter_map(|entry| Some(&entry.place.as_ref()?.service));
+        for service in services.unique().filter_map(|name| Name::new(name).ok()) {
+            self.live
+                .troubles()
+                .note(Event::SlowClient, &service, String::new());
         }
     }
 

@@ -14,6 +14,7 @@ use raftgate_observe::{Metrics, RequestSinks};
 use raftgate_table::impact::Shapes;
 use raftgate_table::policy::{Checks, IssuerKeys, LogoutQueue};
 use raftgate_table::{Live, OpenListener, UdpProblem};
+use raftgate_upstream::Budgets;
 use raftgate_upstream::census::Census;
 use raftgate_upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
 use thiserror::Error;
@@ -108,6 +109,7 @@ impl Proxy {
         let cache = Arc::default();
         let renewals = Arc::default();
         let waiting = Arc::default();
+        let budgets = Arc::new(Budgets::new(options.settings.clone()));
         let mut udp = UdpPorts::new(workers.len(), options.quic_key_file);
         listeners.iter_mut().for_each(|bound| udp.add(bound));
         let mut ended = Vec::new();
@@ -131,6 +133,7 @@ impl Proxy {
                 logouts: options.logouts.clone(),
                 shapes: Arc::clone(&options.shapes),
                 waiting: Arc::clone(&waiting),
+                budgets: Arc::clone(&budgets),
                 draining: draining.subscribe(),
                 commands,
                 workers: Arc::clone(&workers),

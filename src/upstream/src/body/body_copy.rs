@@ -1,23 +1,23 @@
 //! Copies a request body for a mirrored request while the original is being forwarded.
 //!
 //! The original never waits for the copy. Unread bytes are buffered up to a limit, and a copy that
-//! falls further behind is abandoned. The bytes are copied rather than shared, so that the buffer
-//! uses no more memory than its limit.
+//! falls further behind is abandoned.
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 use tokio::sync::Notify;
 
+use super::store::{Cursor, Store};
 use super::{BodyError, BodyProgress, BodyState};
 
 /// The maximum number of bytes by which a copy may lag behind. This leaves room for the data that a
 /// client sends while the mirror's connection is being opened.
-const BUFFER_BYTES_MAX: usize = 1024 * 1024;
+const BUFFER_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The state shared by the writer and the reader of a copy.
 #[derive(Debug)]
@@ -28,7 +28,8 @@ struct Shared {
 
 #[derive(Debug)]
 struct Buffer {
-    bytes: BytesMut,
+    bytes: Store,
+    read: Cursor,
     trailers: Option<HeaderMap>,
     end: End,
     reader: Option<Waker>,
@@ -67,7 +68,8 @@ pub struct CopyWatch(Option<Rc<Shared>>);
 /// Creates a copy for a body of the given length.
 pub(crate) fn tap(length: SizeHint) -> (Tap, BodyCopy, CopyWatch) {
     let buffer = Buffer {
-        bytes: BytesMut::new(),
+        bytes: Store::default(),
+        read: Cursor::default(),
         trailers: None,
         end: End::Open,
         reader: None,
@@ -86,18 +88,18 @@ pub(crate) fn tap(length: SizeHint) -> (Tap, BodyCopy, CopyWatch) {
 
 impl Tap {
     /// Appends a frame of the original body to the copy.
-    pub(crate) fn fill(&self, frame: &Frame<Bytes>) {
+    pub(crate) fn fill(&self, frame: &mut Frame<Bytes>) {
         let mut buffer = self.0.buffer.borrow_mut();
         if buffer.end != End::Open {
             return;
         }
-        if let Some(data) = frame.data_ref() {
-            if buffer.bytes.len() + data.len() > BUFFER_BYTES_MAX {
-                buffer.end(End::Lagged);
-                self.0.has_lagged.notify_one();
-                return;
-            }
-            buffer.bytes.extend_from_slice(data);
+        if let Some(data) = frame.data_mut()
+            && (buffer.unread() + data.len() as u64 > BUFFER_BYTES_MAX
+                || buffer.bytes.keep(data).is_err())
+        {
+            buffer.end(End::Lagged);
+            self.0.has_lagged.notify_one();
+            return;
         }
         if let Some(trailers) = frame.trailers_ref() {
             buffer.trailers = Some(trailers.clone());
@@ -118,12 +120,16 @@ impl Drop for Tap {
 }
 
 impl Buffer {
+    fn unread(&self) -> u64 {
+        self.bytes.left(&self.read)
+    }
+
     /// Ends the copy. Only the first call has an effect.
     fn end(&mut self, end: End) {
         if self.end == End::Open {
             self.end = end;
             if end != End::Complete {
-                self.bytes = BytesMut::new();
+                self.bytes = Store::default();
             }
             self.wake();
         }
@@ -145,14 +151,17 @@ impl BodyCopy {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let mut buffer = self.shared.buffer.borrow_mut();
+        let buffer = &mut *self.shared.buffer.borrow_mut();
         let (state, polled) = match buffer.end {
             End::CutOff => (BodyState::Broken, Some(Err(BodyError::CutOff))),
             End::Lagged => (BodyState::Lagged, Some(Err(BodyError::Lagged))),
-            end if !buffer.bytes.is_empty() => {
-                let bytes = buffer.bytes.split().freeze();
+            end if buffer.unread() > 0 => {
+                let read = ready!(buffer.bytes.poll_read(&mut buffer.read, cx));
+                let bytes = read.map_err(BodyError::Unreadable)?.unwrap_or_default();
+                buffer.bytes.discard(&buffer.read);
                 self.left = reduce_hint(self.left, bytes.len() as u64);
-                let is_last = end == End::Complete && buffer.trailers.is_none();
+                let is_last =
+                    end == End::Complete && buffer.unread() == 0 && buffer.trailers.is_none();
                 (
                     if is_last {
                         BodyState::Complete
@@ -181,7 +190,7 @@ impl BodyCopy {
 
     pub(crate) fn is_end_stream(&self) -> bool {
         let buffer = self.shared.buffer.borrow();
-        buffer.end == End::Complete && buffer.bytes.is_empty() && buffer.trailers.is_none()
+        buffer.end == End::Complete && buffer.unread() == 0 && buffer.trailers.is_none()
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {

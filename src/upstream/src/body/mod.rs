@@ -1,15 +1,20 @@
 //! The request body sent to a backend. It is streamed, counted and limited in size.
 
 pub(super) mod body_copy;
+pub(super) mod budget;
 pub(super) mod client_body;
 pub(super) mod expect_continue;
 pub(super) mod replay;
+mod spill;
+pub(super) mod store;
+#[cfg(test)]
+mod tests;
 
 use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
@@ -17,11 +22,12 @@ use raftgate_base::time;
 use thiserror::Error;
 
 use self::body_copy::{BodyCopy, CopyWatch, Tap, tap};
+use self::budget::{Account, Shortage};
 use self::client_body::{ClientBody, ClientBodyError};
 use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
+use self::store::Piece;
 use crate::wire::Trailers;
-use std::time::Duration;
 
 /// The progress of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +44,7 @@ pub enum BodyState {
     Broken,
     /// The body exceeded the size limit.
     TooLarge,
-    /// The body is a copy that could not keep up with its original.
+    /// The gateway has lost the body, because it is a copy that could not keep up, or its file failed.
     Lagged,
 }
 
@@ -155,6 +161,9 @@ pub enum BodyError {
     /// The body is a copy that could not keep up with its original.
     #[error("the mirrored body fell too far behind the original")]
     Lagged,
+    /// The file of a buffered body could not be read.
+    #[error("the buffered body could not be read")]
+    Unreadable(#[source] std::io::Error),
 }
 
 /// A request body. The type is small because requests are moved often, and an empty body needs no
@@ -175,8 +184,8 @@ pub enum RequestBody {
 #[derive(Debug)]
 pub struct Stream {
     incoming: ClientBody,
-    /// The unsent body, if it is in memory instead of in `incoming`.
-    whole: Option<Bytes>,
+    /// The body, if it is in memory instead of in `incoming`.
+    whole: Option<Rc<Piece>>,
     trailers: Trailers,
     progress: Rc<BodyProgress>,
     /// The number of bytes still allowed, and the total limit.
@@ -219,7 +228,7 @@ impl RequestBody {
         }
         RequestBody::Stream(Box::new(Stream {
             incoming: ClientBody::Empty,
-            whole: Some(bytes),
+            whole: Some(Piece::uncounted(bytes)),
             trailers: Trailers::OfHead,
             progress: BodyProgress::new(),
             allowed: None,
@@ -292,6 +301,44 @@ impl RequestBody {
         }
     }
 
+    /// Prepares a body that no one has read for [`poll_buffer`](RequestBody::poll_buffer).
+    #[doc(hidden)]
+    pub fn with_buffer(self, account: Account) -> RequestBody {
+        match self {
+            RequestBody::Stream(stream) => {
+                RequestBody::Replay(Box::new(Replay::buffering(stream, account)))
+            }
+            other => other,
+        }
+    }
+
+    /// Reads the whole body into its buffer. After a shortage, the rest streams when the body is sent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client's body does.
+    #[doc(hidden)]
+    pub fn poll_buffer(&self, cx: &mut Context<'_>) -> Poll<Result<Option<Shortage>, BodyError>> {
+        match self {
+            RequestBody::Replay(replay) => replay.poll_buffer(cx),
+            _ => Poll::Ready(Ok(None)),
+        }
+    }
+
+    /// Returns true if the whole body is kept, and needs nothing further from the client.
+    #[doc(hidden)]
+    pub fn is_buffered(&self) -> bool {
+        matches!(self, RequestBody::Replay(replay) if replay.is_buffered())
+    }
+
+    /// Keeps no further bytes, because a reader of this body now keeps them.
+    #[doc(hidden)]
+    pub fn stop_keeping(&self) {
+        if let RequestBody::Replay(replay) = self {
+            replay.stop_keeping();
+        }
+    }
+
     /// Returns the same body, rewound to its first byte for a retry, or `None` if the beginning is
     /// no longer available. Only the most recently returned body may be read.
     pub fn again(&self) -> Option<RequestBody> {
@@ -333,12 +380,15 @@ impl RequestBody {
     }
 
     /// Returns a copy that is filled while this body is read, and a watch that reports if the copy
-    /// lags. Returns `None` if this body is itself a copy or a replay, because its beginning may
-    /// already have been read.
+    /// lags. Returns `None` if this body is itself a copy, or a replay that is not fully buffered, because
+    /// its beginning may already have been read.
     pub fn tap(&mut self) -> Option<(RequestBody, CopyWatch)> {
         match self {
             RequestBody::Empty => Some((RequestBody::Empty, CopyWatch::idle())),
             RequestBody::Stream(stream) => Some(stream.tap()),
+            RequestBody::Replay(replay) if replay.is_buffered() => {
+                self.again().zip(Some(CopyWatch::idle()))
+            }
             RequestBody::Replay(_) | RequestBody::Copy(_) => None,
         }
     }
@@ -378,12 +428,18 @@ impl Stream {
     }
 
     pub(super) fn is_end_stream(&self) -> bool {
-        self.whole.is_none() && self.incoming.is_end_stream()
+        self.unsent_whole().is_none() && self.incoming.is_end_stream()
+    }
+
+    fn unsent_whole(&self) -> Option<&Rc<Piece>> {
+        self.whole
+            .as_ref()
+            .filter(|_| self.progress.total_bytes() == 0)
     }
 
     pub(super) fn size_hint(&self) -> SizeHint {
-        match &self.whole {
-            Some(bytes) => SizeHint::with_exact(bytes.len() as u64),
+        match self.unsent_whole() {
+            Some(piece) => SizeHint::with_exact(piece.length()),
             None => self.incoming.size_hint(),
         }
     }
@@ -397,15 +453,15 @@ impl Stream {
             self.hold = None;
         }
         self.progress.set(BodyState::Awaited);
-        let polled = match self.whole.take() {
-            Some(bytes) => Some(Ok(Frame::data(bytes))),
+        let polled = match self.unsent_whole() {
+            Some(piece) => Some(Ok(Frame::data(piece.lend()))),
             None => {
                 let polled = Pin::new(&mut self.incoming).poll_frame(cx);
                 self.progress.note_poll(polled.is_pending());
                 ready!(polled)
             }
         };
-        let frame = match polled {
+        let mut frame = match polled {
             None => {
                 self.complete();
                 return Poll::Ready(None);
@@ -436,7 +492,7 @@ impl Stream {
             };
             *left = rest;
         }
-        self.taps.iter().for_each(|tap| tap.fill(&frame));
+        self.taps.iter().for_each(|tap| tap.fill(&mut frame));
         // The body is not polled again after its trailers or, if its length is known, after its
         // last byte.
         if frame.is_trailers() || self.incoming.is_end_stream() {

@@ -1,26 +1,19 @@
-//! A request body that can be sent again, because its beginning is buffered while it is forwarded.
+//! A request body that can be sent again, because it is kept while it is forwarded, or before that.
 
-use std::cell::{Cell, RefCell};
-use std::rc::{Rc, Weak};
-use std::task::{Context, Poll};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Frame, SizeHint};
-use raftgate_base::memory::KEPT_BODIES;
 
+use super::budget::{Account, Medium, SHORT_BYTES_MAX, Shortage};
+use super::store::{Cursor, Store};
 use super::{BodyError, BodyProgress, BodyState, Stream};
 
-/// The buffer size for [`Keep::Short`].
-const SHORT_BYTES_MAX: usize = 64 * 1024;
 /// The buffer size for [`Keep::Long`] and [`Keep::Beginning`].
-const LONG_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum number of bytes that a worker buffers for all requests, so that slow clients cannot
-/// exhaust memory. Bodies that do not fit are sent only once.
-const KEPT_BYTES_PER_WORKER_MAX: usize = 64 * 1024 * 1024;
-
-/// The size from which a piece is kept on its own.
-const PIECE_BYTES_MIN: usize = 1024;
+const LONG_BYTES_MAX: u64 = 1024 * 1024;
 
 /// How much of a body is buffered for retries. If a body exceeds this limit, the buffer is freed
 /// and the body is sent only once.
@@ -35,122 +28,16 @@ pub enum Keep {
     Beginning,
 }
 
-thread_local! {
-    static KEPT_BYTES: Cell<usize> = const { Cell::new(0) };
-    /// The piece that was passed on last. A body that is kept for its fallback and for retries shares it.
-    static LAST_PIECE: RefCell<Weak<Piece>> = const { RefCell::new(Weak::new()) };
-}
-
-/// A part of a body, which counts against the limits until it is dropped.
-#[derive(Debug)]
-struct Piece(Bytes);
-
-fn release(bytes: usize) {
-    KEPT_BYTES.set(KEPT_BYTES.get() - bytes);
-    KEPT_BODIES.count(bytes, 0);
-}
-
-impl Drop for Piece {
-    fn drop(&mut self) {
-        release(self.0.len());
-    }
-}
-
-fn lend(piece: &Rc<Piece>) -> Bytes {
-    LAST_PIECE.set(Rc::downgrade(piece));
-    piece.0.clone()
-}
-
-/// The buffered beginning of a body, and the buffer's size limit.
-#[derive(Debug)]
-struct Kept {
-    /// The pieces, each with the offset of its end.
-    pieces: Vec<(usize, Rc<Piece>)>,
-    /// The small pieces after those, which would otherwise need more memory than their size.
-    tail: Vec<u8>,
-    length: usize,
-    bytes_max: usize,
-}
-
-impl Kept {
-    fn new(bytes_max: usize) -> Kept {
-        Kept {
-            pieces: Vec::new(),
-            tail: Vec::new(),
-            length: 0,
-            bytes_max,
-        }
-    }
-
-    /// Appends `data` and returns true if there is room. It may replace `data` with the kept copy.
-    fn keep(&mut self, data: &mut Bytes) -> bool {
-        let own = self.length + data.len();
-        let is_small = data.len() < PIECE_BYTES_MIN;
-        let shared = LAST_PIECE
-            .with_borrow(Weak::upgrade)
-            .filter(|piece| !is_small && std::ptr::eq(&*piece.0, &**data));
-        let all = KEPT_BYTES.get() + data.len();
-        if own > self.bytes_max
-            || (shared.is_none() && (all > worker_limit(own) || KEPT_BODIES.is_exceeded(own)))
-        {
-            return false;
-        }
-        if shared.is_none() {
-            KEPT_BYTES.set(all);
-            KEPT_BODIES.count(0, data.len());
-        }
-        if is_small {
-            self.tail.extend_from_slice(data);
-        } else {
-            if !self.tail.is_empty() {
-                self.pieces.push((
-                    self.length,
-                    Rc::new(Piece(std::mem::take(&mut self.tail).into())),
-                ));
-            }
-            // The original may be part of a larger buffer.
-            let piece = shared.unwrap_or_else(|| Rc::new(Piece(Bytes::copy_from_slice(data))));
-            *data = lend(&piece);
-            self.pieces.push((own, piece));
-        }
-        self.length = own;
-        true
-    }
-
-    /// Returns the next bytes after an offset.
-    fn after(&self, offset: usize) -> Option<Bytes> {
-        let next = self
-            .pieces
-            .get(self.pieces.partition_point(|(end, _)| *end <= offset));
-        (offset < self.length).then(|| match next {
-            Some((end, piece)) => lend(piece).slice(piece.0.len() - (end - offset)..),
-            None => Bytes::copy_from_slice(&self.tail[self.tail.len() - (self.length - offset)..]),
-        })
-    }
-}
-
-/// Returns the worker's buffer limit for a request that has buffered `own` bytes. Half of the
-/// budget is reserved for short bodies.
-fn worker_limit(own: usize) -> usize {
-    if own > SHORT_BYTES_MAX {
-        KEPT_BYTES_PER_WORKER_MAX / 2
-    } else {
-        KEPT_BYTES_PER_WORKER_MAX
-    }
-}
-
-impl Drop for Kept {
-    fn drop(&mut self) {
-        release(self.tail.len());
-    }
-}
-
 /// The state shared by all attempts of one request.
 #[derive(Debug)]
 struct ReplayState {
     stream: Box<Stream>,
     /// The bytes received so far.
-    kept: Kept,
+    kept: Store,
+    /// The number of bytes that are kept while the body is sent.
+    bytes_max: u64,
+    /// The piece after `kept` that was read ahead, and for which there was no room.
+    unkept: Option<Bytes>,
     trailers: Option<HeaderMap>,
     /// True if the declared length exceeds the limit. In that case nothing is buffered, so the body
     /// can be sent again only if reading has not started.
@@ -164,8 +51,8 @@ struct ReplayState {
 pub struct Replay {
     source: Rc<RefCell<ReplayState>>,
     progress: Rc<BodyProgress>,
-    /// The number of buffered bytes that this attempt has sent.
-    sent: usize,
+    /// The end of the buffered bytes that this attempt has sent.
+    sent: Cursor,
     are_trailers_sent: bool,
     /// True once the response to this attempt has started.
     has_response: bool,
@@ -173,15 +60,17 @@ pub struct Replay {
 
 impl Replay {
     pub(crate) fn new(stream: Box<Stream>, keep: Keep, bytes_max: Option<usize>) -> Replay {
-        let bytes_max = bytes_max.unwrap_or(if keep == Keep::Short {
-            SHORT_BYTES_MAX
-        } else {
-            LONG_BYTES_MAX
-        });
-        let is_too_long = keep != Keep::Beginning && stream.size_hint().lower() > bytes_max as u64;
+        let bytes_max = match (bytes_max, keep) {
+            (Some(bytes), _) => bytes as u64,
+            (None, Keep::Short) => SHORT_BYTES_MAX,
+            (None, Keep::Long | Keep::Beginning) => LONG_BYTES_MAX,
+        };
+        let is_too_long = keep != Keep::Beginning && stream.size_hint().lower() > bytes_max;
         let source = ReplayState {
             stream,
-            kept: Kept::new(bytes_max),
+            kept: Store::default(),
+            bytes_max,
+            unkept: None,
             trailers: None,
             is_too_long,
             is_cut: false,
@@ -189,30 +78,65 @@ impl Replay {
         Replay::of(Rc::new(RefCell::new(source)))
     }
 
+    pub(super) fn buffering(stream: Box<Stream>, account: Account) -> Replay {
+        let replay = Replay::new(stream, Keep::Beginning, Some(0));
+        replay.source.borrow_mut().kept = Store::of(account);
+        replay
+    }
+
+    pub(super) fn poll_buffer(
+        &self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Shortage>, BodyError>> {
+        let source = &mut *self.source.borrow_mut();
+        loop {
+            if let Some(data) = &mut source.unkept
+                && let Err(shortage) = ready!(source.kept.poll_keep(data, cx))
+            {
+                return Poll::Ready(Ok(Some(shortage)));
+            }
+            source.unkept = None;
+            if source.stream.state() == BodyState::Complete {
+                return Poll::Ready(Ok(None));
+            }
+            match ready!(source.stream.poll_frame(cx)?).map(Frame::into_data) {
+                Some(Ok(data)) => source.unkept = Some(data),
+                Some(Err(frame)) => source.trailers = frame.into_trailers().ok(),
+                None => {}
+            }
+        }
+    }
+
+    pub(super) fn is_buffered(&self) -> bool {
+        let source = self.source.borrow();
+        source.has_arrived() && !source.is_cut
+    }
+
+    pub(super) fn stop_keeping(&self) {
+        self.source.borrow_mut().bytes_max = 0;
+    }
+
     fn of(source: Rc<RefCell<ReplayState>>) -> Replay {
         Replay {
             source,
             progress: BodyProgress::new(),
-            sent: 0,
+            sent: Cursor::default(),
             are_trailers_sent: false,
             has_response: false,
         }
     }
 
-    /// Returns true if the body may exceed its own limit or the worker's budget. This is always
+    /// Returns true if the body may exceed its own limit or the node's budget. This is always
     /// true for a body of unknown length.
     pub(crate) fn may_outgrow(&self) -> bool {
         let source = self.source.borrow();
-        let upper = source
-            .stream
-            .size_hint()
-            .upper()
-            .and_then(|upper| usize::try_from(upper).ok());
-        upper.is_none_or(|upper| {
-            upper > source.kept.bytes_max
-                || KEPT_BYTES.get() + upper > worker_limit(upper)
-                || KEPT_BODIES.is_exceeded(upper)
-        })
+        let fits = |upper| {
+            upper <= source.bytes_max
+                && Account::of_node()
+                    .check(Medium::Memory, upper, upper)
+                    .is_ok()
+        };
+        !source.has_arrived() && !source.stream.size_hint().upper().is_some_and(fits)
     }
 
     pub(crate) fn again(&self) -> Option<Replay> {
@@ -256,11 +180,16 @@ impl Replay {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let is_last_try = self.has_response && Rc::strong_count(&self.source) == 1;
         let mut source = self.source.borrow_mut();
-        if let Some(rest) = source.kept.after(self.sent) {
-            self.sent += rest.len();
+        let kept = ready!(source.kept.poll_read(&mut self.sent, cx)).map_err(|error| {
+            self.progress.set(BodyState::Lagged);
+            BodyError::Unreadable(error)
+        })?;
+        if let Some(rest) = kept.or_else(|| source.take_unkept()) {
             self.progress.count(rest.len());
-            let is_last = self.sent == source.kept.length
-                && source.stream.state() == BodyState::Complete
+            // The connection's idle timeout follows the client's stream.
+            source.stream.progress.has_moved.set(true);
+            let is_last = source.kept.left(&self.sent) == 0
+                && source.has_arrived()
                 && source.trailers.is_none();
             self.progress.set(if is_last {
                 BodyState::Complete
@@ -287,7 +216,8 @@ impl Replay {
             .set(source.stream.progress.has_client_left());
         if let Poll::Ready(Some(Ok(frame))) = &mut polled {
             self.progress.count(frame.data_ref().map_or(0, Bytes::len));
-            self.sent += source.keep(frame);
+            source.keep(frame);
+            source.kept.skip_all(&mut self.sent);
             self.are_trailers_sent |= frame.is_trailers();
         }
         polled
@@ -296,15 +226,18 @@ impl Replay {
     pub(crate) fn is_end_stream(&self) -> bool {
         let source = self.source.borrow();
         let are_trailers_through = source.trailers.is_none() || self.are_trailers_sent;
-        source.stream.state() == BodyState::Complete
-            && self.sent >= source.kept.length
-            && are_trailers_through
+        source.has_arrived() && source.kept.left(&self.sent) == 0 && are_trailers_through
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
         let source = self.source.borrow();
-        let left = source.kept.length.saturating_sub(self.sent) as u64;
-        let coming = source.stream.size_hint();
+        let unkept = source.unkept.as_ref().map_or(0, |data| data.len() as u64);
+        let left = source.kept.left(&self.sent) + unkept;
+        // Over HTTP/1.1, a body with a length cannot have trailers.
+        let coming = match source.stream.state() {
+            BodyState::Complete if source.trailers.is_none() => SizeHint::with_exact(0),
+            _ => source.stream.size_hint(),
+        };
         let mut hint = SizeHint::new();
         hint.set_lower(coming.lower() + left);
         if let Some(upper) = coming.upper() {
@@ -315,76 +248,34 @@ impl Replay {
 }
 
 impl ReplayState {
+    /// Returns true if no byte follows the kept ones.
+    fn has_arrived(&self) -> bool {
+        self.stream.state() == BodyState::Complete && self.unkept.is_none()
+    }
+
     /// Stops buffering and frees the buffer.
     fn cut(&mut self) {
         self.is_cut = true;
-        self.kept = Kept::new(0);
+        self.kept = Store::default();
     }
 
-    /// Buffers `frame` if it fits completely. Returns the number of bytes buffered.
-    fn keep(&mut self, frame: &mut Frame<Bytes>) -> usize {
+    fn take_unkept(&mut self) -> Option<Bytes> {
+        let data = self.unkept.take()?;
+        self.cut();
+        Some(data)
+    }
+
+    /// Buffers `frame` if it fits completely.
+    fn keep(&mut self, frame: &mut Frame<Bytes>) {
         if let Some(trailers) = frame.trailers_ref() {
             self.trailers = Some(trailers.clone());
         }
-        let Some(data) = frame.data_mut().filter(|_| !self.is_cut) else {
-            return 0;
-        };
-
-        if self.is_too_long || !self.kept.keep(data) {
-            self.cut();
-            return 0;
+        if let Some(data) = frame.data_mut().filter(|_| !self.is_cut) {
+            let fits =
+                !self.is_too_long && self.kept.length() + data.len() as u64 <= self.bytes_max;
+            if !fits || self.kept.keep(data).is_err() {
+                self.cut();
+            }
         }
-        data.len()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_body_that_is_kept_twice_has_one_copy() {
-        let mut both = [Kept::new(LONG_BYTES_MAX), Kept::new(LONG_BYTES_MAX)];
-        let pieces = [vec![1; 3], vec![2; 5000], vec![3; 4]];
-        for mut piece in pieces.clone().map(Bytes::from) {
-            assert!(both.iter_mut().all(|kept| kept.keep(&mut piece)));
-        }
-        assert_eq!(KEPT_BYTES.get(), 5014);
-        let [_, inner] = both;
-        let mut read = vec![1];
-        while let Some(piece) = inner.after(read.len()) {
-            read.extend(piece);
-        }
-        assert_eq!(read, pieces.concat());
-    }
-
-    #[test]
-    fn a_worker_limits_the_bytes_buffered_for_all_requests() {
-        let fill = |bytes: usize, length: usize| {
-            let part = vec![0; length];
-            let mut all: Vec<Kept> = (0..bytes / length).map(|_| Kept::new(length)).collect();
-            assert!(
-                all.iter_mut()
-                    .all(|kept| kept.keep(&mut part.to_vec().into()))
-            );
-            all
-        };
-        let half = KEPT_BYTES_PER_WORKER_MAX / 2;
-        let long = fill(half, LONG_BYTES_MAX);
-        let mut next = Kept::new(LONG_BYTES_MAX);
-        assert!(
-            !next.keep(&mut [0; SHORT_BYTES_MAX + 1].to_vec().into()),
-            "the other half is for short ones"
-        );
-        let mut short = fill(half, SHORT_BYTES_MAX);
-        assert!(!next.keep(&mut b"x".to_vec().into()));
-        short.pop();
-        assert!(
-            next.keep(&mut [0; SHORT_BYTES_MAX].to_vec().into())
-                && !next.keep(&mut b"x".to_vec().into()),
-            "one takes the room of the other, and no more"
-        );
-        drop((short, long, next));
-        assert_eq!(KEPT_BYTES.get(), 0);
     }
 }

@@ -83,6 +83,12 @@ impl UpstreamBody {
         }
     }
 
+    /// Returns true if the body needs nothing further from the endpoint.
+    #[doc(hidden)]
+    pub fn has_arrived(&self) -> bool {
+        matches!(self.0, BodyKind::Done | BodyKind::Whole(_))
+    }
+
     /// Returns the connection to its endpoint.
     fn finish(&mut self) {
         if let BodyKind::Http1 {

@@ -1,10 +1,10 @@
 //! Reports the [troubles](raftgate_table::troubles) of this node.
 
 use raftgate_checks::{Cause, Finding, codes};
-use raftgate_model::Kind;
 use raftgate_model::spec::PerMillion;
+use raftgate_model::{Kind, Name};
 use raftgate_table::Snapshot;
-use raftgate_table::troubles::Trouble;
+use raftgate_table::troubles::{Event, Trouble};
 
 use crate::Shared;
 
@@ -47,10 +47,13 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
         });
     let of_quotas =
         crate::handlers::usage::full(table).map(|name| codes::quota_full((Kind::Policy, name)));
-    let of_fallbacks = troubles.fallbacks().into_iter().map(|(name, cause)| {
-        codes::fallback_in_use((Kind::Service, &name), cause)
-            .caused_by(Cause::Service(name.to_string()))
-    });
+    let of_fallbacks = troubles
+        .recent(Event::Fallback)
+        .into_iter()
+        .map(|(name, cause)| {
+            codes::fallback_in_use((Kind::Service, &name), cause)
+                .caused_by(Cause::Service(name.to_string()))
+        });
     let metrics = &shared.admin.metrics;
     let of_exports = metrics
         .export_problems()
@@ -58,6 +61,7 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
         .map(codes::export_failing);
     of_reload
         .chain(of_exports)
+        .chain(of_buffers(shared, table))
         .chain(idle_telemetry(shared, table))
         .chain(of_tasks)
         .chain(of_issuers)
@@ -78,4 +82,21 @@ fn idle_telemetry(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
     tracing
         .map(|(name, _)| codes::traces_not_exported((Kind::Policy, name)))
         .collect()
+}
+
+/// Returns the findings about bodies that could not be buffered, and about services that should buffer.
+fn of_buffers(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
+    let recent = |event| shared.admin.live.troubles().recent(event).into_iter();
+    let skipped = recent(Event::Unbuffered)
+        .map(|(name, cause)| codes::buffering_skipped((Kind::Service, &name), cause));
+    let greedy = recent(Event::ShareUsedUp)
+        .map(|(name, _)| codes::buffer_share_used_up((Kind::Service, &name)));
+    let streams = |(name, _): &(Name, String)| {
+        let buffering = table.service_options(name).map(|options| options.buffering);
+        table.service(name).is_some()
+            && !buffering.is_some_and(|both| both.requests && both.responses)
+    };
+    let queued = recent(Event::QueuedBehindSlowClient).filter(streams);
+    let queued = queued.map(|(name, _)| codes::slow_clients((Kind::Service, &name)));
+    skipped.chain(greedy).chain(queued).collect()
 }

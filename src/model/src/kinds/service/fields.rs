@@ -67,6 +67,7 @@ pub(crate) fn spec() -> Type {
         failover::field(),
         failover::buffer_field(),
         options::wait_field(),
+        super::buffering::field(),
         credentials::field(),
         Field::new(
             "grpcWeb",

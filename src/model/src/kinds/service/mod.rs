@@ -2,6 +2,7 @@
 //! document that is declared here too.
 
 pub(crate) mod balancing;
+pub(crate) mod buffering;
 pub(crate) mod credentials;
 pub(crate) mod failover;
 pub(super) mod fields;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
+use super::buffering::{self, Buffering};
 use super::{balancing, credentials, failover};
 use crate::limits::{
     APPLICATIONS_LEVEL, DRAIN_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL, SITES_LEVEL,
@@ -39,7 +40,13 @@ const OF_SERVERS: [&str; 11] = [
 ];
 
 /// The fields that apply only to requests for endpoints.
-const OF_REQUESTS: [&str; 4] = ["fallback", "retryBuffer", "credentials", "grpcWeb"];
+const OF_REQUESTS: [&str; 5] = [
+    "buffering",
+    "fallback",
+    "retryBuffer",
+    "credentials",
+    "grpcWeb",
+];
 
 /// The later settings of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -72,6 +79,8 @@ pub struct ServiceOptions {
     pub expected_body: Option<String>,
     /// The field `waitForEndpoint`.
     pub wait_for_endpoint: Option<Duration>,
+    /// The field `buffering`.
+    pub buffering: Buffering,
 }
 
 /// A version of the PROXY protocol.
@@ -379,6 +388,7 @@ pub(crate) fn parse(
     }
     let failover = object.optional("fallback", |field| failover::parse(field, report));
     let wait_for_endpoint = object.optional("waitForEndpoint", |field| field.duration(report));
+    let buffering = object.optional("buffering", |field| buffering::parse(field, report));
     let kept_bytes_max = object.optional("retryBuffer", |field| failover::buffer(field, report));
     let credentials = object.optional("credentials", |field| credentials::parse(field, report))?;
     if let Some(field) = object
@@ -453,6 +463,7 @@ pub(crate) fn parse(
         zones,
         expected_body,
         wait_for_endpoint: wait_for_endpoint?,
+        buffering: buffering?.unwrap_or_default(),
         has_sockets,
         is_tcp,
         proxy_protocol: proxy_protocol?,

@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use raftgate_base::time;
-use raftgate_observe::Side;
+use raftgate_observe::kept::Fault;
+use raftgate_observe::{RequestOutcome, Side};
 
 use super::ExchangeRecord;
 
@@ -37,6 +38,36 @@ impl ExchangeRecord {
     pub(crate) fn note_queue_time(&mut self, start: Instant) {
         self.failure.queue_seconds += time::since(start).as_secs_f64();
         self.note_delay("wait for a connection", start);
+    }
+
+    /// Records that a buffer has read the request's body from `start` until now.
+    pub(crate) fn note_buffered_upload(&mut self, start: Instant) {
+        *self.failure.buffering_seconds.get_or_insert(0.0) += time::since(start).as_secs_f32();
+        self.note_delay("upload", start);
+    }
+
+    #[inline]
+    pub(crate) fn has_buffered_upload(&self) -> bool {
+        self.failure.buffering_seconds.is_some()
+    }
+
+    /// Reports a request that may have been queued at its endpoint behind slow clients.
+    pub(super) fn note_if_queued(&self, fault: Fault<'_>, outcome: RequestOutcome) {
+        let has_waited = match fault {
+            Fault::Slow(side) => side == Side::Endpoint,
+            Fault::ClientLeft => {
+                let is_late = self.attempts > 0 && self.seconds() >= SLOW_SECONDS;
+                is_late && self.upstream_seconds.is_none() && self.connection.is_body_read()
+            }
+            _ => outcome.status == 504 && outcome.side == Some(Side::Endpoint),
+        };
+        if let Some(service) = self.service.as_ref().filter(|_| has_waited) {
+            self.connection
+                .worker()
+                .live
+                .troubles()
+                .note_late_response(&service.id.name);
+        }
     }
 
     /// Returns the side that has taken most of the time, if the backend's headers have come much later than
@@ -75,10 +106,14 @@ impl ExchangeRecord {
             .upload
             .as_ref()
             .map_or(0.0, |upload| upload.time_waited().as_secs_f64());
+        let buffering = f64::from(facts.buffering_seconds.unwrap_or(0.0));
         let parts = [
-            (Side::Gateway, seconds - attempts - facts.policy_seconds),
+            (
+                Side::Gateway,
+                seconds - attempts - facts.policy_seconds - buffering,
+            ),
             (Side::Policy, facts.policy_seconds),
-            (Side::Client, upload.min(attempts)),
+            (Side::Client, upload.min(attempts) + buffering),
             (Side::Endpoint, attempts - upload),
         ];
         let longest = parts

@@ -117,8 +117,7 @@ impl ExchangeRecord {
         let is_of_client = if self.connection.is_stalled() {
             self.failure.awaited != Awaited::Source || self.client_influence().explains_response()
         } else {
-            self.failure.reading_seconds >= SLOW_READING.as_secs_f32()
-                || self.client_influence().is_past_deadline()
+            self.has_read_slowly() || self.client_influence().is_past_deadline()
         };
         if is_of_client {
             self.note_cut_off(error, 408, Side::Client);
@@ -181,11 +180,20 @@ impl ExchangeRecord {
         self.note_awaited(Awaited::Client(self.connection.worker().now()));
     }
 
+    /// Returns true if the backend has had to wait for the client to read.
+    fn has_read_slowly(&self) -> bool {
+        self.failure.reading_seconds >= SLOW_READING.as_secs_f32()
+            && self
+                .failure
+                .was_hindered
+                .as_ref()
+                .is_none_or(|flag| flag.get())
+    }
+
     /// Returns true if an endpoint may have given up because of the client: its deadline, its upload or its
     /// slow reading.
     fn is_hindered_by_client(&self) -> bool {
-        self.failure.reading_seconds >= SLOW_READING.as_secs_f32()
-            || self.client_influence().explains_response()
+        self.has_read_slowly() || self.client_influence().explains_response()
     }
 
     /// Returns true if the endpoint has failed after headers that looked like a success.

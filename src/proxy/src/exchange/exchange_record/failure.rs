@@ -1,6 +1,7 @@
 //! Collects the facts that describe a request if it fails or is slow, and keeps that request.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::fmt::Display;
 use std::rc::{Rc, Weak};
 use std::time::Instant;
@@ -40,6 +41,10 @@ pub(super) struct FailureFacts {
     pub(super) awaited: Awaited,
     /// The time for which the client has left data unread.
     pub(super) reading_seconds: f32,
+    /// The time for which a buffer has waited for the request's body, if one has.
+    pub(super) buffering_seconds: Option<f32>,
+    /// Whether a response that is read ahead has had to wait for the client.
+    pub(super) was_hindered: Option<Rc<Cell<bool>>>,
     pub(super) policy_seconds: f64,
     pub(super) queue_seconds: f64,
     pub(super) grpc_status: Option<u8>,
@@ -81,6 +86,8 @@ impl FailureFacts {
             client_deadline: None,
             awaited: Awaited::Nobody,
             reading_seconds: 0.0,
+            buffering_seconds: None,
+            was_hindered: None,
             policy_seconds: 0.0,
             queue_seconds: 0.0,
             grpc_status: None,
@@ -207,6 +214,7 @@ impl ExchangeRecord {
         let Some(fault) = self.fault(outcome) else {
             return;
         };
+        self.note_if_queued(fault, outcome);
         if self.failure.attempt_started.is_some() {
             self.close_attempt();
         }

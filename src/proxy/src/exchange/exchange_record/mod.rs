@@ -36,6 +36,7 @@ use self::counters::{Counters, Labels, method_label};
 use self::delays::SLOW_SECONDS;
 use self::ending::Awaited;
 use self::failure::FailureFacts;
+pub(super) use self::service::EndpointGuard;
 use self::trace::Tracing;
 use super::bill::Bill;
 use super::forward::outcome::Outcome;
@@ -86,6 +87,8 @@ pub(crate) struct ExchangeRecord {
     pub(super) may_be_processed: bool,
     /// Whether the service is a fallback.
     pub(super) is_passed_on: bool,
+    /// Whether the response's body is read ahead of the client.
+    pub(super) buffers_response: bool,
     pub(super) bill: Option<Box<Bill>>,
     failure: FailureFacts,
     /// The shape of a sampled request, until its status is known.
@@ -200,6 +203,7 @@ impl ExchangeRecord {
             is_background: false,
             may_be_processed: false,
             is_passed_on: false,
+            buffers_response: false,
             bill: None,
             failure: FailureFacts::new(),
             shape: None,

@@ -1,5 +1,6 @@
 //! Records the attempts at a service, and passes their outcome to its health checks and its breaker.
 
+use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
@@ -9,14 +10,52 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_observe::{LogThrottle, RequestOutcome, Side};
 use raftgate_table::Service;
-use raftgate_upstream::{Admission, BodyProgress, Endpoint, RequestBody};
+use raftgate_upstream::{Admission, BodyProgress, Endpoint, InFlight, RequestBody};
 
 use super::ExchangeRecord;
 use super::ending::{Awaited, INCOMPLETE};
 use crate::exchange::forward::outcome::{ClientInfluence, Outcome, PassiveCheck, is_unavailable};
 use crate::exchange::forward::overload::note_outcome;
+use crate::worker::Worker;
+use crate::worker::uses::{Entry, Kind, Use};
+
+/// Counts a response that is read ahead at its endpoint, for balancing, the service's limits and drains.
+#[derive(Debug)]
+pub(crate) struct EndpointGuard {
+    _guards: (Option<Box<Admission>>, Option<InFlight>),
+    counted: Use,
+    /// Whether the backend has had to wait for the client.
+    pub(crate) was_hindered: Rc<Cell<bool>>,
+}
+
+impl EndpointGuard {
+    pub(crate) fn worker(&self) -> &Worker {
+        self.counted.worker()
+    }
+}
 
 impl ExchangeRecord {
+    pub(crate) fn service(&self) -> Option<&Arc<Service>> {
+        self.service.as_ref()
+    }
+
+    /// Hands the request's place at its endpoint to the task that reads the response, so that it is free
+    /// before the client has finished.
+    pub(crate) fn take_endpoint_guard(&mut self) -> EndpointGuard {
+        let counted = Use::new(
+            self.connection.worker(),
+            Some(&self.connection),
+            Kind::Request,
+        );
+        let place = self.with_use(Entry::take_place);
+        counted.with(|entry| *entry = place);
+        EndpointGuard {
+            _guards: (self.admission.take(), self.in_flight.take()),
+            counted,
+            was_hindered: Rc::clone(self.failure.was_hindered.insert(Rc::default())),
+        }
+    }
+
     /// Records the service that the request is routed to.
     pub(crate) fn note_service(&mut self, service: &Arc<Service>) {
         self.service = Some(Arc::clone(service));

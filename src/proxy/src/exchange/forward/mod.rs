@@ -77,6 +77,10 @@ pub(super) async fn forward(
     let mut pinned = session.as_ref().and_then(|session| session.endpoint());
     // The version of the service whose endpoints a further attempt uses.
     let mut newer = None;
+    if record.has_buffered_upload() {
+        // The endpoints may have changed during the upload.
+        newer = Some(current_version(destination, record));
+    }
     record.note_unserved(false);
     loop {
         let upstreams = &connection.worker().upstreams;

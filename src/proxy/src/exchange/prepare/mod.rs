@@ -47,7 +47,7 @@ pub(super) struct Prepared {
 #[inline(always)]
 pub(super) fn prepare(
     routed: Routed<'_>,
-    request: Incoming,
+    (request, buffered): (Incoming, Option<RequestBody>),
     backend: &Backend<'_>,
     caller: Option<Box<CallerHeaders>>,
     record: &ExchangeRecord,
@@ -87,7 +87,9 @@ pub(super) fn prepare(
     // Trailers are possible only with chunked encoding or on a stream.
     let may_end_in_trailers =
         Protocol::of(head.version).has_streams() || present.has(HeaderSet::TRANSFER_ENCODING);
-    if present.has(HeaderSet::TRAILER) && (body.is_end_stream() || !may_end_in_trailers) {
+    if present.has(HeaderSet::TRAILER)
+        && ((body.is_end_stream() && buffered.is_none()) || !may_end_in_trailers)
+    {
         head.headers.remove(TRAILER);
     }
     let may_move = matched.snapshot.has_places()
@@ -106,7 +108,10 @@ pub(super) fn prepare(
         if may_move {
             check_places(routed, backend, &head)?;
         }
-        let mut body = request_body(routed, backend, caller.as_deref(), &head, body);
+        let mut body = match buffered {
+            Some(buffered) => buffered,
+            None => request_body(routed, backend, caller.as_deref(), &head, body),
+        };
         // A request with an optional upgrade is still mirrored, without the upgrade.
         let skips_mirrors =
             backend.has_failed_over || record.wait.as_ref().is_some_and(|wait| wait.skips_mirrors);
@@ -165,13 +170,9 @@ pub(super) fn prepare(
 }
 
 /// Returns the body for the backend, with the limit on its size and the filter for its trailers.
-#[inline]
-fn request_body(
-    Routed {
-        connection,
-        admitted,
-        matched,
-    }: Routed<'_>,
+#[inline(always)]
+pub(super) fn request_body(
+    routed: Routed<'_>,
     backend: &Backend<'_>,
     caller: Option<&CallerHeaders>,
     head: &request::Parts,
@@ -180,6 +181,11 @@ fn request_body(
     if let Some(whole) = caller.and_then(|caller| caller.scripted.body.clone()) {
         return RequestBody::whole(whole);
     }
+    let Routed {
+        connection,
+        matched,
+        ..
+    } = routed;
     let is_ours = |name: &HeaderName| {
         caller.is_some_and(|caller| caller.are_about(name))
             || (matched.snapshot.has_authentication() && is_consumer_claim(name.as_str()))
@@ -190,13 +196,19 @@ fn request_body(
     };
 
     let trailers = || Trailers::of_request(&head.headers, is_ours);
-    let mut limit = body_bytes_max(matched, admitted);
-    if let Some(own) = caller.and_then(|it| it.body_bytes_max) {
-        limit = Some(own.min(limit.unwrap_or(own)));
-    }
-    let body = RequestBody::new(body, trailers, limit);
+    let body = RequestBody::new(body, trailers, body_limit(routed, caller));
     connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
     body
+}
+
+/// Returns the lowest limit that the rule or the listener, and the policies, have for a body.
+#[inline]
+pub(super) fn body_limit(routed: Routed<'_>, caller: Option<&CallerHeaders>) -> Option<u64> {
+    let limit = body_bytes_max(routed.matched, routed.admitted);
+    match caller.and_then(|caller| caller.body_bytes_max) {
+        Some(own) => Some(own.min(limit.unwrap_or(own))),
+        None => limit,
+    }
 }
 
 /// The normalised path of a request, which is used for matching and forwarding.

@@ -11,13 +11,14 @@ use http_body::{Body, Frame, SizeHint};
 use raftgate_model::spec::ContentCoding;
 use raftgate_observe::Side;
 use raftgate_upstream::wire::Trailers;
-use raftgate_upstream::{ExchangeError, UpstreamBody};
+use raftgate_upstream::{Account, ExchangeError, UpstreamBody};
 use thiserror::Error;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::compressed_body::CompressedBody;
 use crate::cache::fill::FillingBody;
 use crate::connection::revocation::Cause;
+use crate::exchange::buffer::response::BufferedBody;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::exchange_record::ending::{Awaited, INCOMPLETE};
 use crate::exchange::grpc_web::WebCall;
@@ -90,18 +91,20 @@ type SharedTransform = Rc<RefCell<dyn Transform>>;
 
 /// A body that arrives in parts.
 #[derive(Debug)]
-pub(super) enum Streamed {
+pub(in crate::exchange) enum Streamed {
     Backend(UpstreamBody),
     File(FileBody),
     /// The rest of a body in memory.
     Buffered(Bytes),
     Filling(Box<FillingBody>),
+    /// A backend's body that a task reads ahead.
+    ReadAhead(Box<BufferedBody>),
     Transformed(Box<Streamed>, SharedTransform),
 }
 
 impl Streamed {
     #[inline]
-    pub(super) fn poll_frame(
+    pub(in crate::exchange) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
@@ -111,6 +114,7 @@ impl Streamed {
             Streamed::Filling(body) => Pin::new(&mut **body)
                 .poll_frame(cx)
                 .map_err(BodyError::Broken),
+            Streamed::ReadAhead(body) => body.poll_frame(cx),
             Streamed::Transformed(body, step) => body.poll_through(step, cx),
             Streamed::Buffered(rest) => {
                 let part = rest.split_to(rest.len().min(PART_BYTES));
@@ -145,11 +149,12 @@ impl Streamed {
         }
     }
 
-    fn is_end_stream(&self) -> bool {
+    pub(in crate::exchange) fn is_end_stream(&self) -> bool {
         match self {
             Streamed::Backend(body) => body.is_end_stream(),
             Streamed::File(body) => body.is_end_stream(),
             Streamed::Filling(body) => body.is_end_stream(),
+            Streamed::ReadAhead(body) => body.is_end_stream(),
             Streamed::Buffered(rest) => rest.is_empty(),
             Streamed::Transformed(body, step) => {
                 body.is_end_stream() && step.borrow().held_bytes().is_none_or(|held| held == 0)
@@ -157,11 +162,12 @@ impl Streamed {
         }
     }
 
-    pub(super) fn size_hint(&self) -> SizeHint {
+    pub(in crate::exchange) fn size_hint(&self) -> SizeHint {
         match self {
             Streamed::Backend(body) => body.size_hint(),
             Streamed::File(body) => body.size_hint(),
             Streamed::Filling(body) => body.size_hint(),
+            Streamed::ReadAhead(body) => body.size_hint(),
             Streamed::Transformed(body, step) => {
                 let both = body.size_hint().exact().zip(step.borrow().held_bytes());
                 both.map_or_else(SizeHint::new, |(length, held)| {
@@ -285,8 +291,40 @@ impl ResponseBody {
         };
     }
 
-    /// Compresses the body with `coding`, if given. Its tokens are counted before that.
-    pub(crate) fn compressed(mut self, coding: Option<ContentCoding>) -> ResponseBody {
+    /// Lets a task read the backend's body ahead of the client.
+    #[cold]
+    fn read_ahead(&mut self) {
+        let Some(record) = &mut self.record else {
+            return;
+        };
+        let Some(service) = record.service() else {
+            return;
+        };
+        let owners = (service.id.name.clone(), Account::of_client(record.client()));
+        let guard = record.take_endpoint_guard();
+        self.source = match std::mem::replace(&mut self.source, BodyKind::Nothing) {
+            BodyKind::Streamed(Streamed::Backend(body)) if body.has_arrived() => {
+                BodyKind::Streamed(Streamed::Backend(body))
+            }
+            BodyKind::Streamed(source @ (Streamed::Backend(_) | Streamed::Filling(_))) => {
+                let deadline = self.deadline.take().map(|timer| timer.deadline());
+                let body = BufferedBody::start(source, deadline, owners, guard);
+                BodyKind::Streamed(Streamed::ReadAhead(Box::new(body)))
+            }
+            other => other,
+        };
+    }
+
+    /// Adds the steps between the source and the client: the buffer, the count of tokens, and the compression
+    /// with `coding`.
+    pub(crate) fn completed(mut self, coding: Option<ContentCoding>) -> ResponseBody {
+        if self
+            .record
+            .as_ref()
+            .is_some_and(|record| record.buffers_response)
+        {
+            self.read_ahead();
+        }
         if let Some(reader) = self
             .record
             .as_ref()

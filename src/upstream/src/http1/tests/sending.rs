@@ -64,9 +64,9 @@ fn body(length: Option<u64>, pieces: &[&str], trailers: Option<HeaderMap>) -> Re
     let (tap, copy, _) = tap(length.map_or(SizeHint::new(), SizeHint::with_exact));
     pieces
         .iter()
-        .for_each(|piece| tap.fill(&Frame::data(Bytes::copy_from_slice(piece.as_bytes()))));
+        .for_each(|piece| tap.fill(&mut Frame::data(Bytes::copy_from_slice(piece.as_bytes()))));
     if let Some(trailers) = trailers {
-        tap.fill(&Frame::trailers(trailers));
+        tap.fill(&mut Frame::trailers(trailers));
     }
     tap.complete();
     RequestBody::Copy(Box::new(copy))

@@ -112,7 +112,7 @@ fn request(
         None => (RequestBody::Empty, None),
         Some((length, came)) => {
             let (tap, copy, _) = tap(length.map_or(SizeHint::new(), SizeHint::with_exact));
-            tap.fill(&Frame::data(Bytes::copy_from_slice(came.as_bytes())));
+            tap.fill(&mut Frame::data(Bytes::copy_from_slice(came.as_bytes())));
             if length == Some(came.len() as u64) {
                 tap.complete();
             }

@@ -1,0 +1,227 @@
+//! The node's budgets for kept bodies, and the clients' shares of them.
+//!
+//! A client can take at most as much as it leaves free. One client therefore gets half of a budget, a
+//! second one half of the rest, and something always remains for the next.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use raftgate_config::Settings;
+use raftgate_model::spec::client_network;
+use thiserror::Error;
+
+/// The size up to which a body is short. Longer ones get only half of the memory.
+pub(super) const SHORT_BYTES_MAX: u64 = 64 * 1024;
+
+thread_local! {
+    /// The budgets of this worker's node. The released ways to keep a body cannot be given them.
+    static CURRENT: RefCell<Option<Arc<Budgets>>> = const { RefCell::new(None) };
+}
+
+/// The reason why a body cannot be kept.
+#[derive(Debug, Error)]
+pub enum Shortage {
+    /// The budget for memory is used up.
+    #[error("`buffers.memory` is used up")]
+    Memory,
+    /// The budget for the disk is used up, or is too small for the body.
+    #[error("`buffers.disk` is used up")]
+    Disk,
+    /// The client has used up its share.
+    #[error("one client has used up its share of the buffers")]
+    Share,
+    /// The disk has reached its floor.
+    #[error("the disk has no more than `buffers.free_space` left")]
+    FreeSpace,
+    /// A file could not be created or written.
+    #[error("cannot write to {dir}: {source}")]
+    Failed {
+        /// The directory.
+        dir: String,
+        /// The operating system's error.
+        source: io::Error,
+    },
+}
+
+impl Shortage {
+    /// Returns the label for metrics.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Shortage::Memory => "memory",
+            Shortage::Disk => "disk",
+            Shortage::Share => "client_share",
+            Shortage::FreeSpace => "free_space",
+            Shortage::Failed { .. } => "error",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Medium {
+    Memory,
+    Disk,
+}
+
+/// The used bytes of each medium.
+type Usage = [AtomicU64; 2];
+
+/// The budgets that all workers of a node share.
+#[derive(Debug, Default)]
+pub struct Budgets {
+    pub(super) settings: Settings,
+    used: Usage,
+    /// The bytes that are being written, which the disk's free space may not show yet.
+    pub(super) writing: AtomicU64,
+    clients: Mutex<HashMap<IpAddr, Weak<Usage>>>,
+}
+
+impl Budgets {
+    /// Creates the budgets, whose sizes follow a reload.
+    pub fn new(settings: Settings) -> Budgets {
+        Budgets {
+            settings,
+            used: Usage::default(),
+            writing: AtomicU64::default(),
+            clients: Mutex::default(),
+        }
+    }
+
+    /// Makes these the budgets for all bodies on the calling thread.
+    pub fn enter(self: &Arc<Self>) {
+        CURRENT.set(Some(Arc::clone(self)));
+    }
+
+    /// Returns the used bytes of memory and of the disk.
+    pub fn used(&self) -> [u64; 2] {
+        self.used
+            .each_ref()
+            .map(|bytes| bytes.load(Ordering::Relaxed))
+    }
+}
+
+/// The payer for a kept body.
+#[derive(Debug, Clone)]
+pub struct Account {
+    pub(super) budgets: Arc<Budgets>,
+    client: Option<Arc<Usage>>,
+}
+
+impl Account {
+    /// Returns the node's own account.
+    pub(super) fn of_node() -> Account {
+        let budgets =
+            CURRENT.with_borrow_mut(|current| Arc::clone(current.get_or_insert_default()));
+        Account {
+            budgets,
+            client: None,
+        }
+    }
+
+    /// Returns the account of an IPv4 address or an IPv6 /64.
+    pub fn of_client(address: IpAddr) -> Account {
+        let budgets = Account::of_node().budgets;
+        let mut clients = budgets.clients.lock();
+        if clients.len() == clients.capacity() {
+            clients.retain(|_, usage| usage.strong_count() > 0);
+            let count = clients.len();
+            clients.reserve(count);
+        }
+        let known = clients.entry(client_network(address)).or_default();
+        let usage = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&usage);
+        drop(clients);
+        Account {
+            budgets,
+            client: Some(usage),
+        }
+    }
+
+    /// Checks that a body of this length would fit on the disk now, if it needs one.
+    ///
+    /// # Errors
+    ///
+    /// Returns the budget that is too small.
+    pub fn check_length(&self, bytes: u64) -> Result<(), Shortage> {
+        if bytes <= SHORT_BYTES_MAX {
+            return Ok(());
+        }
+        self.check(Medium::Disk, bytes, bytes)
+    }
+
+    /// Checks that `bytes` more fit, after which the body has `own` bytes.
+    pub(super) fn check(&self, medium: Medium, bytes: u64, own: u64) -> Result<(), Shortage> {
+        let config = self.budgets.settings.get();
+        let (budget, shortage) = match medium {
+            Medium::Memory if own > SHORT_BYTES_MAX => {
+                (config.buffer_memory() / 2, Shortage::Memory)
+            }
+            Medium::Memory => (config.buffer_memory(), Shortage::Memory),
+            Medium::Disk => (config.buffer_disk(), Shortage::Disk),
+        };
+        let with = |usage: &Usage| {
+            usage[medium as usize]
+                .load(Ordering::Relaxed)
+                .saturating_add(bytes)
+        };
+        let free = budget
+            .checked_sub(with(&self.budgets.used))
+            .ok_or(shortage)?;
+        match &self.client {
+            Some(usage) if with(usage) > free => Err(Shortage::Share),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns a lease without bytes.
+    pub(super) fn lease(&self, medium: Medium) -> Lease {
+        Lease {
+            account: self.clone(),
+            medium,
+            bytes: 0,
+        }
+    }
+}
+
+/// A part of a budget, which is returned on drop.
+#[derive(Debug)]
+pub(super) struct Lease {
+    account: Account,
+    medium: Medium,
+    bytes: u64,
+}
+
+impl Lease {
+    /// Takes further bytes, after which the body has `own` bytes.
+    pub(super) fn grow(&mut self, bytes: u64, own: u64) -> Result<(), Shortage> {
+        // The bytes are counted first, so that two workers cannot both take the last ones.
+        self.set(self.bytes + bytes);
+        self.account
+            .check(self.medium, 0, own)
+            .inspect_err(|_| self.shrink(bytes))
+    }
+
+    pub(super) fn shrink(&mut self, bytes: u64) {
+        self.set(self.bytes.saturating_sub(bytes));
+    }
+
+    fn set(&mut self, bytes: u64) {
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        let Account { budgets, client } = &self.account;
+        for usage in client.as_deref().into_iter().chain([&budgets.used]) {
+            usage[self.medium as usize].fetch_add(change, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            self.set(0);
+        }
+    }
+}

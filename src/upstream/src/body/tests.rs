@@ -1,0 +1,164 @@
+//! Tests the store and its budgets.
+
+use std::future::poll_fn;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftgate_config::{BufferConfig, NodeConfig, Settings};
+use raftgate_testing::wait::until;
+
+use super::budget::{Account, Budgets, Shortage};
+use super::store::{Cursor, Store};
+
+const KIB: usize = 1024;
+
+/// Gives this thread budgets of 1 MiB of memory and 8 MiB of a temporary directory.
+fn budgets(change: impl FnOnce(&mut BufferConfig)) -> (Arc<Budgets>, tempfile::TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = NodeConfig::clone(&Settings::default().get());
+    config.local.buffers = BufferConfig {
+        dir: Some(dir.path().to_owned()),
+        memory: Some(1 << 20),
+        disk: Some(8 << 20),
+        free_space: Some(0),
+    };
+    change(&mut config.local.buffers);
+    let budgets = Arc::new(Budgets::new(Settings::new(config)));
+    budgets.enter();
+    (budgets, dir)
+}
+
+fn store_of(client: u8) -> Store {
+    Store::of(Account::of_client(Ipv4Addr::new(10, 0, 0, client).into()))
+}
+
+async fn keep(store: &mut Store, data: &[u8]) -> Result<(), Shortage> {
+    let mut data = Bytes::copy_from_slice(data);
+    poll_fn(|cx| store.poll_keep(&mut data, cx)).await
+}
+
+async fn read(store: &Store, cursor: &mut Cursor) -> Option<Bytes> {
+    poll_fn(|cx| store.poll_read(cursor, cx)).await.unwrap()
+}
+
+async fn read_all(store: &Store) -> Vec<u8> {
+    let (mut all, mut cursor) = (Vec::new(), Cursor::default());
+    while let Some(bytes) = read(store, &mut cursor).await {
+        all.extend(bytes);
+    }
+    all
+}
+
+/// Fills a store with pieces of 32 KiB, and returns the label of the shortage and the kept KiB.
+async fn fill(store: &mut Store) -> (&'static str, u64) {
+    loop {
+        if let Err(shortage) = keep(store, &[7; 32 * KIB]).await {
+            return (shortage.as_str(), store.length() / 1024);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_body_that_is_kept_twice_has_one_copy() {
+    let (budgets, _dir) = budgets(|_| {});
+    let mut both = [Store::default(), Store::default()];
+    let pieces = [vec![1; 3], vec![2; 5000], vec![3; 4]];
+    for mut piece in pieces.clone().map(Bytes::from) {
+        assert!(both.iter_mut().all(|store| store.keep(&mut piece).is_ok()));
+    }
+    assert_eq!(budgets.used(), [5014, 0]);
+    let [_, inner] = both;
+    assert_eq!(read_all(&inner).await, pieces.concat());
+}
+
+#[test]
+fn long_bodies_leave_half_of_the_memory_to_short_ones() {
+    let (budgets, _dir) = budgets(|_| {});
+    let kept = |bytes| {
+        let mut store = Store::default();
+        store.keep(&mut vec![0; bytes].into()).ok().map(|()| store)
+    };
+    let long = Vec::from_iter(std::iter::from_fn(|| kept(128 * KIB)));
+    let mut short = Vec::from_iter(std::iter::from_fn(|| kept(64 * KIB)));
+    assert_eq!((long.len(), short.len(), kept(1).is_some()), (4, 8, false));
+    short.pop();
+    assert!(kept(64 * KIB).is_some());
+    drop((short, long));
+    assert_eq!(budgets.used(), [0, 0]);
+}
+
+#[tokio::test]
+async fn any_order_of_writes_and_reads_returns_the_bytes_and_the_budget() {
+    let (budgets, dir) =
+        budgets(|config| (config.memory, config.disk) = (Some(8 << 20), Some(64 << 20)));
+    for seed in 0..20 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (mut store, mut cursor) = (store_of(1), Cursor::default());
+        let (mut written, mut received) = (Vec::new(), Vec::new());
+        let mut unkept = None;
+        for _ in 0..200 {
+            if random.u8(..3) > 0 {
+                let length = random
+                    .choice([0, 1, 900, 5000, 40 * KIB, 100 * KIB])
+                    .unwrap();
+                let data = unkept.get_or_insert_with(|| Bytes::from(vec![random.u8(..); length]));
+                // The reader may run while a write is in flight.
+                let polled = poll_fn(|cx| std::task::Poll::Ready(store.poll_keep(data, cx))).await;
+                if polled.map(Result::unwrap).is_ready() {
+                    written.extend(unkept.take().unwrap());
+                }
+            } else {
+                received.extend(read(&store, &mut cursor).await.unwrap_or_default());
+                store.discard(&cursor);
+            }
+            assert!(budgets.used()[0] <= 100 * 1024, "seed {seed}");
+        }
+        while let Some(bytes) = read(&store, &mut cursor).await {
+            received.extend(bytes);
+            store.discard(&cursor);
+        }
+        assert!(received == written, "seed {seed}");
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+        drop(store);
+        until("the budgets are free", || budgets.used() == [0, 0]).await;
+    }
+}
+
+#[tokio::test]
+async fn each_client_takes_at_most_as_much_as_it_leaves() {
+    let (budgets, _dir) = budgets(|_| {});
+    let [mut first, mut again, mut second] = [1, 1, 2].map(store_of);
+    assert_eq!(fill(&mut first).await, ("client_share", 4096 + 64));
+    assert_eq!(fill(&mut again).await, ("client_share", 64));
+    assert_eq!(fill(&mut second).await, ("client_share", 2048 + 64));
+
+    // The bytes that a response's client has read are free again.
+    let mut cursor = Cursor::default();
+    while read(&first, &mut cursor).await.is_some() {
+        first.discard(&cursor);
+    }
+    until("the hole", || budgets.used()[1] == 2 << 20).await;
+}
+
+#[tokio::test]
+async fn a_full_or_missing_disk_leaves_the_kept_bytes_readable() {
+    for (reason, change) in [
+        (
+            "disk",
+            (|config| config.disk = Some(0)) as fn(&mut BufferConfig),
+        ),
+        ("free_space", |config| config.free_space = Some(u64::MAX)),
+        ("error", |config| {
+            config.dir.as_mut().unwrap().push("missing")
+        }),
+    ] {
+        let (budgets, _dir) = budgets(change);
+        let mut store = store_of(1);
+        assert_eq!(fill(&mut store).await, (reason, 64));
+        assert_eq!(
+            (read_all(&store).await.len(), budgets.used()[1]),
+            (64 * KIB, 0)
+        );
+    }
+}
