@@ -212,6 +212,12 @@ step_telemetry() {
     check tests/run telemetry jaeger frozen
 }
 
+step_buffering() {
+    after build
+    needs deploys nginx-light ngtcp2-client
+    check tests/run buffering workers budgets
+}
+
 step_upgrades() {
     after build-tests build-next level-11 level-18 level-27 level-36 level-42 level-45
     needs haproxy acme deploys
@@ -253,7 +259,7 @@ step_kubernetes-faults() { kubernetes rollouts outages registry drain; }
 
 step_kubernetes-guides() {
     needs acme ngtcp2-client
-    kubernetes manual http3 telemetry migration acme
+    kubernetes manual http3 telemetry buffering migration acme
     for families in 6 6,4; do check env FAMILIES=$families tests/run kubernetes families; done
 }
 

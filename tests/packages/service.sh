@@ -35,6 +35,12 @@ on 2 systemctl reload raftgate
 on 2 test -f /etc/needrestart/conf.d/raftgate.conf
 
 # The unit's sandbox.
+head -c 30M /dev/urandom >bare/srv/large
+on 1 raftgate apply --wait -f - <<<'{kind: Service, name: shop, spec: {endpoints: [10.79.0.254:9001], buffering: {}}}'
+has_buffer() { (($(on 1 sh -c 'ls -l /proc/$(systemctl show -P MainPID raftgate)/fd' | grep -c '/var/lib/raftgate.*(deleted)') > 0)); }
+outside curl -fsS --noproxy '*' --limit-rate 5M --cacert site/ca.pem --resolve shop.test:443:10.79.0.1 https://shop.test/large | cmp - bare/srv/large & loading=$!
+within 5 has_buffer
+wait "$loading"
 move_backups() { on 1 sh -ec "sed -i 's|^dir = .*|dir = \"$1\"|' /etc/raftgate/node.toml; systemctl reload raftgate"; }
 move_backups /srv/backups
 within 20 prints ReadWritePaths on 1 raftgate status
