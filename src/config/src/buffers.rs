@@ -60,7 +60,7 @@ impl NodeConfig {
 pub(super) fn resolve(file: BuffersFile) -> Checked<BufferConfig> {
     if let Some(dir) = file.dir.as_ref().filter(|dir| !dir.is_dir()) {
         let message = format!(
-            "{} is not a directory; create it, or remove the key",
+            "`{}` is not a directory; create it, or remove the key",
             dir.display()
         );
         return Err(ConfigError::key("buffers.dir", message));

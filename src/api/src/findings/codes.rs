@@ -440,7 +440,7 @@ codes! {
         detail "Its tokens get 503 once the stored keys are 24 hours old: {cause}";
     buffering_skipped(service, cause): Problem("BufferingSkipped"),
         "Bodies of service {service:name} were streamed instead of buffered in the last minute" detail "{cause}."
-        fix "Give the node's `[buffers]` more room, or another `dir`.";
+        fix "Give the node's `[buffers]` more room, or a writable `dir` with more space.";
     buffer_share_used_up(service): Notice("BufferingSkipped"),
         "A client of service {service:name} has used up its share of the buffers, so its bodies were streamed"
         fix "If that client is a load balancer, add it to `trusted_proxies`. Otherwise raise `buffers.disk`.";

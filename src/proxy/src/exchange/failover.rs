@@ -48,6 +48,12 @@ impl Spare {
             .extend_from_slice(names);
     }
 
+    /// Records that the gateway has answered `Expect`.
+    pub(super) fn forget_expectation(&mut self) {
+        self.present = self.present.without(HeaderSet::EXPECT);
+        self.head.headers.remove(http::header::EXPECT);
+    }
+
     /// Copies the request if its service has a fallback.
     pub(super) fn keep(decision: &Decision<'_>, request: &mut Incoming) -> Option<Box<Spare>> {
         decision.failover()?;
@@ -80,7 +86,7 @@ impl Spare {
     }
 }
 
-fn as_received(body: RequestBody) -> ClientBody {
+pub(super) fn as_received(body: RequestBody) -> ClientBody {
     if body.is_end_stream() {
         return ClientBody::Empty;
     }

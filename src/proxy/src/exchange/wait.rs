@@ -222,7 +222,7 @@ impl Exchange<'_> {
         if let Some(mut body) = original
             .body
             .again()
-            .filter(|body| has_arrived && !body.may_outgrow())
+            .filter(|body| has_arrived && !body.may_outgrow() && !body.is_buffered())
         {
             while let Some(Ok(_)) = body.frame().await {}
         }

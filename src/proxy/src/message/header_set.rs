@@ -42,6 +42,10 @@ impl HeaderSet {
             .fold(HeaderSet(0), |seen, name| seen.and(HeaderSet::by(name)))
     }
 
+    pub(crate) fn without(self, other: HeaderSet) -> HeaderSet {
+        HeaderSet(self.0 & !other.0)
+    }
+
     /// Returns true if any header in the set `field` is present.
     pub(crate) fn has(self, field: HeaderSet) -> bool {
         self.0 & field.0 != 0

@@ -19,6 +19,8 @@ const MIB: usize = 1024 * 1024;
 /// More than the buffers of two sockets.
 const LARGE: usize = 24 * MIB;
 const BUSY: &str = "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n";
+const RETRY_AND_MIRROR: &str = "retry: {codes: [503], attempts: 1, backoff: 0s}, \
+    filters: [{type: RequestMirror, requestMirror: {backendRef: {name: m}}}]";
 
 /// A gateway whose service `s` buffers, with the directory of its files.
 struct Buffering {
@@ -217,10 +219,7 @@ fn retries_a_mirror_and_a_fallback_share_one_file() {
     );
     node.put_service("t", &fallback, json!({}));
     node.put_service("m", &mirror, json!({}));
-    node.put_rule(
-        "retry: {codes: [503], attempts: 1, backoff: 0s}, \
-         filters: [{type: RequestMirror, requestMirror: {backendRef: {name: m}}}]",
-    );
+    node.put_rule(RETRY_AND_MIRROR);
     let mut client = node.gateway.sent(&format!(
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
@@ -244,10 +243,45 @@ fn an_upload_goes_to_the_endpoint_that_the_service_has_at_its_end() {
         .gateway
         .sent("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n");
     client.until("\r\n\r\n");
+    node.put_service("s", &new, json!({"endpoints": []}));
+    assert_eq!(node.gateway.drain_once(old.address).pending, 1);
     node.put_service("s", &new, json!({}));
+    assert_eq!(node.gateway.drain_once(old.address), EndpointUse::default());
     client.send("a");
     assert_eq!(status(&client.response()), 200);
     assert_eq!((old.connections(), bodies(&new)), (0, vec!["a".to_owned()]));
+}
+
+#[test]
+fn a_declared_length_takes_no_room_and_no_backend() {
+    let backend = Backend::responding(OK);
+    let node = Buffering::to(&backend, json!({}));
+    let mut client = node.gateway.sent(
+        "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 9000000000\r\n\r\n",
+    );
+    client.until("\r\n\r\n");
+    assert_eq!(
+        (backend.connections(), node.skipped("request", "disk")),
+        (0, 0)
+    );
+}
+
+#[test]
+fn a_fallback_that_streams_is_not_asked_to_continue() {
+    let [first, fallback] = [BUSY, OK].map(Backend::responding);
+    let mut node = Buffering::to(
+        &first,
+        json!({"fallback": {"service": "t", "codes": [503]}}),
+    );
+    node.gateway
+        .put(&[(Service, "t", service(&[fallback.address]))]);
+    let mut client = node
+        .gateway
+        .sent("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n");
+    client.until("\r\n\r\n");
+    client.send("a");
+    assert_eq!(status(&client.response()), 200);
+    assert!(!fallback.seen()[0].bytes.contains("100-continue"));
 }
 
 #[test]
@@ -411,17 +445,67 @@ fn without_room_a_body_streams_and_is_reported() {
 }
 
 #[test]
-fn a_scripts_body_is_retried_at_any_size_without_a_further_copy() {
-    let backend = Backend::responding(BUSY);
+fn a_body_without_room_keeps_its_retry_mirror_fallback_and_limit() {
+    let [first, mirror, fallback] = [BUSY, OK, OK].map(Backend::responding);
+    let further = json!({"fallback": {"service": "t", "codes": [503]}});
+    let mut node = Buffering::to(&first, further);
+    node.configure(|buffers| buffers.free_space = Some(u64::MAX));
+    node.put_service("t", &fallback, json!({}));
+    node.put_service("m", &mirror, json!({}));
+    node.put_rule(RETRY_AND_MIRROR);
+    let body = text(MIB / 2);
+    assert_eq!(status(&node.post(&body)), 200);
+    block_until("the mirror", || mirror.seen().len() == 1);
+    assert!([bodies(&first), bodies(&mirror), bodies(&fallback)].concat() == [&*body; 4]);
+    assert_eq!(node.skipped("request", "free_space"), 1);
+
+    node.put_rule(&format!("limits: {{maxRequestBody: {}}}", body.len() - 1));
+    let chunks = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
+    let request =
+        format!("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}");
+    assert_eq!(status(&node.gateway.request(&request)), 413);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_unreadable_file_is_the_gateways_fault() {
+    let mut node = Buffering::to(&Backend::responding(OK), json!({}));
+    let dir = node.dir.path().to_owned();
+    let backend = Backend::with(move |_, _, stream| {
+        for file in std::fs::read_dir("/proc/self/fd").unwrap().flatten() {
+            if file
+                .path()
+                .read_link()
+                .is_ok_and(|target| target.starts_with(&dir))
+            {
+                std::fs::write(file.path(), "").unwrap();
+            }
+        }
+        stream.write_all(BUSY.as_bytes()).is_ok()
+    });
+    node.put_service("s", &backend, json!({}));
+    node.put_rule("retry: {codes: [503], attempts: 1, backoff: 0s}");
+    let response = node.post(&text(MIB));
+    assert!(
+        status(&response) == 500 && response.contains("cannot be read"),
+        "{response}"
+    );
+}
+
+#[test]
+fn a_scripts_body_is_retried_and_mirrored_at_any_size_without_a_further_copy() {
+    let [backend, mirror] = [BUSY, OK].map(Backend::responding);
     let mut node = Buffering::to(&backend, json!({}));
     node.configure(|buffers| buffers.memory = Some(0));
-    node.put_rule("retry: {codes: [503], attempts: 1, backoff: 0s}");
+    node.put_service("m", &mirror, json!({}));
+    node.put_rule(RETRY_AND_MIRROR);
     let script = json!({"source": "function envoy_on_request(h) h:body() end", "maxBody": "2MiB"});
     node.gateway
         .put(&[(Policy, "p", json!({"listeners": ["*"], "script": script}))]);
     let body = text(MIB + 1);
     assert_eq!(status(&node.post(&body)), 503);
-    assert!(bodies(&backend) == [&*body; 2]);
+    block_until("the mirror", || mirror.seen().len() == 1);
+    assert!([bodies(&backend), bodies(&mirror)].concat() == [&*body; 3]);
 }
 
 #[test]

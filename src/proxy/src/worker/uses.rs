@@ -14,7 +14,7 @@ use raftgate_base::time;
 use raftgate_model::Name;
 use raftgate_observe::KnownBug;
 use raftgate_table::troubles::Event;
-use raftgate_table::{CompiledRule, Live, Matched, Snapshot};
+use raftgate_table::{CompiledRule, Live, Matched, Service, Snapshot};
 use raftgate_upstream::Endpoint;
 use raftgate_upstream::census::{
     Census, Closing, EXAMPLES_MAX, EndpointUse, Example, Place, Question, UseReport,
@@ -55,6 +55,8 @@ pub(crate) struct Entry {
     table: Option<Arc<Snapshot>>,
     /// The endpoint of the current attempt.
     pub(crate) place: Option<Rc<Place>>,
+    /// The service whose buffer reads the body. The first attempt then chooses like a retry.
+    pub(crate) buffers_for: Option<Arc<Service>>,
     kind: Kind,
     /// Whether a drain relies on it to retry only at the service's current endpoints.
     pub(crate) is_barred: bool,
@@ -88,6 +90,7 @@ impl Entry {
             rule: self.rule.clone(),
             table: None,
             place: self.place.take(),
+            buffers_for: None,
             ..*self
         }
     }
@@ -115,7 +118,12 @@ impl Entry {
 
     /// Returns true if the entry can still choose an endpoint that no new request can. `is_offered` is true if the
     /// current version of its service has the endpoint, from which a retry chooses.
-    fn may_choose(&mut self, Place { service, address }: &Place, is_offered: bool) -> bool {
+    fn may_choose(
+        &mut self,
+        Place { service, address }: &Place,
+        is_offered: bool,
+        live: &Snapshot,
+    ) -> bool {
         let (Some(table), Some(rule)) = (&self.table, &self.rule) else {
             return false;
         };
@@ -130,12 +138,19 @@ impl Entry {
             return true;
         }
         // A slow request at another endpoint of the service must not delay the drain.
+        // Nor must an upload that will find another one.
+        let finds_another = |own: &Arc<Service>| {
+            let newer = live
+                .successor_of(own, table)
+                .filter(|_| own.id.name.as_str() == service);
+            newer.is_some_and(|newer| newer.endpoints().iter().any(|endpoint| endpoint.weight > 0))
+        };
         let is_elsewhere = !is_offered
             && self.kind == Kind::Request
-            && self
-                .place
-                .as_ref()
-                .is_some_and(|place| place.service == *service);
+            && match &self.place {
+                Some(place) => place.service == *service,
+                None => self.buffers_for.as_ref().is_some_and(finds_another),
+            };
         self.is_barred |= is_elsewhere;
         sent.is_some() && !is_elsewhere
     }
@@ -192,6 +207,7 @@ impl Uses {
             rule: None,
             table: None,
             place: None,
+            buffers_for: None,
             kind,
             is_barred: false,
             starts_again: false,
@@ -355,7 +371,7 @@ impl Worker {
             let is_there = entry.place.as_deref() == Some(place);
             if is_there {
                 entry.kind().count(&mut usage);
-            } else if !is_routed && entry.may_choose(place, is_offered) {
+            } else if !is_routed && entry.may_choose(place, is_offered, &live) {
                 usage.pending += 1;
             } else {
                 continue;

@@ -157,7 +157,7 @@ impl BodyCopy {
             End::Lagged => (BodyState::Lagged, Some(Err(BodyError::Lagged))),
             end if buffer.unread() > 0 => {
                 let read = ready!(buffer.bytes.poll_read(&mut buffer.read, cx));
-                let bytes = read.map_err(BodyError::Unreadable)?.unwrap_or_default();
+                let bytes = read.map_err(|_| BodyError::Lagged)?.unwrap_or_default();
                 buffer.bytes.discard(&buffer.read);
                 self.left = reduce_hint(self.left, bytes.len() as u64);
                 let is_last =

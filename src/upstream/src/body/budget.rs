@@ -29,17 +29,17 @@ pub enum Shortage {
     /// The budget for memory is used up.
     #[error("`buffers.memory` is used up")]
     Memory,
-    /// The budget for the disk is used up, or is too small for the body.
-    #[error("`buffers.disk` is used up")]
+    /// The budget for the disk is used up.
+    #[error("`buffers.disk` has no room for them")]
     Disk,
     /// The client has used up its share.
     #[error("one client has used up its share of the buffers")]
     Share,
     /// The disk has reached its floor.
-    #[error("the disk has no more than `buffers.free_space` left")]
+    #[error("The disk has no more than `buffers.free_space` left")]
     FreeSpace,
     /// A file could not be created or written.
-    #[error("cannot write to {dir}: {source}")]
+    #[error("The node cannot write to {dir}: {source}")]
     Failed {
         /// The directory.
         dir: String,
@@ -141,24 +141,16 @@ impl Account {
         }
     }
 
-    /// Checks that a body of this length would fit on the disk now, if it needs one.
-    ///
-    /// # Errors
-    ///
-    /// Returns the budget that is too small.
-    pub fn check_length(&self, bytes: u64) -> Result<(), Shortage> {
-        if bytes <= SHORT_BYTES_MAX {
-            return Ok(());
-        }
-        self.check(Medium::Disk, bytes, bytes)
-    }
-
     /// Checks that `bytes` more fit, after which the body has `own` bytes.
     pub(super) fn check(&self, medium: Medium, bytes: u64, own: u64) -> Result<(), Shortage> {
         let config = self.budgets.settings.get();
         let (budget, shortage) = match medium {
             Medium::Memory if own > SHORT_BYTES_MAX => {
                 (config.buffer_memory() / 2, Shortage::Memory)
+            }
+            // The copies for retries and mirrors have no client, so they leave room for those who have one.
+            Medium::Memory if self.client.is_none() => {
+                (config.buffer_memory() / 4 * 3, Shortage::Memory)
             }
             Medium::Memory => (config.buffer_memory(), Shortage::Memory),
             Medium::Disk => (config.buffer_disk(), Shortage::Disk),

@@ -158,12 +158,9 @@ pub enum BodyError {
     /// The body is a copy, and its original ended prematurely.
     #[error("the original of the mirrored body was interrupted")]
     CutOff,
-    /// The body is a copy that could not keep up with its original.
-    #[error("the mirrored body fell too far behind the original")]
+    /// The body is a copy that could not keep up with its original, or whose file cannot be read.
+    #[error("the copy of the body is incomplete")]
     Lagged,
-    /// The file of a buffered body could not be read.
-    #[error("the buffered body could not be read")]
-    Unreadable(#[source] std::io::Error),
 }
 
 /// A request body. The type is small because requests are moved often, and an empty body needs no
@@ -312,7 +309,8 @@ impl RequestBody {
         }
     }
 
-    /// Reads the whole body into its buffer. After a shortage, the rest streams when the body is sent.
+    /// Reads the whole body into its buffer. After a shortage, the rest streams when the body is read, and
+    /// the reader must limit its size.
     ///
     /// # Errors
     ///

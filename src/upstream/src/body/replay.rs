@@ -93,6 +93,7 @@ impl Replay {
             if let Some(data) = &mut source.unkept
                 && let Err(shortage) = ready!(source.kept.poll_keep(data, cx))
             {
+                source.stream.allowed = None;
                 return Poll::Ready(Ok(Some(shortage)));
             }
             source.unkept = None;
@@ -181,8 +182,9 @@ impl Replay {
         let is_last_try = self.has_response && Rc::strong_count(&self.source) == 1;
         let mut source = self.source.borrow_mut();
         let kept = ready!(source.kept.poll_read(&mut self.sent, cx)).map_err(|error| {
+            tracing::error!(%error, "cannot read a buffered body; check the disk of `buffers.dir`");
             self.progress.set(BodyState::Lagged);
-            BodyError::Unreadable(error)
+            BodyError::Lagged
         })?;
         if let Some(rest) = kept.or_else(|| source.take_unkept()) {
             self.progress.count(rest.len());

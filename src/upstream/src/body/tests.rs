@@ -73,7 +73,7 @@ async fn a_body_that_is_kept_twice_has_one_copy() {
 }
 
 #[test]
-fn long_bodies_leave_half_of_the_memory_to_short_ones() {
+fn long_bodies_leave_memory_to_short_ones_and_those_to_buffers() {
     let (budgets, _dir) = budgets(|_| {});
     let kept = |bytes| {
         let mut store = Store::default();
@@ -81,7 +81,10 @@ fn long_bodies_leave_half_of_the_memory_to_short_ones() {
     };
     let long = Vec::from_iter(std::iter::from_fn(|| kept(128 * KIB)));
     let mut short = Vec::from_iter(std::iter::from_fn(|| kept(64 * KIB)));
-    assert_eq!((long.len(), short.len(), kept(1).is_some()), (4, 8, false));
+    assert_eq!((long.len(), short.len(), kept(1).is_some()), (4, 4, false));
+    let mut buffer = Store::of(Account::of_client([192, 0, 2, 1].into()));
+    assert!(buffer.keep(&mut vec![0; 64 * KIB].into()).is_ok());
+    drop(buffer);
     short.pop();
     assert!(kept(64 * KIB).is_some());
     drop((short, long));

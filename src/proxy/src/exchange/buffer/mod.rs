@@ -7,10 +7,11 @@ pub(super) mod response;
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use http::HeaderMap;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRAILER};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRAILER};
 use http_body::Body as _;
 use raftgate_base::time;
 use raftgate_model::Name;
@@ -18,13 +19,14 @@ use raftgate_table::decision::Decision;
 use raftgate_table::troubles::Event;
 use raftgate_upstream::{Account, BodyError, ClientBody, Keep, RequestBody, Shortage};
 
-use super::failover::Spare;
+use super::failover::{Spare, as_received};
 use super::forward::within;
 use super::prepare::backend::Backend;
 use super::prepare::{body_limit, request_body};
 use super::respond::Reply;
 use super::{Exchange, Incoming, Routed};
 use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
 use crate::worker::Worker;
 
@@ -98,7 +100,7 @@ impl Exchange<'_> {
         routed: Routed<'_>,
         backend: &Backend<'_>,
         request: &mut Incoming,
-        spare: Option<&mut Spare>,
+        mut spare: Option<&mut Spare>,
     ) -> Result<Option<RequestBody>, ProxyError> {
         let worker = self.connection.worker();
         let service = &backend.service.id.name;
@@ -124,20 +126,27 @@ impl Exchange<'_> {
             Some(body) => body,
             None if request.body.is_end_stream() || is_scripted => {
                 let body = request_body(routed, backend, caller, &request.head, ClientBody::Empty);
-                return Ok(Some(body.keep_up_to(Keep::Long, Some(usize::MAX))));
+                let body = body.keep_up_to(Keep::Long, Some(usize::MAX));
+                // The store shares the script's bytes, so this neither waits nor fails.
+                _ = poll_fn(|cx| body.poll_buffer(cx)).await;
+                return Ok(Some(body));
             }
             None => {
                 let account = Account::of_client(self.record.client());
-                if let Err(shortage) = account.check_length(request.body.size_hint().lower()) {
-                    note_shortage(worker, service, "request", &shortage);
-                    return Ok(None);
+                self.record
+                    .with_use(|entry| entry.buffers_for = Some(Arc::clone(&backend.service)));
+                // Reading the body sends `100 Continue`, so no backend is asked for it.
+                request.present = request.present.without(HeaderSet::EXPECT);
+                request.head.headers.remove(EXPECT);
+                if let Some(spare) = &mut spare {
+                    spare.forget_expectation();
                 }
                 let original = std::mem::replace(&mut request.body, ClientBody::Empty);
                 let body = request_body(routed, backend, caller, &request.head, original);
                 let progress = body.progress();
                 let body = body.with_buffer(account);
                 if !is_rewritten {
-                    self.share(&body, spare);
+                    self.share(&body, spare.as_deref_mut());
                 }
                 let start = time::now();
                 let timeout = routed.matched.rule.rule.timeouts().request;
@@ -152,7 +161,17 @@ impl Exchange<'_> {
                 match read {
                     Some(Ok(None)) => {}
                     Some(Ok(Some(shortage))) => {
-                        note_shortage(worker, service, "request", &shortage)
+                        note_shortage(worker, service, "request", &shortage);
+                        // From here on, it is copied and limited like any body that streams.
+                        request.body = as_received(body);
+                        if !is_rewritten && (spare.is_some() || self.record.wait.is_some()) {
+                            let bytes_max =
+                                backend.options.and_then(|options| options.kept_bytes_max);
+                            let copy = Spare::of(request, bytes_max).body;
+                            self.share(&copy, spare);
+                            request.body = as_received(copy);
+                        }
+                        return Ok(None);
                     }
                     Some(Err(BodyError::TooLarge(_))) => return Err(ProxyError::body_too_large()),
                     Some(Err(_)) => return Err(ProxyError::body_broken(progress.as_deref())),

@@ -505,16 +505,15 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// Returns the error for a request body that is too large or was aborted by the client.
+/// Returns the error for a request body that is too large, was aborted by the client, or is lost.
 fn body_error(progress: Option<&BodyProgress>) -> Option<ProxyError> {
     match progress?.state() {
         BodyState::TooLarge => Some(ProxyError::body_too_large()),
         BodyState::Broken => Some(ProxyError::body_broken(progress)),
-        BodyState::Unstarted
-        | BodyState::Started
-        | BodyState::Awaited
-        | BodyState::Complete
-        | BodyState::Lagged => None,
+        BodyState::Lagged => Some(ProxyError::buffer_unreadable()),
+        BodyState::Unstarted | BodyState::Started | BodyState::Awaited | BodyState::Complete => {
+            None
+        }
     }
 }
 

@@ -24,6 +24,15 @@ impl ProxyError {
         )
     }
 
+    /// Returns 500 for a buffered body whose file cannot be read.
+    pub(crate) fn buffer_unreadable() -> ProxyError {
+        ProxyError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "proxy_internal_error",
+            "the buffered body cannot be read",
+        )
+    }
+
     /// Returns 503 for a gRPC call to a service whose protocol does not support gRPC.
     pub(crate) fn no_grpc(name: &Name) -> ProxyError {
         let detail = format!("service {name} uses HTTP/1.1, which does not support gRPC");
