@@ -52,7 +52,7 @@ impl NodeConfig {
     /// Returns the bytes that buffers leave free on a disk of this size. The default stays above the tenth at
     /// which Kubernetes evicts pods.
     pub fn buffer_floor(&self, disk_bytes: u64) -> u64 {
-        let default = (disk_bytes / 100 * 15).max(256 * MEBIBYTE);
+        let default = disk_bytes / 10 + 256 * MEBIBYTE;
         self.local.buffers.free_space.unwrap_or(default)
     }
 }

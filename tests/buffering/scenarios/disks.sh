@@ -11,10 +11,10 @@ await_nodes 1
 start_gunicorn --threads 16
 put_shop
 
-# The buffers share the disk with the Raft log, and stop at their floor of 256 MiB.
+# The buffers share the disk with the Raft log, and stop at their floor of 296 MiB.
 begin_transfers 16 40
 within 30 prints 'buffers.free_space' raftgate status
-has_free 255
+has_free 295
 put Policy still-writable '{cors: {allowOrigins: ["*"]}}'
 echo "result: a full disk: $(free_mebibytes) MiB stay free, and $(metric 'buffering_skipped.*free_space') of 16 bodies stream"
 end_transfers
