@@ -2,7 +2,7 @@
 """Measures raftgate next to HAProxy, nginx, Envoy, Traefik and Caddy, which must be in PATH. The peer "floor" is a bare relay with only h2.
 
 Each proxy runs on core 0 with one worker. The backend and the load generator share core 1. The proxies take turns, and restart in
-every round, so that a slow phase of the machine affects all of them. Also needs wrk, h2load and openssl, and raftgate-load in PATH
+every round, so that a slow phase of the machine affects all of them. Also needs wrk, h2load, haproxy and openssl, and raftgate-load in PATH
 (`cargo install --path benches/load --locked`).
 """
 
@@ -26,6 +26,8 @@ from peers.processes import (
 )
 from peers.proxies import PEERS, Proxy, Raftgate, create_certificates
 
+PEER_TRIES = 3
+
 
 def measure(proxy: Proxy, cases: list[Case], seconds: int) -> Iterator[tuple[str, float]]:
     """Starts the proxy, and yields one figure per row."""
@@ -44,15 +46,26 @@ def measure(proxy: Proxy, cases: list[Case], seconds: int) -> Iterator[tuple[str
                 yield report.MEMORY, process.memory_mib()
 
 
+def run_turn(name: str, kind: type[Proxy], cases: list[Case], seconds: int, work: Path) -> list[tuple[str, float]]:
+    """Measures cases that have one setup. A peer's failure is reported, and the turn is repeated."""
+    routes, server = cases[0].setup
+    for tries_left in reversed(range(1 if issubclass(kind, Raftgate) else PEER_TRIES)):
+        try:
+            with tempfile.TemporaryDirectory(dir=work) as directory, backend(server, work) as port:
+                return list(measure(kind(Path(directory), port, routes, server.is_http2), cases, seconds))
+        except BenchmarkError as error:
+            if not tries_left:
+                raise
+            print(f"{name} has failed, so its turn is repeated: {error}", file=sys.stderr)
+    return []
+
+
 def run_round(proxies: dict[str, type[Proxy]], options: argparse.Namespace, work: Path) -> Iterator[tuple[str, str, float]]:
-    for routes, is_http2 in sorted({CASES[key].setup for key in options.cases}):
+    for setup in sorted({CASES[key].setup for key in options.cases}):
         for name, kind in proxies.items():
-            cases = [CASES[key] for key in options.cases if CASES[key].setup == (routes, is_http2) and CASES[key].suits(kind)]
-            if not cases:
-                continue
-            with tempfile.TemporaryDirectory(dir=work) as directory, backend(is_http2, work) as port:
-                for row, figure in measure(kind(Path(directory), port, routes, is_http2), cases, options.seconds):
-                    yield row, name, figure
+            cases = [CASES[key] for key in options.cases if CASES[key].setup == setup and CASES[key].suits(kind)]
+            for row, figure in run_turn(name, kind, cases, options.seconds, work) if cases else ():
+                yield row, name, figure
 
 
 def compare(proxies: dict[str, type[Proxy]], options: argparse.Namespace) -> report.Figures:
@@ -81,7 +94,7 @@ def parse_options() -> argparse.Namespace:
     if len({program.name for program in options.programs}) < len(options.programs):
         parser.error("the programs must have different file names")
     peers = [PEERS[name].program for name in options.peers]
-    for program in [*(program.absolute() for program in options.programs), *peers, LOAD_PROGRAM, "wrk", "h2load", "openssl"]:
+    for program in [*(program.absolute() for program in options.programs), *peers, LOAD_PROGRAM, "wrk", "h2load", "haproxy", "openssl"]:
         if not shutil.which(program):
             parser.error(f"{program} is not installed")
     return options

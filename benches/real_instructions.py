@@ -51,10 +51,10 @@ def main() -> None:
     for program in Raftgate.program, LOAD_PROGRAM, "valgrind", "h2load", "openssl":
         if not shutil.which(program):
             parser.error(f"{program} is not installed")
-    routes, is_http2 = CASES[options.case].setup
-    with tempfile.TemporaryDirectory() as work, backend(is_http2, Path(work)) as port:
+    routes, server = CASES[options.case].setup
+    with tempfile.TemporaryDirectory() as work, backend(server, Path(work)) as port:
         create_certificates(Path(work))
-        profile = count(Raftgate(Path(tempfile.mkdtemp(dir=work)), port, routes, is_http2), TRAFFIC[options.case])
+        profile = count(Raftgate(Path(tempfile.mkdtemp(dir=work)), port, routes, server.is_http2), TRAFFIC[options.case])
     if options.profile:
         options.profile.write_text(profile)
     instructions = int(profile.rpartition("totals: ")[2]) // REQUESTS

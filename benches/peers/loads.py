@@ -13,7 +13,7 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from .processes import LOAD_PROGRAM, BenchmarkError, Command, output
+from .processes import LOAD_PROGRAM, Backend, BenchmarkError, Command, output
 from .proxies import Proxy, prefix
 
 PATH = prefix(1) + "x"
@@ -123,22 +123,23 @@ class Case(NamedTuple):
     load: Callable[[Proxy, int, Clock], float]
     routes: int = 1
     needs_tls: bool = False
-    to_http2: bool = False
+    backend: Backend = Backend.HTTP1
 
     @property
-    def setup(self) -> tuple[int, bool]:
+    def setup(self) -> tuple[int, Backend]:
         """Cases with the same setup share one start of a proxy."""
-        return self.routes, self.to_http2
+        return self.routes, self.backend
 
     def suits(self, kind: type[Proxy]) -> bool:
-        return (kind.has_tls or not self.needs_tls) and (kind.to_http2 if self.to_http2 else kind.to_http1)
+        return (kind.has_tls or not self.needs_tls) and (kind.to_http2 if self.backend.is_http2 else kind.to_http1)
 
 
 CASES = {
     "browser": Case("a browser's GET, TLS and HTTP/2", Traffic("browser", "page", "-c32 -m4"), needs_tls=True),
-    "grpc": Case("gRPC, a unary call", partial(grpc, method="Unary"), to_http2=True),
-    "grpc-stream": Case("gRPC, a message and its echo", partial(grpc, method="Stream"), to_http2=True),
-    "http2-both-sides": Case("an SDK's POST, HTTP/2 on both sides", Traffic("sdk", "receipt", "-c8 -m8", tls=False), to_http2=True),
+    "grpc": Case("gRPC, a unary call", partial(grpc, method="Unary"), backend=Backend.TONIC),
+    "grpc-stream": Case("gRPC, a message and its echo", partial(grpc, method="Stream"), backend=Backend.TONIC),
+    "http2-both-sides": Case("an SDK's POST, HTTP/2 on both sides", Traffic("sdk", "receipt", "-c8 -m8", tls=False), backend=Backend.TONIC),
+    "http2-to-haproxy": Case("the same, with HAProxy as the backend", Traffic("sdk", "receipt", "-c8 -m8", tls=False), backend=Backend.HAPROXY),
     "browser-256k": Case("a browser's GET of 256 KiB", Traffic("browser", "asset", "-c8 -m2"), needs_tls=True),
     "sdk-post": Case("an SDK's POST, TLS and HTTP/1.1", Traffic("sdk", "receipt", "--h1 -c64"), needs_tls=True),
     "browser-http1": Case("a browser's GET, TLS and HTTP/1.1", Traffic("browser", "page", "--h1 -c64"), needs_tls=True),

@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from enum import IntEnum
 from pathlib import Path
 
 from ports import reserve_ports
@@ -16,12 +17,35 @@ LOAD_PROGRAM = "raftgate-load"
 PROXY_CORE = 0
 LOAD_CORE = 1
 START_TIMEOUT = 120
+HAPROXY_BACKEND = """\
+global
+  nbthread 1
+  maxconn 400
+frontend all
+  mode http
+  timeout client 60s
+  option http-buffer-request
+  bind 127.0.0.1:{port} proto h2
+  http-request return status 200 content-type application/json string {body}
+"""
 
 Command = list[str | int | Path]
 
 
 class BenchmarkError(Exception):
     """A proxy that does not start, or a request that fails."""
+
+
+class Backend(IntEnum):
+    """The server behind the proxies."""
+
+    HTTP1 = 0
+    TONIC = 1
+    HAPROXY = 2
+
+    @property
+    def is_http2(self) -> bool:
+        return self is not Backend.HTTP1
 
 
 def output(command: Command) -> str:
@@ -90,9 +114,13 @@ def running(command: Command, core: int, directory: Path) -> Iterator[Process]:
 
 
 @contextmanager
-def backend(is_http2: bool, directory: Path) -> Iterator[int]:
+def backend(kind: Backend, directory: Path) -> Iterator[int]:
     """Runs a backend, and yields its port."""
     [port] = reserve_ports(1)
-    with running([LOAD_PROGRAM, "http2-backend" if is_http2 else "backend", port], LOAD_CORE, directory) as process:
+    command: Command = [LOAD_PROGRAM, "http2-backend" if kind.is_http2 else "backend", port]
+    if kind is Backend.HAPROXY:
+        (directory / "backend.cfg").write_text(HAPROXY_BACKEND.format(port=port, body="x" * 300))
+        command = ["haproxy", "-db", "-f", "backend.cfg"]
+    with running(command, LOAD_CORE, directory) as process:
         process.await_port(port)
         yield port

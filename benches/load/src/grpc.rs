@@ -23,7 +23,9 @@ const WARM_UP: Duration = Duration::from_millis(300);
 
 pub(crate) async fn serve(port: u16) -> anyhow::Result<()> {
     let address = (Ipv4Addr::LOCALHOST, port).into();
+    // At the end of a load, a proxy resets all its streams at once. By default, 20 resets close the connection.
     Ok(Server::builder()
+        .http2_max_pending_accept_reset_streams(Some(usize::MAX))
         .serve(address, service_fn(respond))
         .await?)
 }
