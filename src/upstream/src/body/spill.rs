@@ -82,8 +82,7 @@ impl Spill {
         Err(shortage)
     }
 
-    pub(super) fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        let mut bytes = vec![0; length];
+    pub(super) fn read(&self, offset: u64, mut bytes: Vec<u8>) -> io::Result<Bytes> {
         self.file
             .get()
             .ok_or(Errno::BADF)?

@@ -310,8 +310,9 @@ impl Store {
             Some(Part { end, .. }) => {
                 let disk = self.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
                 let task = cursor.reading.get_or_insert_with(|| {
-                    let (spill, length) = (Arc::clone(&disk.spill), (end - offset) as usize);
-                    spawn_blocking(move || spill.read(offset, length))
+                    // Allocated here, because each blocking thread would keep the memory that it has used.
+                    let (spill, room) = (Arc::clone(&disk.spill), vec![0; (end - offset) as usize]);
+                    spawn_blocking(move || spill.read(offset, room))
                 });
                 let read = ready!(Pin::new(task).poll(cx));
                 cursor.reading = None;
