@@ -139,14 +139,8 @@ fn the_tests_of_one_crate_select_all_features() {
     let root = manifest("");
     let features = manifest("src/features");
     let unified = dependencies(&features);
-    // No other library depends on these, or they are part of the build script's graph.
-    let exceptions = [
-        "fail",
-        "mad-turmoil",
-        "mimalloc",
-        "protox",
-        "tonic-prost-build",
-    ];
+    // No other library depends on these.
+    let exceptions = ["fail", "mad-turmoil", "mimalloc"];
     for name in root["workspace"]["dependencies"].as_table().unwrap().keys() {
         let is_exempt = name.starts_with("raftgate-") || exceptions.contains(&name.as_str());
         assert!(

@@ -1,5 +1,6 @@
 //! Tests of the repository as a whole.
 
+mod conversions;
 mod crash_points;
 mod docs;
 mod layers;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use http::{HeaderMap, HeaderName, Uri};
+use raftgate_model::header_value;
 use raftgate_model::spec::PerMillion;
 use raftgate_observe::{
     ExportKeys, ExportSettings, OtlpProtocol, Propagator, Propagators, Signal, TlsFiles, Variables,
@@ -159,7 +160,7 @@ fn headers(file: BTreeMap<String, toml::Value>) -> Checked<HeaderMap> {
         let fail = |message| error(&format!("headers.{name}"), message);
         let value = value
             .as_str()
-            .and_then(|text| HeaderValue::from_str(text.trim()).ok());
+            .and_then(|text| header_value(text.trim()).ok());
         let mut value = value.ok_or_else(|| fail("must be one line of text, in quotes"))?;
         value.set_sensitive(true);
         let name = HeaderName::try_from(&name).map_err(|_| fail("is not the name of a header"))?;

@@ -11,6 +11,7 @@ use http::header::{FORWARDED, HOST, VIA};
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
 
 use super::hostname::host_of;
+use crate::header_value;
 
 const X_FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
 /// The header that lists the client's address and the proxies that forwarded the request.
@@ -197,7 +198,7 @@ fn forwarded_parameter(headers: &HeaderMap, name: &str) -> Option<HeaderValue> {
             None => after.split_at(after.find([';', ',']).unwrap_or(after.len())),
         };
         if found.trim().eq_ignore_ascii_case(name) {
-            return HeaderValue::from_str(value.trim()).ok();
+            return header_value(value.trim()).ok();
         }
         rest = after.trim_start().strip_prefix(';')?;
     }

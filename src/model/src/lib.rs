@@ -23,6 +23,7 @@ pub mod drain;
 mod endpoints;
 pub mod folding;
 pub mod head_size;
+mod header_text;
 mod history;
 pub mod hostname;
 mod idempotency;
@@ -71,6 +72,7 @@ pub use endpoints::{
     ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
     EndpointChanges, EndpointKey, EndpointSource, Endpoints,
 };
+pub use header_text::header_value;
 pub use history::{Change, ChangeCounts, HistoryEntry, Version};
 pub use ids::{EPHEMERAL_IDS, NodeId, Revision, Timestamp};
 pub use kinds::{Kind, KindInfo};

@@ -11,7 +11,7 @@ pub fn map(text: &str) -> HeaderMap {
         .map(|(name, value)| {
             (
                 HeaderName::try_from(name).unwrap(),
-                HeaderValue::from_str(value).unwrap(),
+                HeaderValue::from_bytes(value.as_bytes()).unwrap(),
             )
         })
         .collect()

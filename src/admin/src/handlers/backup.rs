@@ -13,6 +13,7 @@ use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderValue, header};
+use raftgate_model::header_value;
 use raftgate_raft::store::write_backup;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -77,7 +78,7 @@ pub(crate) async fn get(Admitted(shared, call): Admitted) -> Reply {
         HeaderValue::from_static("application/octet-stream"),
     );
     headers.insert(REVISION, HeaderValue::from(revision.0));
-    let name = HeaderValue::try_from(format!(
+    let name = header_value(format!(
         "attachment; filename=\"raftgate-{revision}.backup\""
     ));
     headers.extend(name.ok().map(|name| (header::CONTENT_DISPOSITION, name)));

@@ -19,6 +19,7 @@ use http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderValue, Method};
 use raftgate_api::openapi::Right;
+use raftgate_model::header_value;
 use raftgate_model::{Revision, State as Resources};
 use tokio::time::{Instant, timeout_at};
 
@@ -120,7 +121,7 @@ pub(crate) async fn finish(
         .admin
         .cluster
         .cluster_id()
-        .and_then(|id| HeaderValue::from_str(&id).ok())
+        .and_then(|id| header_value(&*id).ok())
     {
         headers.insert(CLUSTER, id);
     }

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use raftgate_model::header_value;
 use raftgate_model::limits::MESSAGE_BYTES_MAX;
 use raftgate_model::secret_text::masked;
 use raftgate_model::spec::parse_duration;
@@ -239,7 +240,7 @@ pub(crate) fn already_has(headers: &HeaderMap, tag: &HeaderValue) -> bool {
 /// Returns the entity tag of a revision.
 pub(crate) fn tag_of(revision: Revision) -> HeaderValue {
     // Quoted digits are always a valid header value.
-    HeaderValue::try_from(format!("\"{revision}\"")).unwrap_or(HeaderValue::from_static("\"0\""))
+    header_value(format!("\"{revision}\"")).unwrap_or(HeaderValue::from_static("\"0\""))
 }
 
 /// Returns the body format according to `Content-Type`, which defaults to JSON.

@@ -6,6 +6,7 @@
 
 use axum::extract::Request;
 use http::{HeaderMap, HeaderValue, Method, header};
+use raftgate_model::header_value;
 
 use crate::protocol::problem::Problem;
 
@@ -15,7 +16,7 @@ pub(crate) fn check(request: &mut Request) -> Result<(), Problem> {
     if let Some(host) = request
         .uri()
         .authority()
-        .and_then(|authority| HeaderValue::from_str(authority.as_str()).ok())
+        .and_then(|authority| header_value(authority.as_str()).ok())
     {
         request.headers_mut().insert(header::HOST, host);
     }

@@ -434,7 +434,7 @@ impl Api {
         let (method, path) = call.split_once(' ').expect("METHOD path");
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         let response = self
             .service

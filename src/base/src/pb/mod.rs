@@ -3,19 +3,21 @@
 
 pub mod etcd;
 pub mod nacos;
+#[cfg(test)]
+mod tests;
 
 /// The protocol between the nodes of a cluster (`proto/peer.proto`).
 #[expect(missing_docs, reason = "generated; documented in the proto file")]
 #[allow(clippy::all, reason = "generated")]
 pub mod peer {
-    tonic::include_proto!("raftgate.peer.v1");
+    include!("../../../../proto/raftgate.peer.v1.rs");
 }
 
 /// The protocol between the nodes of a cluster, with the fields of version 0.3.0.
 #[expect(missing_docs, reason = "generated; documented in the proto file")]
 #[allow(clippy::all, reason = "generated")]
 pub mod released_peer {
-    include!(concat!(env!("OUT_DIR"), "/released/raftgate.peer.v1.rs"));
+    include!("../../../../proto/released/raftgate.peer.v1.rs");
 }
 
 /// The standard gRPC health service (`grpc.health.v1`, "GRPC Health Checking Protocol").

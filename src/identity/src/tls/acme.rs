@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::hmac;
+use raftgate_base::key_exchange::KeyExchange;
 use raftgate_model::acme::KeyType;
 use rcgen::{
     CertificateParams, CustomExtension, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256,
@@ -49,7 +50,7 @@ pub fn signing_request(key: &str, hosts: &[String]) -> Result<Vec<u8>, rcgen::Er
 pub fn challenge_config(host: &str, key_authorization: &str) -> Option<Arc<ServerConfig>> {
     let digest = Sha256::digest(key_authorization);
     let certified = self_signed(host, vec![CustomExtension::new_acme_identifier(&digest)])?;
-    let mut config = ServerConfig::builder_with_provider(super::provider())
+    let mut config = ServerConfig::builder_with_provider(KeyExchange::Classic.provider().into())
         .with_safe_default_protocol_versions()
         .ok()?
         .with_no_client_auth()

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_base::key_exchange::KeyExchange;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::SingleCertAndKey;
 use rustls::{CommonState, ServerConfig};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::failure::HandshakeError;
@@ -32,7 +33,8 @@ pub struct AdminFiles {
 }
 
 struct Current {
-    server: Arc<ServerConfig>,
+    /// One for each of [`KeyExchange::OF_SERVERS`].
+    servers: Vec<Arc<ServerConfig>>,
     trust: Arc<dyn ClientCertVerifier>,
     validity: Validity,
 }
@@ -110,8 +112,12 @@ impl AdminTls {
         stream: TcpStream,
         limit: Duration,
     ) -> Result<(TlsStream<TcpStream>, Option<CallerName>), HandshakeError> {
-        let handshake =
-            TlsAcceptor::from(Arc::clone(&self.renewing.current().server)).accept(stream);
+        let handshake = async {
+            let start = LazyConfigAcceptor::new(Default::default(), stream).await?;
+            let groups = KeyExchange::for_client(&start.client_hello());
+            let config = Arc::clone(&self.renewing.current().servers[groups as usize]);
+            start.into_stream(config).await
+        };
         let stream = timeout(limit, handshake)
             .await
             .map_err(|_| HandshakeError::Deadline(limit))?
@@ -133,9 +139,6 @@ impl Current {
         let validity = Validity::of_chain(&identity.cert).map_err(|problem| {
             cert.error(Problem::Unsuitable(format!("its certificate {problem}")))
         })?;
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions();
-        let server = server.map_err(|error| cert.error(Problem::Unsuitable(error.to_string())))?;
         let trust = match &files.client_ca {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(path) => {
@@ -146,12 +149,18 @@ impl Current {
                 verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?
             }
         };
-        let mut server = server
-            .with_client_cert_verifier(Arc::clone(&trust))
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
-        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let resolver = Arc::new(SingleCertAndKey::from(identity));
+        let servers = KeyExchange::OF_SERVERS.into_iter().map(|groups| {
+            let mut server = ServerConfig::builder_with_provider(groups.provider().into())
+                .with_safe_default_protocol_versions()
+                .map_err(|error| cert.error(Problem::Unsuitable(error.to_string())))?
+                .with_client_cert_verifier(Arc::clone(&trust))
+                .with_cert_resolver(resolver.clone());
+            server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            Ok(Arc::new(server))
+        });
         Ok(Current {
-            server: Arc::new(server),
+            servers: servers.collect::<Result<_, FileError>>()?,
             trust,
             validity,
         })

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use raftgate_base::key_exchange::FirstShare;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 
@@ -55,14 +56,16 @@ pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
     let config = config
         .expect("the provider serves the default versions of TLS")
         .with_root_certificates(roots);
-    match &files.identity {
-        None => Ok(config.with_no_client_auth()),
+    let mut config = match &files.identity {
+        None => config.with_no_client_auth(),
         Some((cert, key)) => {
             let identity = identity(cert, key, &provider)?;
             if identity.cert.is_empty() {
                 return Err(Reader::new("cert", cert).error(Problem::NoCertificate));
             }
-            Ok(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
+            config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
         }
-    }
+    };
+    config.kx_selector = &FirstShare;
+    Ok(config)
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use raftgate_base::key_exchange::FirstShare;
 use raftgate_model::{Digest, NodeId, Timestamp};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::verify_tls13_signature;
@@ -111,6 +112,7 @@ pub async fn connect(
         .with_custom_certificate_verifier(Arc::new(Pinned(authority)))
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN.to_vec()];
+    config.kx_selector = &FirstShare;
     let name = ServerName::from(stream.peer_addr()?.ip());
     let connected = TlsConnector::from(Arc::new(config))
         .connect(name, stream)

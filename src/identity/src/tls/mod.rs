@@ -53,8 +53,9 @@ mod ticket;
 
 use std::sync::Arc;
 
+use raftgate_base::key_exchange::KeyExchange;
 use rustls::CommonState;
-use rustls::crypto::{self, CryptoProvider};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 
@@ -70,9 +71,9 @@ pub use peer::{Accepted, PeerFiles, PeerTls};
 pub use signer::{Signer, SigningKey, to_pem};
 pub use ticket::{InvitationCode, InvitationCodeError};
 
-/// Returns the cryptography provider.
+/// Returns the cryptography of clients, keys and certificates.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(crypto::aws_lc_rs::default_provider())
+    Arc::new(KeyExchange::Client.provider())
 }
 
 /// Returns a test of whether a verifier refuses the certificate of a connection that has just begun.

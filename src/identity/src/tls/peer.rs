@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use raftgate_base::key_exchange::{FirstShare, KeyExchange};
 use raftgate_model::{EPHEMERAL_IDS, NodeId};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -345,7 +346,7 @@ impl Current {
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build();
         let trust = verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?;
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        let server = ServerConfig::builder_with_provider(KeyExchange::Classic.provider().into())
             .with_protocol_versions(&[&TLS13])
             .map_err(failed)?;
         let mut enrolment = server
@@ -375,6 +376,7 @@ impl Current {
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(resolver);
         client.alpn_protocols = vec![ALPN.to_vec()];
+        client.kx_selector = &FirstShare;
         client.resumption = Resumption::disabled();
         Ok(Current {
             server: Arc::new(server),

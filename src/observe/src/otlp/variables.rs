@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, Uri};
+use http::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;
+use raftgate_model::header_value;
 use raftgate_model::spec::PerMillion;
 use serde::de::DeserializeOwned;
 use serde::de::value::{Error, StrDeserializer};
@@ -312,7 +313,7 @@ fn pairs(text: &str) -> Parsed<Vec<(String, String)>> {
 
 fn headers(text: &str) -> Parsed<HeaderMap> {
     let header = |(name, value): (String, String)| {
-        let mut value = HeaderValue::try_from(value).ok()?;
+        let mut value = header_value(value).ok()?;
         value.set_sensitive(true);
         Some((name.parse().ok()?, value))
     };

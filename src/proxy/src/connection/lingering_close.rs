@@ -12,6 +12,7 @@ use http::header::{CONTENT_LENGTH, DATE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use raftgate_base::time;
 use raftgate_model::client_info;
+use raftgate_model::header_value;
 use raftgate_observe::AccessEntry;
 use raftgate_observe::Tailed;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -204,7 +205,7 @@ impl Downstream {
 /// Serialises a response (RFC 9112 §4).
 fn serialize_response(status: StatusCode, mut headers: HeaderMap, body: &[u8]) -> Vec<u8> {
     headers.insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
-    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(time::wall())) {
+    if let Ok(date) = header_value(httpdate::fmt_http_date(time::wall())) {
         headers.insert(DATE, date);
     }
     let mut message = format!(

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use http::HeaderValue;
+use raftgate_model::header_value;
 
 use crate::listener::Listener;
 use crate::tls::Secured;
@@ -33,7 +34,7 @@ impl Peer {
         address: IpAddr,
         secured: Option<Secured>,
     ) -> Option<Rc<Peer>> {
-        let forwarded_for = HeaderValue::try_from(address.to_string()).ok()?;
+        let forwarded_for = header_value(address.to_string()).ok()?;
         let is_trusted = listener.options.trusts(address);
         let worker = Rc::clone(worker);
         let listener = Rc::clone(listener);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use http::header::{DATE, TE};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use raftgate_base::time;
+use raftgate_model::header_value;
 use raftgate_upstream::wire::{RateThreshold, keep_out_of_tables, remove_of_connections};
 use raftgate_upstream::{ClientBody, Remainder};
 use tokio::sync::Semaphore;
@@ -132,7 +133,7 @@ fn date() -> HeaderValue {
         if *written != second {
             let text = httpdate::fmt_http_date(now);
             *written = second;
-            *value = HeaderValue::try_from(text).expect("a date is a valid value");
+            *value = header_value(text).expect("a date is a valid value");
         }
         value.clone()
     })

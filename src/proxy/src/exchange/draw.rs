@@ -8,6 +8,7 @@ use std::sync::Arc;
 use http::header::{ACCEPT, CACHE_CONTROL, COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
 use raftgate_base::time;
+use raftgate_model::header_value;
 use raftgate_model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
 use raftgate_table::impact::Cohort;
 use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
@@ -49,7 +50,7 @@ impl Ticket {
 
     fn cookie(self, trial: TrialId) -> Option<HeaderValue> {
         let Ticket { number, share } = self;
-        HeaderValue::try_from(format!(
+        header_value(format!(
             "{COOKIE_PREFIX}{trial}={number}.{share}; Path=/; Max-Age=3600; HttpOnly; SameSite=Lax"
         ))
         .ok()

@@ -18,6 +18,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Method};
 use http_body::{Body, Frame};
+use raftgate_model::header_value;
 use raftgate_model::web_call;
 use raftgate_table::decision::{Decision, Ending};
 use raftgate_table::{Matched, is_grpc};
@@ -59,7 +60,7 @@ impl WebCall {
         }
         let headers = &mut request.head.headers;
         let (is_text, rest) = web_call(&request.head.method, headers)?;
-        let media_type = HeaderValue::try_from(format!("{GRPC}{rest}")).ok()?;
+        let media_type = header_value(format!("{GRPC}{rest}")).ok()?;
         headers.insert(CONTENT_TYPE, media_type);
         headers.insert(
             "grpc-accept-encoding",
@@ -117,7 +118,7 @@ impl WebCall {
             &headers[CONTENT_TYPE].as_bytes()[GRPC.len()..],
         ]
         .concat();
-        if let Ok(value) = HeaderValue::try_from(media_type) {
+        if let Ok(value) = header_value(media_type) {
             headers.insert(CONTENT_TYPE, value);
         }
         headers.remove(CONTENT_LENGTH);

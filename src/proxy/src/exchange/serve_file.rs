@@ -8,6 +8,7 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Request, StatusCode, request};
 use raftgate_model::Name;
+use raftgate_model::header_value;
 use raftgate_model::path::has_dot_segment;
 use raftgate_model::spec::{Fallback, Files};
 use raftgate_table::CODINGS;
@@ -193,7 +194,7 @@ fn reply(request: &Request<()>, file: Opened, tag: &str) -> Result<Reply, ProxyE
     let headers = reply.head.headers_mut();
     headers.reserve(8);
     let mut insert = |name, text: String| {
-        headers.extend(HeaderValue::try_from(text).ok().map(|value| (name, value)));
+        headers.extend(header_value(text).ok().map(|value| (name, value)));
     };
     insert(ETAG, tag.to_owned());
     if let Some(modified) = modified {

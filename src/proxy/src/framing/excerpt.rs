@@ -2,6 +2,7 @@
 
 use http::header::HOST;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use raftgate_model::header_value;
 use raftgate_model::{hostname, known_method};
 
 use crate::message::headers::X_REQUEST_ID;
@@ -61,7 +62,7 @@ impl Excerpt {
         let name = HeaderName::try_from(name)
             .ok()
             .filter(|name| [HOST, X_REQUEST_ID].contains(name))?;
-        self.headers.insert(name, value.trim().try_into().ok()?)
+        self.headers.insert(name, header_value(value.trim()).ok()?)
     }
 
     pub(crate) fn host(&self) -> String {

@@ -7,6 +7,7 @@ use http::header::HOST;
 use http::{HeaderValue, Request};
 use parking_lot::Mutex;
 use raftgate_base::time;
+use raftgate_model::header_value;
 
 /// The number of browsers' connections without a QUIC handshake from which UDP counts as blocked.
 const BROWSERS_MIN: u32 = 20;
@@ -77,6 +78,6 @@ pub(crate) fn alt_svc(port: u16) -> HeaderValue {
     let usual = HeaderValue::from_static("h3=\":443\"; ma=3600");
     match port {
         443 => usual,
-        _ => HeaderValue::try_from(format!("h3=\":{port}\"; ma=3600")).unwrap_or(usual),
+        _ => header_value(format!("h3=\":{port}\"; ma=3600")).unwrap_or(usual),
     }
 }

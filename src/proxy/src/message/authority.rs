@@ -2,6 +2,7 @@
 
 use http::header::HOST;
 use http::{HeaderValue, request};
+use raftgate_model::header_value;
 use raftgate_model::hostname::{host_of, without_dot};
 use smol_str::SmolStr;
 
@@ -79,7 +80,7 @@ pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> 
             Err(ProxyError::bad_request("Host does not match :authority"))
         }
         (Some(authority), _) => match (
-            HeaderValue::from_str(authority.as_str()),
+            header_value(authority.as_str()),
             host_of(authority.as_str()),
         ) {
             (Ok(field), Some(host)) => Ok(Authority::new(field, host, false)),

@@ -8,6 +8,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version, request};
 use raftgate_model::accept::weighted;
+use raftgate_model::header_value;
 use raftgate_model::spec::{Compression, ContentCoding};
 
 /// The headers that carry digests of the uncompressed body. Compression invalidates these digests.
@@ -150,7 +151,7 @@ pub(crate) fn offer_strong_tags(headers: &mut HeaderMap) {
         .and_then(|value| value.to_str().ok())
         .filter(|tags| tags.contains("W/\""))
     {
-        let strong = HeaderValue::try_from(tags.replace("W/\"", "\""));
+        let strong = header_value(tags.replace("W/\"", "\""));
         strong
             .into_iter()
             .for_each(|value| drop(headers.insert(IF_MATCH, value)));
@@ -169,7 +170,7 @@ pub(crate) fn offer_strong_tags(headers: &mut HeaderMap) {
         .filter(|tag| !tags.contains(tag))
         .collect();
     if !strong.is_empty()
-        && let Ok(value) = HeaderValue::try_from(strong.join(", "))
+        && let Ok(value) = header_value(strong.join(", "))
     {
         let all = [
             tags.join(", ").into_bytes(),

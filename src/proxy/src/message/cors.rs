@@ -12,6 +12,7 @@ use http::header::{
     ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, SET_COOKIE, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request};
+use raftgate_model::header_value;
 use raftgate_model::spec::{Cors, Listed, Origins};
 
 const ALL: HeaderValue = HeaderValue::from_static("*");
@@ -147,7 +148,7 @@ fn expose_list(listed: Listed, has_credentials: bool, headers: &HeaderMap) -> Op
                 .keys()
                 .filter(|name| !is_sharing(name) && **name != SET_COOKIE);
             let names: Vec<&str> = names.map(HeaderName::as_str).collect();
-            HeaderValue::try_from(names.join(", ")).ok()
+            header_value(names.join(", ")).ok()
         }
         Listed::All => Some(ALL),
     }

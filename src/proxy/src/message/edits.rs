@@ -1,7 +1,8 @@
 //! Changes the attributes of cookies and the start of `Location`.
 
+use http::HeaderMap;
 use http::header::{LOCATION, SET_COOKIE};
-use http::{HeaderMap, HeaderValue};
+use raftgate_model::header_value;
 use raftgate_model::spec::{CookieEdit, HeaderEdits};
 
 pub(crate) fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
@@ -18,7 +19,7 @@ pub(crate) fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
                 .find_map(|(from, to)| location(from, to, old)),
             _ => None,
         };
-        if let Some(new) = new.and_then(|it| HeaderValue::try_from(it).ok()) {
+        if let Some(new) = new.and_then(|it| header_value(it).ok()) {
             *value = new;
         }
     }

@@ -1,8 +1,9 @@
 //! Applies and looks up the filters of a rule and of its backends.
 
 use http::header::{CONTENT_LENGTH, HOST, InvalidHeaderValue, TRANSFER_ENCODING};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName};
 use raftgate_model::client_info::{is_spelled_like, is_told_of_senders};
+use raftgate_model::header_value;
 use raftgate_model::overrides::remove_where;
 use raftgate_model::spec::{Cors, Filter, HeaderModifier, UrlRewrite};
 pub(crate) use raftgate_table::rewrite::url_rewrite;
@@ -20,7 +21,7 @@ pub(crate) fn modify_request(
                 hostname: Some(hostname),
                 ..
             }) => {
-                headers.insert(HOST, HeaderValue::from_str(hostname)?);
+                headers.insert(HOST, header_value(hostname)?);
             }
             _ => {}
         }
@@ -96,6 +97,8 @@ fn modify(modifier: &HeaderModifier, headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use http::header::ACCEPT;
 
     use super::*;

@@ -49,8 +49,7 @@ framing_errors! {
     FIELD_SPACE = BAD_REQUEST, "field", "a header name must not be preceded by whitespace";
     FIELD_NAME = BAD_REQUEST, "field", "a header name must be a token followed by a colon";
     FIELD_VALUE = BAD_REQUEST, "field", "a header value contains a control character";
-    FIELD_ENDS = BAD_REQUEST, "field", "a header value starts or ends with whitespace, or a \
-        header name contains a quotation mark";
+    FIELD_ENDS = BAD_REQUEST, "field", "a header value starts or ends with whitespace";
     HOST_MISSING = BAD_REQUEST, "host", "Host is missing";
     HOST_TWICE = BAD_REQUEST, "host", "duplicate Host header";
     LENGTH = BAD_REQUEST, "length", "Content-Length must be a valid number of bytes";

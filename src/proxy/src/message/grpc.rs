@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use raftgate_model::header_value;
 
 use super::error::ProxyError;
 
@@ -44,7 +45,7 @@ pub(crate) fn answer(error: &ProxyError) -> (HeaderMap, Bytes) {
     headers.insert(CONTENT_TYPE, GRPC);
     headers.insert(GRPC_STATUS, HeaderValue::from(code as u16));
     let message = utf8_percent_encode(error.detail(), ESCAPED).to_string();
-    if let Ok(message) = HeaderValue::try_from(message) {
+    if let Ok(message) = header_value(message) {
         headers.insert(GRPC_MESSAGE, message);
     }
     (headers, Bytes::new())

@@ -4,6 +4,7 @@ use http::header::{
     REFERRER_POLICY, STRICT_TRANSPORT_SECURITY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue};
+use raftgate_model::header_value;
 use raftgate_model::spec::SecurityHeaders;
 
 /// The security headers for one response.
@@ -22,8 +23,8 @@ impl SecurityAdvice {
         } else {
             ""
         };
-        let value = (is_secured && age > 0)
-            .then(|| HeaderValue::try_from(format!("max-age={age}{scope}")).ok());
+        let value =
+            (is_secured && age > 0).then(|| header_value(format!("max-age={age}{scope}")).ok());
         SecurityAdvice {
             strict_transport_security: value.flatten(),
         }

@@ -4,6 +4,7 @@ use http::header::{CONTENT_LOCATION, HOST, LINK, LOCATION, REFRESH, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use itertools::Itertools as _;
 use raftgate_model::client_info::X_FORWARDED_HOST;
+use raftgate_model::header_value;
 use raftgate_model::path::{EscapedSlashes, has_dot_segment, normalize};
 use raftgate_model::spec::{Filter, PathModifier, UrlRewrite};
 use raftgate_table::{Matched, Service};
@@ -73,7 +74,7 @@ impl SubPath {
             && let Some(url) = headers.get(DESTINATION)
         {
             let url = url.to_str().ok().and_then(|url| self.internal_url(url));
-            let url = url.and_then(|url| HeaderValue::try_from(url).ok());
+            let url = url.and_then(|url| header_value(url).ok());
             headers.insert(
                 DESTINATION,
                 url.ok_or_else(ProxyError::foreign_destination)?,
@@ -88,7 +89,7 @@ impl SubPath {
             .and_then(|it| it.to_str().ok());
         let outer = outer.unwrap_or_default().trim_end_matches('/');
         let sent = self.sent.insert([outer, &self.public].concat());
-        if let Ok(prefix) = HeaderValue::from_str(sent) {
+        if let Ok(prefix) = header_value(sent) {
             headers.insert(X_FORWARDED_PREFIX, prefix);
         }
         Ok(())
@@ -128,7 +129,7 @@ impl SubPath {
                 SET_COOKIE => text().and_then(|cookie| self.public_cookie(cookie)),
                 _ => None,
             };
-            if let Some(restored) = restored.and_then(|it| HeaderValue::try_from(it).ok()) {
+            if let Some(restored) = restored.and_then(|it| header_value(it).ok()) {
                 *value = restored;
             }
         }

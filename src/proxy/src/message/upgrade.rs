@@ -14,6 +14,7 @@ use http::header::{
     TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version, request};
+use raftgate_model::header_value;
 use sha1::{Digest, Sha1};
 
 use super::error::ProxyError;
@@ -45,7 +46,7 @@ impl Upgrade {
     ) -> Result<Option<Upgrade>, ProxyError> {
         match head.extensions.get::<Protocol>() {
             Some(protocol) if head.method == Method::CONNECT => {
-                let protocol = HeaderValue::from_str(protocol.as_str())
+                let protocol = header_value(protocol.as_str())
                     .map_err(|_| ProxyError::bad_request(":protocol is not valid"))?;
                 Upgrade::by_connect(head, protocol, random()).map(Some)
             }
@@ -85,7 +86,7 @@ impl Upgrade {
         head.headers.insert(SEC_WEBSOCKET_VERSION, VERSION_13);
         head.headers.insert(
             SEC_WEBSOCKET_KEY,
-            HeaderValue::try_from(key).expect("base64 is a valid value"),
+            header_value(key).expect("base64 is a valid value"),
         );
         Ok(Upgrade {
             protocol,

@@ -9,10 +9,11 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use quinn::crypto::{CryptoError, HmacKey};
+use raftgate_base::key_exchange::KeyExchange;
 use rustls::Tls13CipherSuite;
 use rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::crypto::tls13::OkmBlock;
-use rustls::crypto::{CryptoProvider, aws_lc_rs, hmac::Tag};
+use rustls::crypto::{CryptoProvider, hmac::Tag};
 
 const KEY_BYTES: usize = 32;
 
@@ -25,7 +26,7 @@ pub(super) fn initial_suite() -> &'static Tls13CipherSuite {
 
 /// Returns bytes that cannot be predicted.
 pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
-    static PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(aws_lc_rs::default_provider);
+    static PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| KeyExchange::Hybrid.provider());
     let mut bytes = [0; N];
     match PROVIDER.secure_random.fill(&mut bytes) {
         Ok(()) => Ok(bytes),

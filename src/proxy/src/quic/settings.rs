@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{EndpointConfig, ServerConfig, TransportConfig};
+use raftgate_base::key_exchange::KeyExchange;
 use raftgate_model::hostname;
 use rustls::SupportedCipherSuite;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -84,14 +85,20 @@ fn transport(options: &ListenerOptions) -> TransportConfig {
 /// Returns the first listener's TLS settings, with the certificates of all. Like those for TCP, they allow
 /// no early data.
 fn crypto(listener: &Listener) -> Option<QuicServerConfig> {
-    let mut tls = Arc::unwrap_or_clone(listener.options.tls.as_ref()?.config());
+    let mut tls = Arc::unwrap_or_clone(listener.options.tls.as_ref()?.config(KeyExchange::Hybrid));
     // quinn would panic without one.
     tls.crypto_provider()
         .cipher_suites
         .iter()
         .find_map(SupportedCipherSuite::tls13)?;
     let sources = listener.of_http().filter_map(|options| {
-        let resolver = Arc::clone(&options.tls.as_ref()?.config().cert_resolver);
+        let resolver = Arc::clone(
+            &options
+                .tls
+                .as_ref()?
+                .config(KeyExchange::Hybrid)
+                .cert_resolver,
+        );
         Some((options.hostname.clone(), resolver))
     });
     tls.cert_resolver = Arc::new(ByListener(sources.collect()));

@@ -108,12 +108,14 @@ pub(super) fn client_offering(
         kx_groups: groups,
         ..aws_lc_rs::default_provider()
     };
-    ClientConfig::builder_with_provider(Arc::new(offering))
+    let mut config = ClientConfig::builder_with_provider(Arc::new(offering))
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Credulous(provider())))
-        .with_no_client_auth()
+        .with_no_client_auth();
+    config.kx_selector = &raftgate_base::key_exchange::FirstShare;
+    config
 }
 
 fn provider() -> Arc<CryptoProvider> {

@@ -43,6 +43,10 @@ fn a_first_handshake_needs_one_round_trip() {
         vec![X25519, SECP256R1, SECP384R1],
         vec![SECP256R1, SECP384R1],
         vec![X25519MLKEM768, X25519],
+        vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1],
+        vec![X25519, SECP256R1, SECP384R1, X25519MLKEM768],
+        vec![SECP384R1, X25519],
+        vec![SECP384R1],
     ] {
         let config = Arc::new(secure::client_offering(groups.clone()));
         let (kind, response) = ask(&gateway, &config, "a.example");

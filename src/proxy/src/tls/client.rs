@@ -8,6 +8,7 @@
 use std::fmt::Write as _;
 
 use http::HeaderValue;
+use raftgate_model::header_value;
 use raftgate_table::policy::ClientCertificate;
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
@@ -52,8 +53,7 @@ pub(super) fn element(certificate: &CertificateDer<'_>) -> HeaderValue {
     } else {
         hash
     };
-    HeaderValue::try_from(element)
-        .expect("every value consists of visible ASCII characters and spaces")
+    header_value(element).expect("every value consists of visible ASCII characters and spaces")
 }
 
 /// Extracts the certificate's properties that policies can match.

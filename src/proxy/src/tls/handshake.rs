@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use http::StatusCode;
+use raftgate_base::key_exchange::KeyExchange;
 use raftgate_base::time;
 use raftgate_identity::tls::acme::{ALPN_ACME, challenge_config};
 use raftgate_model::spec::StreamMode;
@@ -297,7 +298,7 @@ async fn terminate(
         }
         return Err(unrecognized(start.io).await);
     }
-    let mut config = tls.config();
+    let mut config = tls.config(KeyExchange::for_client(&start.client_hello()));
     // The gateway cannot know which of several protocols a backend speaks. Some clients, such as
     // those of PostgreSQL, require their only one.
     if let Some(protocol) =

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 use std::{fmt, fs, io};
 
+use raftgate_base::key_exchange::KeyExchange;
 use raftgate_base::time;
 use raftgate_config::{ClientAuth, ListenerTlsConfig, TlsVersion};
 use raftgate_identity::tls::acme::placeholder;
@@ -109,7 +110,8 @@ impl TlsError {
 /// resumed on another listener, which may have stricter client requirements.
 #[derive(Debug, Clone)]
 pub struct Tls {
-    config: Arc<ServerConfig>,
+    /// One for each of [`KeyExchange::OF_SERVERS`].
+    configs: Vec<Arc<ServerConfig>>,
     clients: Option<Clients>,
     origin: Arc<Origin>,
 }
@@ -159,7 +161,7 @@ impl Tls {
         http2: bool,
         role: &ListenerRole,
     ) -> Result<Tls, TlsError> {
-        let mut provider = crypto::aws_lc_rs::default_provider();
+        let mut provider = KeyExchange::Hybrid.provider();
         if !config.cipher_suites.is_empty() {
             provider.cipher_suites = config
                 .cipher_suites
@@ -172,10 +174,17 @@ impl Tls {
             TlsVersion::Tls12 => (&[&TLS12, &TLS13], "1.2"),
             TlsVersion::Tls13 => (&[&TLS13], "1.3"),
         };
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(versions);
-        // With this provider, the only possible error is that no suite matches the versions.
-        let builder = builder.map_err(|_| TlsError::NoSuite(min_version))?;
+        let builders = KeyExchange::OF_SERVERS.into_iter().map(|groups| {
+            let provider = CryptoProvider {
+                cipher_suites: provider.cipher_suites.clone(),
+                ..groups.provider()
+            };
+            ServerConfig::builder_with_provider(provider.into()).with_protocol_versions(versions)
+        });
+        // With these providers, the only possible error is that no suite matches the versions.
+        let builders: Vec<_> = builders
+            .collect::<Result<_, _>>()
+            .map_err(|_| TlsError::NoSuite(min_version))?;
         let mut authorities = Vec::new();
         let of_resource = role.client_ca.as_ref().map(|_| Path::new("`tls.clientCA`"));
         let clients = match config.client_ca.as_deref().or(of_resource) {
@@ -188,29 +197,34 @@ impl Tls {
                 })
             }
         };
-        let builder = match &clients {
-            None => builder.with_no_client_auth(),
+        let client_verifier = match &clients {
+            None => WebPkiClientVerifier::no_client_auth(),
             Some(clients) if role.admits_unverified => {
-                builder.with_client_cert_verifier(Arc::new(AnyChain(Arc::clone(&clients.verifier))))
+                Arc::new(AnyChain(Arc::clone(&clients.verifier)))
             }
-            Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
+            Some(clients) => Arc::clone(&clients.verifier),
         };
-        let mut server_config =
-            builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
-        server_config.alpn_protocols = match http2 {
-            _ if role.stream.is_some() => Vec::new(),
-            true => vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()],
-            false => vec![ALPN_HTTP1.to_vec()],
-        };
-        // Encrypted tickets contain the whole session, so the server stores nothing per client.
-        server_config.session_storage = Arc::new(NoServerSessionStorage {});
-        match config.session_tickets {
-            true => {
-                server_config.ticketer =
-                    crypto::aws_lc_rs::Ticketer::new().map_err(TlsError::Tickets)?
+        let ticketer = config
+            .session_tickets
+            .then(crypto::aws_lc_rs::Ticketer::new);
+        let ticketer = ticketer.transpose().map_err(TlsError::Tickets)?;
+        let configs = builders.into_iter().map(|builder| {
+            let mut server_config = builder
+                .with_client_cert_verifier(Arc::clone(&client_verifier))
+                .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+            server_config.alpn_protocols = match http2 {
+                _ if role.stream.is_some() => Vec::new(),
+                true => vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()],
+                false => vec![ALPN_HTTP1.to_vec()],
+            };
+            // Encrypted tickets contain the whole session, so the server stores nothing per client.
+            server_config.session_storage = Arc::new(NoServerSessionStorage {});
+            match &ticketer {
+                Some(ticketer) => server_config.ticketer = Arc::clone(ticketer),
+                None => server_config.send_tls13_tickets = 0,
             }
-            false => server_config.send_tls13_tickets = 0,
-        }
+            Arc::new(server_config)
+        });
         let origin = Arc::new(Origin {
             config: config.clone(),
             http2,
@@ -218,7 +232,7 @@ impl Tls {
             role: role.clone(),
         });
         Ok(Tls {
-            config: Arc::new(server_config),
+            configs: configs.collect(),
             clients,
             origin,
         })
@@ -226,19 +240,17 @@ impl Tls {
 
     /// Makes the settings use the certificates in the live table. Until this is called, they have
     /// no certificate.
-    pub(crate) fn with_certificates_of(self, live: &Arc<Live>) -> Tls {
-        let mut config = Arc::unwrap_or_clone(self.config);
-        config.cert_resolver =
-            Arc::new(LiveCertificates(Arc::clone(live), Arc::clone(&self.origin)));
-        Tls {
-            config: Arc::new(config),
-            ..self
+    pub(crate) fn with_certificates_of(mut self, live: &Arc<Live>) -> Tls {
+        let resolver = Arc::new(LiveCertificates(Arc::clone(live), Arc::clone(&self.origin)));
+        for config in &mut self.configs {
+            Arc::make_mut(config).cert_resolver = resolver.clone();
         }
+        self
     }
 
-    /// Returns the rustls configuration for handshakes.
-    pub(crate) fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.config)
+    /// Returns the rustls configuration for handshakes with one of a server's sets of groups.
+    pub(crate) fn config(&self, groups: KeyExchange) -> Arc<ServerConfig> {
+        Arc::clone(&self.configs[groups as usize])
     }
 
     /// Returns the listener's certificates and clients.

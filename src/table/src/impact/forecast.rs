@@ -9,7 +9,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use http::header::{CONTENT_LENGTH, HOST};
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, Method};
+use raftgate_model::header_value;
 use raftgate_model::redirect::ClientOrigin;
 use raftgate_model::spec::{AccessRule, Authentication, Guard, PolicySpec, RequestRedirect};
 use raftgate_model::{Kind, Name};
@@ -372,7 +373,7 @@ fn location(
     redirect: &RequestRedirect,
     method: &Method,
 ) -> String {
-    let headers = HeaderMap::from_iter(HeaderValue::from_str(&shape.host).map(|host| (HOST, host)));
+    let headers = HeaderMap::from_iter(header_value(&shape.host).map(|host| (HOST, host)));
     let client = ClientOrigin::of(&headers, shape.transport != Transport::Http);
     let url = matched
         .redirect_url(&client, method, &shape.path, None)

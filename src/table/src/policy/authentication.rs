@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use http::header::AUTHORIZATION;
 use http::{HeaderName, HeaderValue};
+use raftgate_model::header_value;
 use raftgate_model::spec::is_claimed_group;
 use raftgate_model::spec::{
     AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
@@ -275,7 +276,7 @@ fn challenges(methods: &Authentication, bearer: &str) -> Vec<HeaderValue> {
     bearer
         .into_iter()
         .chain(texts)
-        .filter_map(|text| HeaderValue::try_from(text).ok())
+        .filter_map(|text| header_value(text).ok())
         .collect()
 }
 

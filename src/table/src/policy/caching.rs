@@ -1,7 +1,8 @@
 //! Decides how a request may use the cache. The proxy and `explain` share these rules.
 
 use http::header::{AUTHORIZATION, COOKIE, IF_MATCH, IF_UNMODIFIED_SINCE, UPGRADE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::{HeaderMap, HeaderName, Method};
+use raftgate_model::header_value;
 use raftgate_model::spec::{Filter, KeySettings, NameFilter};
 use raftgate_model::trial::COOKIE_PREFIX;
 
@@ -132,7 +133,7 @@ pub fn remove_ignored(key: &KeySettings, own: Option<&str>, headers: &mut Header
     let kept =
         Vec::from_iter(cookies(headers).filter(|it| is_kept(it.0)).map(|it| it.1)).join(&b"; "[..]);
     headers.remove(COOKIE);
-    if let Some(kept) = HeaderValue::try_from(kept).ok().filter(|it| !it.is_empty()) {
+    if let Some(kept) = header_value(kept).ok().filter(|it| !it.is_empty()) {
         headers.insert(COOKIE, kept);
     }
 }

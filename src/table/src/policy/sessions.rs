@@ -9,6 +9,7 @@ use std::time::Duration;
 use http::header::{COOKIE, ORIGIN, SEC_WEBSOCKET_VERSION};
 use http::{HeaderMap, HeaderValue};
 use raftgate_base::clock;
+use raftgate_model::header_value;
 use raftgate_model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS, WITHOUT_SID};
 use raftgate_model::redirect::ClientOrigin;
 use raftgate_model::spec::{Login, Renewal};
@@ -193,7 +194,7 @@ pub fn login_cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, usize)>
 /// Returns the `Set-Cookie` value for a login cookie. A lifetime of 0 deletes it.
 pub fn login_cookie(name: &str, value: &str, seconds: u64) -> Option<HeaderValue> {
     let text = format!("{name}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax");
-    HeaderValue::try_from(text).ok()
+    header_value(text).ok()
 }
 
 /// Returns true if a page of another origin has caused the request. Other programs than browsers send

@@ -3,8 +3,9 @@
 
 use http::header::{AUTHORIZATION, COOKIE};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use http::{HeaderMap, HeaderName, Uri};
 use raftgate_model::client_info::{is_consumer_claim, is_spelled_like};
+use raftgate_model::header_value;
 use raftgate_model::overrides::remove_where;
 
 use super::{Hidden, cookie_value, parameter_value};
@@ -108,10 +109,7 @@ fn remove_cookie(headers: &mut HeaderMap, name: &str) {
         .collect::<Vec<_>>()
         .join(&b"; "[..]);
     headers.remove(COOKIE);
-    if let Some(value) = HeaderValue::try_from(rest)
-        .ok()
-        .filter(|value| !value.is_empty())
-    {
+    if let Some(value) = header_value(rest).ok().filter(|value| !value.is_empty()) {
         headers.insert(COOKIE, value);
     }
 }
@@ -138,6 +136,8 @@ fn without_parameter(uri: &Uri, name: &str) -> Option<Uri> {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use super::*;
 
     #[test]

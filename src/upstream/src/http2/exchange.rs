@@ -21,9 +21,8 @@ use crate::wire::{
 };
 
 /// The error for a header that is malformed in HTTP/2 (RFC 9113 §8.2.1).
-const MALFORMED_FIELD: ExchangeError = ExchangeError::Malformed(
-    "a header value starts or ends with white space, or its name contains a quotation mark",
-);
+const MALFORMED_FIELD: ExchangeError =
+    ExchangeError::Malformed("a header value starts or ends with white space");
 
 /// A request in flight, until its response headers arrive. Dropping it resets the stream.
 #[derive(Debug)]

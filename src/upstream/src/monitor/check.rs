@@ -195,7 +195,7 @@ fn request(
                 .version(Version::HTTP_2)
                 .uri(format!("{scheme}://{host}{path}"))
         }
-        false => builder.uri(path).header(HOST, host),
+        false => builder.uri(path).header(HOST, host.as_bytes()),
     };
     built
         .body(Full::new(body))

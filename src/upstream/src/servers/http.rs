@@ -8,6 +8,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use raftgate_model::header_value;
 use raftgate_model::spec::ServerAddress;
 use tokio::time::timeout;
 
@@ -87,8 +88,8 @@ impl<'a> HttpClient<'a> {
                 message: reason,
             }
         };
-        let authority = HeaderValue::from_str(&host_header(&server))
-            .map_err(|error| fail(None, error.to_string()))?;
+        let authority =
+            header_value(host_header(&server)).map_err(|error| fail(None, error.to_string()))?;
         request.headers_mut().entry(HOST).or_insert(authority);
         request.headers_mut().entry(USER_AGENT).or_insert(PRODUCT);
         let response = timeout(

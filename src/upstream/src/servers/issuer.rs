@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT, HOST};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
+use raftgate_model::header_value;
 use raftgate_model::spec::{
     AllowedHosts, HostAddresses, KeySource, RegistryServers, ServerAddress, ServiceTls,
 };
@@ -67,7 +68,7 @@ impl IssuerClient<'_> {
         let headers = request.headers_mut();
         // An issuer may derive its name from `Host`, so send the port only if the URL has one.
         if uri.port().is_some()
-            && let Ok(authority) = HeaderValue::try_from(address.authority())
+            && let Ok(authority) = header_value(address.authority())
         {
             headers.insert(HOST, authority);
         }

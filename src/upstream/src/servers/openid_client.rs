@@ -370,7 +370,8 @@ impl<'a> OpenIdClient<'a> {
         let (Some(url), Some(token)) = (&provider.userinfo_endpoint, &tokens.access_token) else {
             return Ok(None);
         };
-        let request = Request::get("/").header(AUTHORIZATION, format!("Bearer {token}"));
+        let request =
+            Request::get("/").header(AUTHORIZATION, format!("Bearer {token}").into_bytes());
         let body = self.call(url, request, String::new(), &[token]).await;
         let mut claims = match body.and_then(|body| object(&body)) {
             Ok(claims) => claims,

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use raftgate_base::key_exchange::FirstShare;
 use raftgate_model::spec::{Authorities, Protocol, ServiceTls, TlsVersion};
 use raftgate_table::{Certificate, ServiceId};
 use rustls::client::WantsClientCert;
@@ -105,6 +106,7 @@ impl TlsClient {
                     )),
                 };
                 config.alpn_protocols = vec![self.alpn.to_vec()];
+                config.kx_selector = &FirstShare;
                 Ok(Arc::new(config))
             })
             .await

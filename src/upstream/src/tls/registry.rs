@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use raftgate_base::key_exchange::KeyExchange;
 use raftgate_model::spec::ServiceTls;
 use raftgate_table::{Certificate, Live, Service, ServiceId};
 use rustls::crypto::CryptoProvider;
@@ -52,7 +53,7 @@ impl TlsClients {
 
     /// Creates a cache that gets the system's CA certificates from `load`.
     pub(super) fn with_system(load: fn() -> CertificateResult) -> TlsClients {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = Arc::new(KeyExchange::Client.provider());
         let system = SystemAuthorities::new(load);
         TlsClients {
             provider,

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use raftgate_base::key_exchange::KeyExchange;
 use raftgate_model::spec::{Protocol, ServiceTls};
 use raftgate_table::{Certificate, ServiceId};
 use rustls_native_certs::load_native_certs;
@@ -36,7 +37,7 @@ impl ServerTls {
         tls: Arc<ServiceTls>,
         certificate: Option<Arc<Certificate>>,
     ) -> ServerTls {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = Arc::new(KeyExchange::Client.provider());
         let http = if protocol == ServerProtocol::Http2 {
             Protocol::H2
         } else {

@@ -18,26 +18,13 @@ const BINARY_NAME: &str = "-bin";
 
 /// Returns true if HTTP/2 headers are malformed in a way that h2 does not check.
 ///
-/// A value must not start or end with white space (RFC 9113 §8.2.1). A name must not contain `"`,
-/// which the `http` crate accepts although it is not a token character (RFC 9110 §5.6.2).
+/// A value must not start or end with white space (RFC 9113 §8.2.1).
 pub fn is_malformed(fields: &HeaderMap) -> bool {
     let is_space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     let has_outer_space = |value: &[u8]| is_space(value.first()) || is_space(value.last());
     fields
-        .iter()
-        .any(|(name, value)| has_outer_space(value.as_bytes()) || has_quote(name.as_ref()))
-}
-
-/// Searches eight bytes at a time, which the standard library does only for longer texts.
-fn has_quote(name: &[u8]) -> bool {
-    let is_in = |word: &[u8; 8]| {
-        word.iter()
-            .fold(false, |is_in, byte| is_in | (*byte == b'"'))
-    };
-    match name.last_chunk() {
-        Some(last) => is_in(last) || name.as_chunks().0.iter().any(is_in),
-        None => name.contains(&b'"'),
-    }
+        .values()
+        .any(|value| has_outer_space(value.as_bytes()))
 }
 
 /// Prevents headers that gRPC parses from being added to the HPACK tables of shared HTTP/2
@@ -190,18 +177,6 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_is_found_anywhere_in_a_name() {
-        for length in 1..26 {
-            assert!(!has_quote(&vec![b'a'; length]));
-            for position in 0..length {
-                let mut name = vec![b'a'; length];
-                name[position] = b'"';
-                assert!(has_quote(&name), "{position} of {length}");
-            }
-        }
-    }
-
-    #[test]
     fn white_space_is_malformed_only_at_the_ends_of_a_value() {
         for (value, expected) in [
             ("", false),
@@ -214,10 +189,6 @@ mod tests {
             assert_eq!(
                 is_malformed(&map(&[("x", "y"), ("z", value)])),
                 expected,
-                "{value:?}"
-            );
-            assert!(
-                is_malformed(&map(&[("x", "y"), ("z\"", value)])),
                 "{value:?}"
             );
         }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use http::Request;
 use http::header::InvalidHeaderValue;
-use http::{HeaderValue, Request};
 use itertools::Itertools as _;
 use raftgate_identity::tls::acme::hmac_sha256;
+use raftgate_model::header_value;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
@@ -114,9 +115,7 @@ impl Key {
         );
         headers.push(("authorization", &authorization));
         for (name, value) in headers {
-            request
-                .headers_mut()
-                .insert(name, HeaderValue::from_str(value)?);
+            request.headers_mut().insert(name, header_value(value)?);
         }
         Ok(())
     }

@@ -145,7 +145,10 @@ impl<'a> Cloudflare<'a> {
         let request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.url))
-            .header(AUTHORIZATION, format!("Bearer {}", *self.token))
+            .header(
+                AUTHORIZATION,
+                format!("Bearer {}", *self.token).into_bytes(),
+            )
             .header(CONTENT_TYPE, "application/json")
             .body(
                 body.map(|it| Full::from(it.to_string()))

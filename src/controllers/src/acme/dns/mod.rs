@@ -341,7 +341,7 @@ impl<'a> Solver<'a> {
                 Some(user) => format!("Basic {}", STANDARD.encode(format!("{user}:{}", *token))),
                 None => format!("Bearer {}", *token),
             };
-            request = request.header(AUTHORIZATION, credentials);
+            request = request.header(AUTHORIZATION, credentials.into_bytes());
         }
         let body = json!({"fqdn": record.name.to_ascii(), "value": record.value});
         let describe =

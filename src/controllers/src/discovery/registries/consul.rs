@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{HeaderName, HeaderValue};
+use http::header::HeaderName;
 use http::{HeaderMap, Request};
 use http_body_util::Full;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_model::header_value;
 use raftgate_model::spec::{Consul, Instance, InstanceStatus};
 use raftgate_upstream::{Connector, HttpClient};
 use serde::Deserialize;
@@ -168,7 +169,7 @@ impl Client {
         let mut request = Request::get(self.target(service, index));
         if let Some(token) = &self.consul.token {
             let token = access.open("token", token)?;
-            let mut token = HeaderValue::from_str(&token).map_err(|_| {
+            let mut token = header_value(&token).map_err(|_| {
                 "/token contains characters that are not valid in a token".to_owned()
             })?;
             token.set_sensitive(true);
@@ -399,6 +400,8 @@ impl Entry {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use super::*;
 
     #[test]

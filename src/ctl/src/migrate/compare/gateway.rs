@@ -11,6 +11,7 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use raftgate_identity::tls::{ClientFiles, client_config};
+use raftgate_model::header_value;
 use raftgate_model::spec::ServerAddress;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -40,7 +41,7 @@ fn header(text: &str) -> Option<(HeaderName, HeaderValue)> {
     let (name, value) = text.split_once(':')?;
     Some((
         name.trim().parse().ok().filter(|name| name != HOST)?,
-        value.trim().parse().ok()?,
+        header_value(value.trim()).ok()?,
     ))
 }
 
@@ -98,14 +99,14 @@ impl<'a> Gateway<'a> {
         let mut message = http::Request::builder()
             .method(&request.method)
             .uri(&request.target)
-            .header(HOST, &request.host)
+            .header(HOST, header_value(&request.host)?)
             .header(ACCEPT, "*/*")
             .header(USER_AGENT, "raftgate-compare")
             .body(Empty::<Bytes>::new())?;
         let headers = message.headers_mut();
         headers.extend((!request.method.is_safe()).then(|| (CONTENT_LENGTH, HeaderValue::from(0))));
         for (name, value) in &request.headers {
-            headers.insert(name.parse::<HeaderName>()?, value.parse()?);
+            headers.insert(name.parse::<HeaderName>()?, header_value(value)?);
         }
         if request.has_secrets {
             headers.extend(self.secrets.clone());

@@ -2,8 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use http::{HeaderName, HeaderValue};
+use http::HeaderName;
 
+use crate::header_value;
 use crate::kinds::route::parse::matches::header_name;
 use crate::limits::{INGRESS_LEVEL, NAMESPACE_LEVEL, NGINX_LEVEL};
 use crate::request_text::{PLACEHOLDERS, RequestParts};
@@ -115,7 +116,7 @@ fn header((name, text): (String, String)) -> Result<(HeaderName, String), String
         address: Some(Ipv4Addr::LOCALHOST.into()),
         ..RequestParts::example()
     };
-    match example.fill(&text).map(HeaderValue::try_from) {
+    match example.fill(&text).map(header_value) {
         Some(Ok(_)) => Ok((header, text)),
         _ => Err(format!(
             "{name:?} must have no control characters, and only the placeholders {{address}}, \

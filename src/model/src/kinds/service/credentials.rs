@@ -4,6 +4,7 @@ use http::header::HOST;
 use http::{HeaderName, HeaderValue};
 use std::sync::Arc;
 
+use crate::header_value;
 use crate::kinds::route::parse::filters::RESERVED_HEADERS;
 use crate::kinds::route::parse::matches::header_name;
 use crate::limits::{FAILOVER_LEVEL, MODELS_LEVEL};
@@ -29,7 +30,7 @@ impl BackendCredentials {
     pub fn values(&self) -> impl Iterator<Item = (&HeaderName, Option<HeaderValue>)> {
         self.headers.iter().map(|(name, secret)| {
             let mut value = match secret {
-                Secret::Plain(text) => HeaderValue::from_str(text.trim()).ok(),
+                Secret::Plain(text) => header_value(text.trim()).ok(),
                 Secret::Kept { .. } | Secret::Sealed(_) => None,
             };
             value.iter_mut().for_each(|value| value.set_sensitive(true));
@@ -113,7 +114,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<BackendC
             } else if headers.iter().any(|(other, _)| *other == name) {
                 field.fail(report, "is listed twice; remove one spelling");
             } else if matches!(&value, Secret::Plain(text) if !text.is_ascii()
-            || HeaderValue::from_str(text.trim()).is_err())
+            || header_value(text.trim()).is_err())
             {
                 field.fail(report, "must be one line of ASCII text");
             }

@@ -12,6 +12,7 @@ use http::header::{
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use raftgate_base::time;
+use raftgate_model::header_value;
 use raftgate_model::spec::KeySettings;
 use raftgate_observe::KnownBug;
 use raftgate_table::Matched;
@@ -328,7 +329,7 @@ pub(super) fn whole_range(size: u64) -> Option<HeaderValue> {
 }
 
 fn now() -> HeaderValue {
-    HeaderValue::try_from(httpdate::fmt_http_date(time::wall())).expect("a date is a valid value")
+    header_value(httpdate::fmt_http_date(time::wall())).expect("a date is a valid value")
 }
 
 /// Returns the headers of an entry after a 304.

@@ -16,9 +16,10 @@ use http::header::{
     AGE, CONTENT_LENGTH, CONTENT_LOCATION, CONTENT_RANGE, DATE, ETAG, IF_MODIFIED_SINCE,
     IF_NONE_MATCH, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Body as _;
 use raftgate_base::time;
+use raftgate_model::header_value;
 use raftgate_observe::{AccessOptions, Counter};
 use raftgate_table::Matched;
 use raftgate_table::policy::cache_bypass;
@@ -449,11 +450,8 @@ impl Cached<'_> {
             }
             Selection::Part(part) => {
                 let range = format!("bytes {}-{}/{}", part.start, part.end - 1, body.len());
-                head.headers_mut().extend(
-                    HeaderValue::try_from(range)
-                        .ok()
-                        .map(|it| (CONTENT_RANGE, it)),
-                );
+                head.headers_mut()
+                    .extend(header_value(range).ok().map(|it| (CONTENT_RANGE, it)));
                 head.headers_mut().remove(CONTENT_LENGTH);
                 *head.status_mut() = StatusCode::PARTIAL_CONTENT;
                 body = body.slice(part.start as usize..part.end as usize);
@@ -525,7 +523,7 @@ fn with_parameters<const N: usize>(mut reply: Reply, parameters: [&str; N]) -> R
     let mut text = String::with_capacity(64);
     text.push_str("raftgate; ");
     text.extend(parameters);
-    if let Ok(value) = HeaderValue::from_str(&text) {
+    if let Ok(value) = header_value(&text) {
         headers.append(CACHE_STATUS, value);
     }
     reply

@@ -1,8 +1,9 @@
 //! Reads and writes the headers that carry a trace: W3C Trace Context, B3 in both forms, and Jaeger's.
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName};
 use itertools::Itertools as _;
 use opentelemetry::trace::{SpanId, TraceId};
+use raftgate_model::header_value;
 use raftgate_observe::{Propagator, Propagators};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -192,8 +193,7 @@ impl Sent {
         } = self;
         let sampled = u8::from(self.is_sampled);
         let mut set = |name, value: String| {
-            let value =
-                HeaderValue::try_from(value).expect("hexadecimal digits and separators are valid");
+            let value = header_value(value).expect("hexadecimal digits and separators are valid");
             headers.insert(name, value);
         };
         // A client with IDs of 64 bits may not understand longer ones.
@@ -220,6 +220,8 @@ impl Sent {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use super::*;
 
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";

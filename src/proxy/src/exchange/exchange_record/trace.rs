@@ -3,9 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use opentelemetry::trace::{SpanId, TraceId};
 use raftgate_base::time;
+use raftgate_model::header_value;
 use raftgate_model::spec::PerMillion;
 use raftgate_observe::{Call, Propagator, Propagators, Sampler, Step, StepKind, Trace};
 
@@ -239,7 +240,7 @@ impl TracedCall<'_> {
         let tracing = self.tracing;
         let headers = request.headers_mut();
         tracing.pass_on_as(self.id.unwrap_or(tracing.trace.span_id), headers);
-        if let Ok(state) = HeaderValue::from_str(&tracing.state)
+        if let Ok(state) = header_value(&tracing.state)
             && !state.is_empty()
         {
             headers.entry(TRACESTATE).or_insert(state);

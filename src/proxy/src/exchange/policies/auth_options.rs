@@ -9,6 +9,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use raftgate_model::client_info::{X_FORWARDED_FOR, X_FORWARDED_PROTO, is_spelled_like};
+use raftgate_model::header_value;
 use raftgate_model::overrides::remove_where;
 use raftgate_model::request_text::RequestParts;
 use raftgate_model::spec::{AuthStyle, ExternalAuth, ExternalAuthOptions};
@@ -75,7 +76,7 @@ impl AuthServices<'_> {
             address: self.address(),
             group: &|name| self.matched.captures().get(name),
         };
-        HeaderValue::try_from(request.fill(text)?).ok()
+        header_value(request.fill(text)?).ok()
     }
 
     /// Adds nginx's headers if the policy has that style, and then the policy's own. Returns `None`

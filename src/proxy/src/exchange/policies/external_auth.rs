@@ -11,8 +11,9 @@ use http::header::{
     ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, RANGE, SET_COOKIE, TRAILER,
 };
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, request};
+use http::{HeaderMap, HeaderName, Method, Request, Response, Uri, request};
 use raftgate_model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
+use raftgate_model::header_value;
 use raftgate_model::overrides::{describes_target, remove_where};
 use raftgate_model::spec::{ExternalAuth, Filter};
 use raftgate_table::policy::{AuthAnswer, AuthService, Hidden, hide};
@@ -176,11 +177,8 @@ impl AuthServices<'_> {
         // Even a trusted proxy may forward these headers unchanged from its own client.
         remove_where(&mut sent, describes_target);
         sent.insert(X_FORWARDED_HOST, self.admitted.authority.field.clone());
-        sent.insert(
-            X_FORWARDED_METHOD,
-            HeaderValue::from_str(head.method.as_str()).ok()?,
-        );
-        sent.insert(X_FORWARDED_URI, HeaderValue::from_str(target).ok()?);
+        sent.insert(X_FORWARDED_METHOD, header_value(head.method.as_str()).ok()?);
+        sent.insert(X_FORWARDED_URI, header_value(target).ok()?);
         sent.insert(HOST, self.admitted.authority.field.clone());
         self.set_headers(settings, target, &mut sent)?;
         *request.headers_mut() = sent;

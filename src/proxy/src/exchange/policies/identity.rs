@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use memchr::memmem::find;
+use raftgate_model::header_value;
 use raftgate_model::overrides::remove_where;
 use raftgate_model::spec::Filter;
 use raftgate_table::policy::{Caller, Confinement, IdentityHeaders};
@@ -142,11 +143,11 @@ impl CallerHeaders {
         if let Some(name) = caller
             .consumer
             .as_ref()
-            .and_then(|consumer| HeaderValue::from_str(consumer.name.as_str()).ok())
+            .and_then(|consumer| header_value(consumer.name.as_str()).ok())
         {
             headers.insert(X_CONSUMER, name);
         }
-        if let Ok(groups) = HeaderValue::try_from(caller.groups.join(","))
+        if let Ok(groups) = header_value(caller.groups.join(","))
             && !groups.is_empty()
         {
             headers.insert(X_CONSUMER_GROUPS, groups);

@@ -6,6 +6,7 @@ use http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, CO
 use http::{HeaderValue, Method, StatusCode, request};
 use itertools::Itertools as _;
 use raftgate_model::client_info::X_FORWARDED_PROTO;
+use raftgate_model::header_value;
 use raftgate_model::spec::{AccessRule, Authentication, ClaimRule, is_below};
 use raftgate_table::decision::Facts;
 use raftgate_table::policy::{Claims, Reason, Refusal};
@@ -150,7 +151,7 @@ pub(super) fn challenge(
     });
     let written = |error: Option<&str>, scopes: String| {
         let scope = (!scopes.is_empty()).then(|| format!("scope={scopes:?}"));
-        HeaderValue::try_from(format!(
+        header_value(format!(
             "Bearer {}",
             [error, scope.as_deref(), location.as_deref()]
                 .iter()

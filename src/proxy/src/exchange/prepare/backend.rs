@@ -7,6 +7,7 @@ use http::header::HOST;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use raftgate_model::Name;
+use raftgate_model::header_value;
 use raftgate_model::spec::{
     Failover, Files, Filter, HeaderEdits, PathModifier, PolicyOptions, ServiceOptions,
 };
@@ -214,9 +215,7 @@ impl<'a> Backend<'a> {
                 .unwrap_or(target)
         });
         // Browsers would read a second slash as the start of another host.
-        format!("/{}", target.trim_start_matches(['/', '\\']))
-            .try_into()
-            .ok()
+        header_value(format!("/{}", target.trim_start_matches(['/', '\\']))).ok()
     }
 
     /// Returns the edits of response headers, in the order in which they apply.
@@ -358,7 +357,7 @@ pub(crate) fn names_endpoint(
 }
 
 pub(crate) fn set_host(headers: &mut HeaderMap, endpoint: &Endpoint) {
-    if let Ok(host) = HeaderValue::from_str(endpoint.authority()) {
+    if let Ok(host) = header_value(endpoint.authority()) {
         headers.insert(HOST, host);
     }
 }

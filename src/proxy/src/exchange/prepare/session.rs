@@ -19,6 +19,7 @@ use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
 use raftgate_base::time;
 use raftgate_model::client_info::X_FORWARDED_PROTO;
+use raftgate_model::header_value;
 use raftgate_model::limits::{FAILOVER_LEVEL, SHARES_LEVEL};
 use raftgate_model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
 use raftgate_model::{Name, Timestamp};
@@ -220,7 +221,7 @@ impl<'a> Session<'a> {
         };
         let name = &*self.signer.name;
         let cookie = |inner: Option<&[u8]>, attributes: &str| {
-            HeaderValue::try_from(
+            header_value(
                 [
                     name.as_bytes(),
                     b"=",
@@ -254,7 +255,7 @@ impl<'a> Session<'a> {
             }
             SessionCarrier::Header(name) => {
                 let own = headers.get(name).map(HeaderValue::as_bytes);
-                if let Ok(value) = HeaderValue::try_from(wrapped(
+                if let Ok(value) = header_value(wrapped(
                     own.or(self.inner.as_deref()).filter(|_| self.may_wrap),
                 )) {
                     headers.insert(name, value);
@@ -318,7 +319,7 @@ impl Signer<'_> {
             None => Some(cookie.trim_ascii().to_vec()),
         });
         let line = Vec::from_iter(restored).join(&b"; "[..]);
-        headers.insert(COOKIE, HeaderValue::try_from(line).ok()?);
+        headers.insert(COOKIE, header_value(line).ok()?);
         Some(inner)
     }
 

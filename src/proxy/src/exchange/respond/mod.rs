@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, LOCATION, TRAILER, UPGRADE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Version};
 use hyper::body::Body;
+use raftgate_model::header_value;
 use raftgate_model::spec::{ErrorPage, Filter};
 use raftgate_upstream::wire::Trailers;
 use raftgate_upstream::{Switched, UpstreamBody};
@@ -125,7 +126,7 @@ pub(crate) struct Reply {
 
 impl Reply {
     pub(super) fn redirect(status: StatusCode, location: String) -> Result<Reply, ProxyError> {
-        let location = HeaderValue::try_from(location)
+        let location = header_value(location)
             .map_err(|_| ProxyError::configuration("the redirect's location is not valid"))?;
         let mut reply = Reply::without_body(status);
         reply.head.headers_mut().insert(LOCATION, location);

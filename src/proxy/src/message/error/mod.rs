@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use raftgate_model::Name;
+use raftgate_model::header_value;
 use raftgate_observe::{RequestOutcome, Side};
 
 use super::error_page::Hint;
@@ -133,7 +134,7 @@ impl ProxyError {
             .take(DETAIL_CHARS_MAX)
             .collect();
         let quoted = detail.replace('\\', "\\\\").replace('"', "\\\"");
-        if let Ok(value) = HeaderValue::try_from(format!(
+        if let Ok(value) = header_value(format!(
             "raftgate; error={}; details=\"{quoted}\"",
             self.error
         )) {

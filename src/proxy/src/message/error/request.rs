@@ -2,6 +2,7 @@
 
 use http::header::{ALLOW, CONTENT_RANGE, SEC_WEBSOCKET_VERSION};
 use http::{HeaderValue, StatusCode};
+use raftgate_model::header_value;
 use raftgate_model::path::SlashRefusal;
 use raftgate_model::{MethodRefusal, Revision};
 use raftgate_observe::{CLIENT_LEFT, RequestOutcome, Side};
@@ -189,7 +190,7 @@ impl ProxyError {
 
     /// Returns 416 for a range that starts after the end of a file.
     pub(crate) fn file_range(size: u64) -> ProxyError {
-        let range = HeaderValue::try_from(format!("bytes */{size}"));
+        let range = header_value(format!("bytes */{size}"));
         ProxyError {
             help: Vec::from_iter(range.ok().map(|range| (CONTENT_RANGE, range))),
             ..ProxyError::of_file(

@@ -266,7 +266,7 @@ pub(super) fn heads() -> Vec<Case> {
         (
             "quotation mark in a name",
             with(&[("x\"y", "1")]),
-            Status(400),
+            Reset(PROTOCOL_ERROR),
         ),
         (
             "CR LF in a name",

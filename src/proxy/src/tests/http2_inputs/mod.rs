@@ -216,7 +216,7 @@ fn bodies() -> Vec<Case> {
         (
             "trailers with a quotation mark in a name",
             trailers(&[("x\"y", "1")]),
-            Status(400),
+            Reset(PROTOCOL_ERROR),
         ),
         (
             "trailers with a length",

@@ -84,7 +84,7 @@ async fn ask(
         .map(|(name, value)| {
             (
                 HeaderName::from_static(name),
-                HeaderValue::from_str(value).unwrap(),
+                HeaderValue::from_bytes(value.as_bytes()).unwrap(),
             )
         })
         .collect();

@@ -6,6 +6,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use raftgate_model::header_value;
 use raftgate_model::spec::PathMatch;
 
 use super::{Search, rewrites_path};
@@ -36,7 +37,7 @@ impl Search<'_> {
             let value = self
                 .solver
                 .value(&same.map(|other| &other.value).collect_vec())?;
-            headers.insert(&header.name, value.try_into().ok()?);
+            headers.insert(&header.name, header_value(value).ok()?);
         }
         let mut query = Vec::new();
         let wanted = areas.iter().flat_map(|area| &area.conditions.query_params);

@@ -3,11 +3,12 @@
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
+use http::{HeaderMap, HeaderName, Method, StatusCode, Uri, Version, header};
 use raftgate_admission::at;
 use raftgate_api::{self as api, field_names};
 use raftgate_config::LocalConfig;
 use raftgate_model::client_info::{self, ClientInfo};
+use raftgate_model::header_value;
 use raftgate_model::path::{
     EscapedSlashes, PathError, escaped_for_clients, is_whole_server, normalize,
 };
@@ -236,7 +237,7 @@ fn set_forwarding_headers(
     let Some(authority) = headers.get(header::HOST).cloned() else {
         return Ok(());
     };
-    let address = HeaderValue::try_from(source.to_string())
+    let address = header_value(source.to_string())
         .map_err(|_| at("/sourceAddress", "not a valid header value"))?;
     let is_trusted = client_info::belongs_to(&listener.trusted_proxies, source);
     let makes_claims = headers
@@ -319,7 +320,7 @@ fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Opt
 /// original authority in `Host`.
 fn host(uri: &Uri, headers: &mut HeaderMap) -> Result<String, FieldError> {
     if let Some(authority) = uri.authority() {
-        let field = HeaderValue::from_str(authority.as_str())
+        let field = header_value(authority.as_str())
             .map_err(|_| at("/url", "the host is not a valid header value"))?;
         headers.insert(header::HOST, field);
     }
@@ -374,7 +375,7 @@ fn headers(value: Option<&Value>) -> Result<HeaderMap, FieldError> {
                     format!("expected a string, found {}", type_of(value)),
                 )
             })?;
-            let value = HeaderValue::from_str(text).map_err(|_| at(&path, "not a header value"))?;
+            let value = header_value(text).map_err(|_| at(&path, "not a header value"))?;
             let appended = headers.try_append(name.clone(), value);
             appended.map_err(|_| at("/headers", "too many headers"))?;
         }

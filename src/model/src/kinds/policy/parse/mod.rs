@@ -13,6 +13,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use super::networks::{Networks, parse_network};
 use super::{KIND, error_pages, is_section};
 use crate::Name;
+use crate::header_value;
 use crate::kinds::route::parse::cors::method;
 use crate::kinds::route::parse::matches::header_name;
 use crate::kinds::route::parse::{backend, cors};
@@ -173,7 +174,7 @@ pub(super) fn content_type(text: &str) -> Result<HeaderValue, &'static str> {
             .count()
             == 2
     });
-    let value = HeaderValue::from_str(text).ok().filter(|_| is_type);
+    let value = header_value(text).ok().filter(|_| is_type);
     value.ok_or("must be a media type such as \"text/html; charset=utf-8\"")
 }
 

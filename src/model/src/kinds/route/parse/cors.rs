@@ -2,9 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use http::{HeaderValue, Method};
+use http::Method;
 
 use super::matches::header_name;
+use crate::header_value;
 use crate::method::MethodRefusal;
 use crate::schema::cursor::{Cursor, Object, Pointer};
 use crate::schema::host;
@@ -158,7 +159,7 @@ fn listed<T: AsRef<str>>(entries: Entries<T>) -> Listed {
         Entries::All => return Listed::All,
         Entries::Of(names) => names.iter().map(AsRef::as_ref).collect(),
     };
-    match HeaderValue::from_str(&names.join(", ")) {
+    match header_value(names.join(", ")) {
         Ok(value) if !value.is_empty() => Listed::Names(value),
         _ => Listed::Nothing,
     }

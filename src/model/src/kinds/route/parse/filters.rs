@@ -1,6 +1,6 @@
 //! Parses the filters of a rule and of its backends.
 
-use http::{HeaderName, HeaderValue as FieldValue, StatusCode};
+use http::{HeaderName, StatusCode};
 
 use super::matches::header_name;
 use super::{cors, edits, mirror, rewrite};
@@ -292,7 +292,7 @@ fn header_template(
         field.fail(report, "`host` cannot have a template: use `value`");
     }
     let read = |text: &str| {
-        FieldValue::from_str(text).map_err(|_| CONTROL_CHARACTERS)?;
+        crate::header_value(text).map_err(|_| CONTROL_CHARACTERS)?;
         parts_of(text, matches)
     };
     Some(HeaderTemplate {
@@ -342,7 +342,7 @@ pub(crate) fn header_value(
         );
         return None;
     }
-    let value = FieldValue::from_str(text).map_err(|_| CONTROL_CHARACTERS);
+    let value = crate::header_value(text).map_err(|_| CONTROL_CHARACTERS);
     Some(HeaderValue {
         value: field.check(report, value)?,
         name: name?,

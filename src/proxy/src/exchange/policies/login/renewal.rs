@@ -5,6 +5,7 @@
 
 use http::header::{AUTHORIZATION, CACHE_CONTROL, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use raftgate_model::header_value;
 use raftgate_table::policy::{Hidden, LOGIN_COOKIE_PREFIX, Sessions, hide};
 use raftgate_table::{AttachedPolicy, Snapshot};
 
@@ -113,7 +114,7 @@ pub(in crate::exchange) async fn renew(
 }
 
 fn bearer(token: &str) -> Option<HeaderValue> {
-    let mut value = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
+    let mut value = header_value(format!("Bearer {token}")).ok()?;
     value.set_sensitive(true);
     Some(value)
 }
@@ -121,7 +122,7 @@ fn bearer(token: &str) -> Option<HeaderValue> {
 /// Replaces the session's own cookie in a request, or removes it.
 fn replace_cookie(sessions: Sessions<'_>, headers: &mut HeaderMap, value: Option<&str>) {
     let name = sessions.cookie_name();
-    let cookie = value.and_then(|value| format!("{name}={value}").try_into().ok());
+    let cookie = value.and_then(|value| header_value(format!("{name}={value}")).ok());
     hide(&[Hidden::Cookie(name.into())], headers, &mut Uri::default());
     if let Some(cookie) = cookie {
         headers.append(COOKIE, cookie);
