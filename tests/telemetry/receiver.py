@@ -3,7 +3,9 @@
 import http.server
 import json
 
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
+    ExportTraceServiceRequest,
+)
 
 
 class Receiver(http.server.BaseHTTPRequestHandler):

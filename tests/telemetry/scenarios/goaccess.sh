@@ -26,7 +26,7 @@ request $gateway/missing --http2-prior-knowledge
 request $gateway/ --http1.0 -A '' -H 'X-Tenant: a" "b'
 request $gateway/ -X PROPFIND
 request $gateway/ -X OPTIONS --request-target '*'
-request $gateway/ -A '" 401 1 "-" "\' -e $'https://\xff\xc3\xbc.test/\t?secret'
+request $gateway/ -A $'" 401 1 "-" "\\' -e $'https://\xff\xc3\xbc.test/\t?secret'
 request "$gateway/$(printf '%%22%.0s' {1..3000})" -A "$(printf '"%.0s' {1..3000})" -e "$(printf '"%.0s' {1..3000})" \
     -H "X-Tenant: $(printf '"%.0s' {1..300})" -H "X-Zone: $(printf '"%.0s' {1..300})"
 request $gateway/%0A10.0.0.1%20-%20-
