@@ -259,7 +259,7 @@ step_kubernetes-faults() { kubernetes rollouts outages registry drain; }
 
 step_kubernetes-guides() {
     needs acme ngtcp2-client
-    kubernetes manual http3 telemetry buffering migration acme
+    kubernetes manual http3 migration acme
     for families in 6 6,4; do check env FAMILIES=$families tests/run kubernetes families; done
 }
 

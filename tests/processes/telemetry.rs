@@ -84,15 +84,19 @@ async fn accept(
     Ok(http::Response::default())
 }
 
+fn exports<M: Message + Default>(received: &Received, signal: &str) -> Vec<M> {
+    let all = received.lock().unwrap();
+    let own = all
+        .iter()
+        .filter(|(path, _)| *path == format!("/otlp/v1/{signal}"));
+    own.map(|(_, body)| M::decode(&body[..]).unwrap()).collect()
+}
+
 async fn first<M: Message + Default>(received: &Received, signal: &str) -> M {
-    let find = || async {
-        let all = received.lock().unwrap();
-        let (_, body) = all
-            .iter()
-            .find(|(path, _)| *path == format!("/otlp/v1/{signal}"))?;
-        Some(M::decode(&body[..]).unwrap())
-    };
-    eventually(signal, find).await
+    eventually(signal, || async {
+        exports(received, signal).into_iter().next()
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,14 +145,16 @@ async fn a_wrong_key_is_a_problem_until_a_reload_fixes_it() {
     status_shows("", 0).await;
     cluster.client.get(node.proxy("/a")).send().await.unwrap();
 
-    let traces: ExportTraceServiceRequest = first(&received, "traces").await;
     let logs: ExportLogsServiceRequest = first(&received, "logs").await;
-    let span = &traces.resource_spans[0].scope_spans[0].spans[0];
     let record = &logs.resource_logs[0].scope_logs[0].log_records[0];
-    assert_eq!(
-        (&record.trace_id, &record.span_id),
-        (&span.trace_id, &span.span_id)
-    );
+    // The spans that have waited since before the reload come first, and have no record.
+    let find_span = || async {
+        exports::<ExportTraceServiceRequest>(&received, "traces")
+            .into_iter()
+            .flat_map(|mut export| export.resource_spans.remove(0).scope_spans.remove(0).spans)
+            .find(|span| (&span.trace_id, &span.span_id) == (&record.trace_id, &record.span_id))
+    };
+    eventually("the record's span", find_span).await;
     assert!(
         record
             .attributes
