@@ -247,6 +247,21 @@ fn errors_name_the_key_and_the_problem() {
         ),
         (
             "[admin]",
+            "[buffers]\ndir = 'missing'\n[admin]",
+            "`buffers.dir`: `missing` is not a directory",
+        ),
+        (
+            "[admin]",
+            "[buffers]\nmemory = '1KiB'\n[admin]",
+            "`buffers.memory`: must be at least",
+        ),
+        (
+            "[admin]",
+            "[buffers]\nfree_space = '1MiB'\n[admin]",
+            "`buffers.free_space`: must be at least",
+        ),
+        (
+            "[admin]",
             "[tracing]\n[admin]",
             "`tracing.otlp_endpoint`: is missing",
         ),
