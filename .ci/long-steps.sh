@@ -271,7 +271,7 @@ step_kubernetes-scale() {
 step_kubernetes-chart() {
     after neighbours level-27
     needs helm3 lua5.4 lua-dkjson acme
-    kubernetes switches gitops cert_manager
+    kubernetes switches gitops cert_manager buffering
     check env OLD=target/level-27/bin/raftgate tests/run kubernetes upgrade
 }
 
