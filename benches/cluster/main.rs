@@ -20,7 +20,7 @@
 //!   given number of routes, and the node's memory usage before and after ten minutes of changes.
 //! - `-- scale 1000000`: the time to apply a configuration with the given number of routes on all
 //!   nodes, to send it again with one change, to read it, to restart a node from disk, and to send
-//!   the configuration to a learner as a snapshot.
+//!   the configuration to a learner as a snapshot. Then the time to add one route, with and without guards.
 //! - `-- soak 10`: a ten-minute run at 70 % of the maximum request rate while routes change.
 //! - `-- endpoints`: the effect of a failing backend on clients, compared with HAProxy.
 //! - `-- tls`: the latency of writes with and without TLS between the nodes.

@@ -10,6 +10,7 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
@@ -18,10 +19,13 @@ use super::nodes::Raftgate;
 
 /// The interval at which a starting node is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The number of added routes, of whose times the median is reported.
+const ADDITIONS: usize = 101;
 
 pub(crate) async fn measure(sizes: &[usize]) {
     for &size in sizes {
         measure_size(size, backend().await).await;
+        measure_additions(size, backend().await).await;
     }
 }
 
@@ -100,6 +104,57 @@ async fn measure_size(size: usize, backend: SocketAddr) {
         sent.load(Ordering::Relaxed),
         failed.load(Ordering::Relaxed)
     );
+}
+
+/// Measures the addition of one route to tables whose routes all lead to one service.
+async fn measure_additions(size: usize, backend: SocketAddr) {
+    for (label, has_guards, has_own_hosts) in [
+        ("one route added, no guards", false, false),
+        ("one route added, half of the paths guarded", true, false),
+        ("one route added, half of the hosts guarded", true, true),
+    ] {
+        let route = |index: usize| {
+            let (host, path) = if has_own_hosts {
+                (format!("{index}.{HOST}"), "/".to_owned())
+            } else {
+                (HOST.to_owned(), format!("/svc-{index}/v1"))
+            };
+            let policies = Vec::from_iter((has_guards && index % 2 == 1).then_some("office"));
+            json!({"hostnames": [host], "policies": policies,
+                "rules": [{"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "backend"}]}]})
+        };
+        let mut items = vec![
+            json!({"kind": "Service", "name": "backend", "spec": {"endpoints": [{"address": backend.to_string()}]}}),
+        ];
+        items.extend(has_guards.then(|| json!({"kind": "Policy", "name": "office", "spec": {"addresses": {"allow": ["10.0.0.0/8"]}}})));
+        items.extend((0..size).map(
+            |index| json!({"kind": "Route", "name": format!("r{index}"), "spec": route(index)}),
+        ));
+        let raftgate = Raftgate::start(&[]).await;
+        let put = async |path: String, body: Value| {
+            let request = raftgate
+                .client
+                .put(raftgate.admin(MEASURED, &path))
+                .header("raftgate-timeout", "30s");
+            request
+                .json(&body)
+                .send()
+                .await
+                .unwrap()
+                .error_for_status()
+                .unwrap();
+        };
+        put("/v1/config?wait=live".to_owned(), json!({"items": items})).await;
+        let mut times = Vec::new();
+        for index in size..size + ADDITIONS {
+            times.push(timed(put(format!("/v1/routes/r{index}"), route(index))).await);
+        }
+        times.sort();
+        println!(
+            "{size:>9} {label:<70} {:>8.2} ms",
+            times[ADDITIONS / 2].as_secs_f64() * 1000.0
+        );
+    }
 }
 
 fn print(size: usize, label: &str, time: Duration) {

@@ -369,7 +369,7 @@ impl Snapshot {
             let (served, zones) =
                 with_endpoints(present, self.service_options(&name).map(Arc::as_ref), new);
             if served != *present {
-                self.set_service(&name, served);
+                self.set_service(served);
             }
             self.service_options
                 .zones

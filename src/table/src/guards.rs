@@ -115,11 +115,9 @@ impl Guards {
             .contains_key(&(service.clone(), policy.clone()))
     }
 
-    /// Returns the services that have policies, or are behind a rule that has any.
-    pub(super) fn guarded_services(&self) -> impl Iterator<Item = &Name> {
-        self.services
-            .iter()
-            .chain(self.policies_of_services.keys().map(|(service, _)| service))
+    /// Returns true if a service may have policies.
+    pub(super) fn has_service(&self, name: &Name) -> bool {
+        self.services.contains(name)
     }
 
     /// Adds a route.

@@ -1,11 +1,11 @@
 //! The index of all candidates by host pattern and path.
 
 pub(super) mod bucket;
+pub(super) mod by_key;
 pub(super) mod conditions;
 pub(super) mod depths;
 pub(super) mod hosts;
 pub(super) mod key;
-pub(super) mod routes;
 pub(super) mod rule;
 pub(super) mod shard;
 pub(super) mod trie;

@@ -148,6 +148,24 @@ impl<V> HashTrie<V> {
         })
     }
 
+    /// Returns the values in the nodes that this trie does not share with `other`.
+    pub(crate) fn unshared(&self, other: &HashTrie<V>) -> Vec<&V> {
+        let mut values = Vec::new();
+        let mut pairs = vec![(&self.root, &other.root)];
+        while let Some(pair) = pairs.pop() {
+            match pair {
+                (Node::Leaf(own), Node::Leaf(theirs)) if Arc::ptr_eq(own, theirs) => {}
+                (Node::Leaf(own), _) => values.extend(own.iter().map(|slot| &slot.value)),
+                (Node::Branch(own), Node::Branch(theirs)) if Arc::ptr_eq(own, theirs) => {}
+                (Node::Branch(own), Node::Branch(theirs)) => {
+                    pairs.extend(own.iter().zip(theirs.iter()))
+                }
+                (Node::Branch(own), leaf) => pairs.extend(own.iter().map(|child| (child, leaf))),
+            }
+        }
+        values
+    }
+
     /// Builds a trie from values that are sorted by hash, without cloning them.
     pub(crate) fn from_sorted(values: Vec<(u64, V)>) -> HashTrie<V> {
         let len = values.len();

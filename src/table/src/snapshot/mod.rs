@@ -26,9 +26,8 @@ use super::endpoints::DiscoveringServices;
 use super::generated::{Generated, Rejected, generated, may_differ};
 use super::guards::Guards;
 use super::index::Index;
+use super::index::by_key::{Routes, Services};
 use super::index::conditions::{Failure, RequestView, first_failure, match_failure};
-use super::index::key::{TextMap, text_map};
-use super::index::routes::Routes;
 use super::index::rule::{Candidate, CompiledRule, Service};
 use super::listeners::{AcceptedRoutes, ListenerResources};
 use super::logins::OpenLoginKey;
@@ -40,6 +39,7 @@ use super::streams::Streams;
 use super::teams::Teams;
 use super::trial::TrialTable;
 use super::unreadable::{INACTIVE, closed_listener, refusal_of_inactive};
+use super::witness::SharedDirectory;
 use crate::decision::Detached;
 
 /// The minimum number of changes that triggers a full rebuild. The changes must also affect at
@@ -65,12 +65,13 @@ pub struct Snapshot {
     pub(super) source: State,
     pub(super) index: Index,
     pub(super) guards: Guards,
+    pub(super) directory: SharedDirectory,
     pub(super) detached: Detached,
     /// The routes by key, used to find a route's candidates when it is removed.
     pub(super) routes: Routes,
     /// The conflict state, which determines the active routes.
     pub(super) conflicts: RouteConflicts,
-    services: TextMap<Name, Arc<Service>>,
+    pub(super) services: Services,
     pub(super) service_options: AllOptions,
     monitored: MonitoredServices,
     pub(super) discovering: DiscoveringServices,
@@ -137,10 +138,11 @@ impl Snapshot {
             source: State::default(),
             index: Index::default(),
             guards: Guards::new(std::iter::empty(), false),
+            directory: SharedDirectory::default(),
             detached: Detached::default(),
             routes: Routes::default(),
             conflicts: RouteConflicts::default(),
-            services: text_map(),
+            services: Services::default(),
             service_options: AllOptions::default(),
             monitored: MonitoredServices::default(),
             discovering: DiscoveringServices::default(),
@@ -376,9 +378,9 @@ impl Snapshot {
     }
 
     /// Replaces a service with a new version.
-    pub(super) fn set_service(&mut self, name: &Name, service: Arc<Service>) {
+    pub(super) fn set_service(&mut self, service: Arc<Service>) {
         self.monitored.set(&service);
-        self.services.insert(name.clone(), service);
+        self.services.insert(service);
     }
 
     /// Returns the services whose endpoints are resolved or health-checked in the background.
@@ -422,7 +424,7 @@ impl Snapshot {
         let missing = spec
             .references()
             .map(|reference| reference.service)
-            .filter(|name| !self.services.contains_key(*name));
+            .filter(|name| self.services.get(name).is_none());
         missing
             .collect::<std::collections::BTreeSet<_>>()
             .into_iter()

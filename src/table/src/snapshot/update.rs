@@ -9,7 +9,7 @@ use super::Snapshot;
 use crate::compile::{Compilation, Compiled, PARALLEL_MIN, compile, run_in_parallel};
 use crate::guards::Guards;
 use crate::index::Index;
-use crate::index::routes::Routes;
+use crate::index::by_key::Routes;
 use crate::index::rule::CompiledRoute;
 use crate::unreadable::closed_listener;
 
@@ -55,9 +55,7 @@ impl Snapshot {
         let own_policies = std::mem::replace(&mut self.policies, current.policies.clone());
         for ResourceKey { kind, name } in changed {
             match (*kind, own_services.get(name), own_policies.get(name)) {
-                (Kind::Service, Some(own), _) => {
-                    _ = self.services.insert(name.clone(), Arc::clone(own))
-                }
+                (Kind::Service, Some(own), _) => self.services.insert(Arc::clone(own)),
                 (Kind::Service, None, _) => _ = self.services.remove(name),
                 (_, _, Some(own)) => {
                     let modifiers = own_policies.modifiers.get(name).cloned();
@@ -101,7 +99,7 @@ impl Snapshot {
                 if service.spec.slow_start().is_some() {
                     self.slowly_starting.insert(resource.key.name.clone());
                 }
-                self.services.insert(resource.key.name.clone(), service);
+                self.services.insert(service);
             }
             Compiled::Certificate(own, request) => {
                 own.into_iter().for_each(|it| self.certificates.insert(it));

@@ -45,6 +45,20 @@ impl<'t> Area<'t> {
         })
     }
 
+    /// Returns the area of a route that has these indexes of the rule, the host and the match.
+    pub(super) fn at(route: &'t CompiledRoute, indexes: [u32; 3]) -> Option<Area<'t>> {
+        let [rule, host, conditions] = indexes.map(|index| index as usize);
+        let rule = route.rules.get(rule)?;
+        let conditions = rule.rule.matches.get(conditions)?;
+        Some(Area {
+            rule,
+            conditions,
+            host: rule.scope.hostnames.get(host)?,
+            is_stream: route.key.kind.is_stream_route(),
+            start: literal_start(&conditions.path),
+        })
+    }
+
     pub(super) fn path(&self) -> &'t PathMatch {
         &self.conditions.path
     }
@@ -72,7 +86,10 @@ pub(super) struct Changes<'t> {
     suspects: &'t BTreeSet<ResourceKey>,
 }
 
-fn route_of<'t>(table: &'t Snapshot, key: &ResourceKey) -> Option<&'t Arc<CompiledRoute>> {
+pub(super) fn route_of<'t>(
+    table: &'t Snapshot,
+    key: &ResourceKey,
+) -> Option<&'t Arc<CompiledRoute>> {
     table
         .routes
         .get(key)
@@ -295,22 +312,17 @@ impl<'t> Changes<'t> {
         let changed =
             Vec::from_iter(open.filter(|listener| self.listeners.contains(listener.name())));
         if !moved.is_empty() || !changed.is_empty() {
-            areas.extend(
-                areas_of(new.routes.values().chain(new.streams.all.values()), |_| {
-                    true
-                })
-                .filter(|area| {
-                    changed.iter().any(|listener| {
-                        listener.role.stream.is_some() == area.is_stream
-                            && listener.serves(area.rule.listeners())
-                    }) || area
-                        .rule
-                        .rule
-                        .backend_refs
-                        .iter()
-                        .any(|backend| moved.contains(&backend.name))
-                }),
-            );
+            areas.extend(all_areas(new).filter(|area| {
+                changed.iter().any(|listener| {
+                    listener.role.stream.is_some() == area.is_stream
+                        && listener.serves(area.rule.listeners())
+                }) || area
+                    .rule
+                    .rule
+                    .backend_refs
+                    .iter()
+                    .any(|backend| moved.contains(&backend.name))
+            }));
         }
         areas
     }
@@ -361,29 +373,29 @@ impl<'t> Changes<'t> {
                 .any(|backend| has_changed(&backend.name))
     }
 
-    /// Returns the areas of the new table, and those that only the old one has.
-    pub(super) fn all_areas(
-        &self,
-        is_wanted: impl Fn(&CompiledRule) -> bool,
-    ) -> impl Iterator<Item = Area<'t>> {
+    /// Returns the areas of the changed routes, from both tables.
+    pub(super) fn changed_areas(&self) -> impl Iterator<Item = Area<'t>> {
         let [old, new] = self.tables;
-        let former = self.routes.iter().filter_map(move |key| route_of(old, key));
-        areas_of(
-            new.routes
-                .values()
-                .chain(new.streams.all.values())
-                .chain(former),
-            is_wanted,
-        )
+        let current = self
+            .routes
+            .iter()
+            .filter_map(move |key| new.routes.get(key).or_else(|| new.streams.all.get(*key)));
+        areas_of(current.chain(self.routes.iter().filter_map(move |key| route_of(old, key))))
     }
 }
 
-pub(super) fn areas_of<'t>(
+/// Returns the areas of a table.
+pub(super) fn all_areas(table: &Snapshot) -> impl Iterator<Item = Area<'_>> {
+    areas_of(table.routes.values().chain(table.streams.all.values()))
+}
+
+fn areas_of<'t>(
     routes: impl Iterator<Item = &'t Arc<CompiledRoute>>,
-    is_wanted: impl Fn(&CompiledRule) -> bool,
 ) -> impl Iterator<Item = Area<'t>> {
-    let rules = routes.flat_map(|route| route.rules.iter().map(|rule| (rule, route.key.kind)));
-    rules
-        .filter(move |(rule, _)| is_wanted(rule))
-        .flat_map(|(rule, kind)| Area::all_of(rule, kind))
+    routes.flat_map(|route| {
+        route
+            .rules
+            .iter()
+            .flat_map(|rule| Area::all_of(rule, route.key.kind))
+    })
 }

@@ -13,7 +13,9 @@
 //! | `language` | finds texts that several patterns match |
 //! | `request` | has the witness, and finds its listener and rule |
 //! | `changes` | lists the matches whose requests a change may affect |
-//! | `nearby` | finds the matches that may overlap |
+//! | `directory` | finds the matches of a table that are near a change |
+//! | `nearby` | pairs the matches that may overlap |
+//! | `page` | says which of a backend's pages a match leads to |
 //! | `search` | builds the witnesses of those matches, and of their overlaps with others; `search::pages` follows a page to its new URLs |
 //! | `judge` | decides whether one witness shows a finding |
 //! | `openings` | decides whether it passes without a credential |
@@ -21,17 +23,20 @@
 //! | `monitor` | keeps the findings of the live table |
 
 mod changes;
+mod directory;
 mod finding;
 mod judge;
 mod language;
 mod monitor;
 mod nearby;
 mod openings;
+mod page;
 mod request;
 mod search;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::directory::SharedDirectory;
 pub use self::finding::{Class, Finding, Findings};
 pub(crate) use self::monitor::Monitor;
 pub use self::openings::Openings;

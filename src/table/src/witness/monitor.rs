@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use raftgate_model::spec::Guard;
 use raftgate_model::{Revision, State};
 
+use super::directory::Directory;
 use super::finding::{Class, Finding, Findings};
 use super::language::Solver;
 use super::request::{FileListener, Site};
@@ -78,6 +79,10 @@ impl Live {
             .filter(|(old, new)| old.identity() != new.identity())
         {
             findings.follow(old, new, known);
+        }
+        if table.may_have_guards() {
+            // The next write then does not have to build it.
+            Directory::of(&table);
         }
         findings.until = table.revision;
         self.guard_monitor.findings.store(Arc::new(findings));

@@ -23,7 +23,7 @@ impl<T> ByStart<T> {
     }
 
     /// Returns the values whose paths may include this one.
-    pub(super) fn above(&self, path: &str) -> impl Iterator<Item = &T> {
+    fn above(&self, path: &str) -> impl Iterator<Item = &T> {
         (0..=path.len())
             .filter_map(|end| self.0.get(path.get(..end)?))
             .flatten()

@@ -7,6 +7,8 @@ use itertools::Itertools as _;
 use raftgate_model::State;
 use serde_json::{Value, json};
 
+use super::changes::{Area, all_areas};
+use super::directory::Directory;
 use super::search::examine_with;
 use super::{Findings, examine};
 use crate::Live;
@@ -378,5 +380,88 @@ fn a_new_listener_is_a_loss_only_if_it_lacks_a_guard() {
         .0;
         let new = changed(&old, &json!({"Listener/two": {"port": 82}})).0;
         assert_eq!(summary(&examine(&table(&old), &table(&new), &[])), expected);
+    }
+}
+
+#[test]
+fn the_work_for_a_new_route_does_not_grow_with_the_table() {
+    let limit =
+        json!({"Policy/outer": {"listeners": ["*"], "addresses": {"deny": ["192.0.2.0/24"]}}});
+    let plain = changed(
+        &basics(),
+        &json!({"Service/placed": null, "Policy/staff": null}),
+    )
+    .0;
+    for base in [changed(&plain, &limit).0, plain] {
+        for (form, added, expected) in [
+            ("/pN/x", "/new", ""),
+            ("/pN/x", "/new +office", ""),
+            ("/pN/x", "/p2/x/y", "Loss /p2/x/y"),
+            ("/ @hN.test", "/ @new.test", ""),
+            ("/ @hN.test", "/ @new.test +office", ""),
+        ] {
+            let route =
+                |index: usize| form.replace('N', &index.to_string()) + [" +office", ""][index % 2];
+            let old = with_routes(&base, &format!(", {}", (1..2000).map(route).join(", ")));
+            let new = with_routes(&old, added);
+            let findings = examine_with(&table(&old), &table(&new), &[], &BTreeSet::new(), 1900);
+            assert_eq!(summary(&findings), expected, "{form}, {added}");
+        }
+    }
+}
+
+#[test]
+fn the_directory_follows_a_table_in_both_directions() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut pick = |all: &[&'static str]| random.choice(all).copied().unwrap();
+    let mut state = basics();
+    let mut tables = vec![table(&state)];
+    for step in 0..150 {
+        let path = [
+            pick(&["/a", "/ab", "/b"]),
+            pick(&["", "/", "/a", "/{id}", "/ab/b"]),
+        ]
+        .concat();
+        let text = format!("{path} {}", pick(&["@a.test", "@b.test", "@*.test"]));
+        let spec = if step % 5 == 4 {
+            Value::Null
+        } else {
+            route(&text)
+        };
+        let name = if step % 5 == 4 { step - 1 } else { step } % 70;
+        let next = changed(&state, &json!({format!("Route/r{name}"): spec})).0;
+        tables.push(Arc::new(tables[step].updated(&state, &next)));
+        state = next;
+    }
+    for table in tables
+        .iter()
+        .step_by(7)
+        .chain(tables.iter().rev().step_by(11))
+    {
+        let directory = Directory::of(table);
+        let id = |area: &Area<'_>| area.rule.route.clone();
+        for area in all_areas(table) {
+            let [own, wildcard] = [area.host, "*.test"];
+            let start = area.start.trim_end_matches('/');
+            let is_near = |other: &Area<'_>| {
+                let theirs = other.start.trim_end_matches('/');
+                (own == wildcard || [own, wildcard].contains(&other.host))
+                    && (start.starts_with(theirs) || theirs.starts_with(start))
+            };
+            let expected = all_areas(table)
+                .filter(is_near)
+                .map(|other| id(&other))
+                .sorted()
+                .collect_vec();
+            assert_eq!(
+                directory
+                    .neighbours(table, &[area])
+                    .iter()
+                    .map(id)
+                    .sorted()
+                    .collect_vec(),
+                expected
+            );
+        }
     }
 }

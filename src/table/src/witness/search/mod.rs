@@ -9,19 +9,20 @@ use std::sync::Arc;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method};
 use itertools::Itertools as _;
-use raftgate_model::spec::{ALL_LISTENERS, PathMatch, PathMatchType, UrlRewrite};
+use raftgate_model::spec::{ALL_LISTENERS, PathMatch, PathMatchType};
 use raftgate_model::{Name, ResourceKey};
 
-use super::changes::{Area, Changes, areas_of, common_host};
+use super::changes::{Area, Changes, all_areas, common_host};
+use super::directory::Directory;
 use super::finding::{Class, Finding, Findings};
 use super::language::{FILLER, Solver, prefix};
 use super::nearby::ByHost;
 use super::openings::{OPENINGS_MAX, Openings};
+use super::page::rewrites;
 use super::request::{FileListener, Site, Witness};
 use crate::decision::CALL_TYPE;
 use crate::impact::RouteId;
 use crate::index::accepts;
-use crate::rewrite::url_rewrite;
 use crate::{AttachedPolicy, Matched, Snapshot};
 
 /// The budget of a write, in the units of [`Solver`].
@@ -85,8 +86,10 @@ pub(super) fn examine_with(
     budget: usize,
 ) -> Findings {
     if !old.may_have_guards() && !new.may_have_guards() && !new.has_places() {
+        new.directory.clear();
         return Findings::default();
     }
+    let directory = Directory::of(old);
     let changes = Changes::between(old, new, suspects);
     let [old, new] = sites([old, new], listeners);
     let solver = Solver::new(budget);
@@ -98,10 +101,10 @@ pub(super) fn examine_with(
         found: BTreeMap::new(),
         openings: None,
     };
-    let are_urls_complete = search.run().is_some();
+    let are_urls_complete = search.run(&directory).is_some();
     let distinct = [old.distinct(&new), new.distinct(&old)];
     [search.old, search.new] = distinct.each_ref();
-    let is_complete = are_urls_complete && search.follow_pages().is_some();
+    let is_complete = are_urls_complete && search.follow_pages(&directory).is_some();
     Findings {
         unserved: changes
             .policies
@@ -138,9 +141,7 @@ fn visit_all(
         found: BTreeMap::new(),
         openings: Some(Openings::new()),
     };
-    let end = changes
-        .all_areas(|_| true)
-        .try_for_each(|area| visit(&mut search, area));
+    let end = all_areas(table).try_for_each(|area| visit(&mut search, area));
     (
         search.openings.unwrap_or_default(),
         end.is_none() || solver.is_incomplete(),
@@ -185,16 +186,6 @@ struct Search<'a> {
     openings: Option<Openings>,
 }
 
-fn rewrites<'t>(area: &Area<'t>) -> impl Iterator<Item = &'t UrlRewrite> {
-    let rule = &area.rule.rule;
-    let lists = rule
-        .backend_refs
-        .iter()
-        .map(|backend| &backend.filters)
-        .chain([&rule.filters]);
-    lists.filter_map(|filters| url_rewrite(filters))
-}
-
 /// Returns the methods other than GET that `access` may treat differently.
 fn other_methods<'p>(policies: impl Iterator<Item = &'p AttachedPolicy>) -> Vec<Method> {
     let rules = policies
@@ -218,7 +209,7 @@ fn rewrites_path(area: &Area<'_>) -> bool {
 }
 
 impl<'a> Search<'a> {
-    fn run(&mut self) -> Option<()> {
+    fn run(&mut self, directory: &Directory) -> Option<()> {
         let changes = self.changes;
         let has_outer_guards = changes.has_outer_guards();
         // A rewrite can lead into a place, so such a rule's guards differ from those of its neighbours.
@@ -228,7 +219,8 @@ impl<'a> Search<'a> {
         let mut special = ByHost::default();
         let mut plain = ByHost::default();
         let mut seen = HashSet::new();
-        for area in changes.affected() {
+        let affected = changes.affected();
+        for &area in &affected {
             if is_special(&area) || has_outer_guards {
                 self.try_overlap(&[area])?;
             }
@@ -243,7 +235,10 @@ impl<'a> Search<'a> {
         }
         let needs_all = !special.is_empty() || has_outer_guards;
         let id = |area: &Area<'_>| (std::ptr::from_ref(area.conditions), area.host.as_ptr());
-        for other in changes.all_areas(|rule| needs_all || changes.is_guarded(rule)) {
+        let others = changes
+            .changed_areas()
+            .chain(directory.neighbours(self.old.table, &affected));
+        for other in others.filter(|other| needs_all || changes.is_guarded(other.rule)) {
             let of_plain = (!plain.is_empty() && is_special(&other)).then(|| plain.near(other));
             for area in special.near(other).chain(of_plain.into_iter().flatten()) {
                 self.solver.spend(1)?;
@@ -513,11 +508,7 @@ impl<'a> Search<'a> {
             return Vec::new();
         };
         let any_area = |test: &dyn Fn(&Area<'_>) -> bool| {
-            let mut areas = areas_of(
-                table.routes.values().chain(table.streams.all.values()),
-                |_| true,
-            );
-            areas.any(|area| self.solver.spend(1).is_none() || test(&area))
+            all_areas(table).any(|area| self.solver.spend(1).is_none() || test(&area))
         };
         let has_host = |area: &Area<'_>, host: &str| common_host(area.host, host).is_some();
         let mut unserved = place

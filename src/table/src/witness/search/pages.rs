@@ -1,7 +1,6 @@
 //! Finds the new URLs of pages that were guarded under all their former URLs.
 //!
-//! A page is what a backend gets: its endpoints or its directory, and the path. A rewrite is reversed by
-//! trying each end of that path, and a real decision then shows where the URL leads.
+//! A rewrite is reversed by trying each end of the page's path, and a real decision then shows where the URL leads.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
@@ -9,140 +8,112 @@ use std::rc::Rc;
 use http::Method;
 use itertools::{Itertools as _, iproduct};
 use raftgate_model::Name;
-use raftgate_model::spec::{Filter, PathMatch, PathModifier};
+use raftgate_model::spec::PathMatch;
 
-use super::{Search, WITNESS_COST, other_methods, rewrites};
+use super::{Search, WITNESS_COST, other_methods};
 use crate::decision::{Decision, Gate};
 use crate::index::accepts;
-use crate::witness::changes::{Area, areas_of};
+use crate::witness::changes::Area;
+use crate::witness::directory::{Directory, List, Use};
 use crate::witness::finding::Class;
 use crate::witness::judge::is_open;
 use crate::witness::language::{FILLER, literal_start, prefix};
 use crate::witness::nearby::ByStart;
+use crate::witness::page::{
+    identities, mirrors, named_policies, page_of, pages_of, replaced_prefixes, services_of,
+};
 use crate::witness::request::{Arrival, Witness};
 use crate::{AttachedPolicy, CompiledRule, Service, Snapshot};
 
 /// The policies of each former URL of a page, with one rule that had them.
 type Gates<'t> = Rc<Vec<(Vec<AttachedPolicy>, &'t CompiledRule)>>;
 
+/// The pages at which a guard may begin, each with the method and the policies of its rule.
+type Guarded = Rc<Vec<(PathMatch, Option<Method>, Vec<Name>)>>;
+
 /// The ways of the old table to the backend of one service.
-#[derive(Default)]
 struct Backend<'t> {
-    /// The old services that lead to it.
+    directory: &'t Directory,
+    /// The old services that have this backend.
     services: BTreeSet<&'t Name>,
-    ways: ByStart<Area<'t>>,
-    /// The pages at which a guard may begin, each with the method and the policies of its rule.
-    guarded: ByStart<(PathMatch, Option<Method>, Vec<Name>)>,
+    entries: Vec<Entry<'t>>,
+    /// The known results of [`Search::guarded_pages`] and [`Search::former_gates`].
+    guarded: HashMap<String, Guarded>,
     gates: HashMap<(String, Method), Gates<'t>>,
 }
 
-/// Returns texts of which two services share one if they have the same backend.
-fn identities(table: &Snapshot, service: &Service) -> Vec<String> {
-    let name = &service.id.name;
-    if let Some(files) = table
-        .service_options(name)
-        .and_then(|options| options.files.as_ref())
-    {
-        return vec![format!("files {}", files.root)];
-    }
-    let discovered = service.spec.discovery.iter().map(|discovery| {
-        format!(
-            "{} {} {:?}",
-            discovery.source,
-            discovery.service_name(name),
-            discovery.port
-        )
-    });
-    let addresses = service
-        .endpoints()
-        .iter()
-        .map(|endpoint| endpoint.address.clone());
-    addresses
-        .chain(discovered)
-        .chain([format!("service {name}")])
-        .collect()
+/// A service that rules name to reach a backend, directly or through fallbacks.
+struct Entry<'t> {
+    first: &'t Name,
+    last: &'t Service,
+    /// Whether the directory lists the rules by their pages. A file's directory or a fallback can change these.
+    keeps_paths: bool,
 }
 
-/// Returns the page for the path that a service gets. That of a file starts at its root.
-fn page_of(table: &Snapshot, service: &Name, path: &str) -> String {
-    let files = table
-        .service_options(service)
-        .and_then(|options| options.files.as_ref());
-    match files.map(|files| files.path.trim_matches('/')) {
-        None | Some("") => path.to_owned(),
-        Some(directory) => format!("/{directory}{path}"),
-    }
-}
-
-fn mirrors(rule: &CompiledRule) -> impl Iterator<Item = &Name> {
-    let of_backends = rule
-        .rule
-        .backend_refs
-        .iter()
-        .flat_map(|backend| &backend.filters);
-    rule.rule
-        .filters
-        .iter()
-        .chain(of_backends)
-        .filter_map(|filter| match filter {
-            Filter::RequestMirror(mirror) => Some(&mirror.service),
-            _ => None,
-        })
-}
-
-/// Returns the rule's backends, their fallbacks, and its mirrors.
-fn services_of<'t>(
-    table: &'t Snapshot,
-    rule: &'t CompiledRule,
-) -> impl Iterator<Item = &'t Service> {
-    let firsts = rule
-        .rule
-        .backend_refs
-        .iter()
-        .filter_map(|backend| table.service(&backend.name));
-    firsts
-        .flat_map(|first| table.with_fallbacks(first))
-        .chain(mirrors(rule).filter_map(|name| Some(&**table.service(name)?)))
-}
-
-fn replaced_prefixes<'t>(
-    table: &'t Snapshot,
-    rule: &'t CompiledRule,
-) -> impl Iterator<Item = &'t [String; 2]> {
-    services_of(table, rule)
-        .filter_map(|service| table.prefix_of_fallback(service)?.prefixes.as_ref())
-}
-
-/// Returns the policies that a rule and its service apply on every listener.
-fn named_policies(table: &Snapshot, rule: &CompiledRule, service: &Service) -> Vec<Name> {
-    let backend = Some(service).filter(|_| !mirrors(rule).contains(&service.id.name));
-    let chain = table.policy_chain(rule, "", backend).into_iter();
-    chain
-        .filter(|attached| table.can_refuse(attached))
-        .map(|attached| attached.name)
-        .collect()
-}
-
-/// Returns patterns that include all pages of `service` to which an area leads.
-fn pages_of(table: &Snapshot, area: &Area<'_>, service: &Name) -> Vec<PathMatch> {
-    let literal = |text: &str| {
-        let end = text
-            .find('{')
-            .map_or(text.len(), |end| text[..end].rfind('/').unwrap_or(0));
-        prefix(page_of(table, service, &text[..end]).trim_end_matches('/'))
-    };
-    let own = if page_of(table, service, "").is_empty() {
-        area.path().clone()
-    } else {
-        literal(area.start)
-    };
-    let rewritten = rewrites(area).filter_map(|rewrite| match rewrite.path.as_ref()? {
-        PathModifier::ReplaceFullPath(text) | PathModifier::ReplacePrefixMatch(text) => {
-            Some(literal(text))
+impl<'t> Backend<'t> {
+    /// Returns the ways of `old` to the backend of a service in `new`, unless none of them can have a guard.
+    fn find(
+        old: &'t Snapshot,
+        directory: &'t Directory,
+        new: &Snapshot,
+        service: &Service,
+    ) -> Option<Backend<'t>> {
+        let identities = identities(new, service);
+        let same = identities
+            .iter()
+            .flat_map(|identity| directory.services_with(identity));
+        let mut entries = Vec::new();
+        for last in same.unique_by(|service| &service.id.name) {
+            let name = &last.id.name;
+            for first in [name].into_iter().chain(old.fronts_of(name)) {
+                let mut chain = old
+                    .service(first)
+                    .into_iter()
+                    .flat_map(|first| old.with_fallbacks(first));
+                let keeps_paths = page_of(old, name, "").is_empty()
+                    && chain.all(|service| old.prefix_of_fallback(service).is_none());
+                entries.push(Entry {
+                    first,
+                    last,
+                    keeps_paths,
+                });
+            }
         }
-    });
-    let of_fallbacks = replaced_prefixes(table, area.rule).map(|[_, new]| literal(new));
-    rewritten.chain(of_fallbacks).chain([own]).collect()
+        let may_have_guards = |entry: &Entry<'_>| {
+            old.guards.has_service(entry.first)
+                || directory.has(List::Service(entry.first, Use::WithPolicies))
+        };
+        (old.policies.guard_listeners() || entries.iter().any(may_have_guards)).then(|| Backend {
+            directory,
+            services: entries.iter().map(|entry| &entry.last.id.name).collect(),
+            entries,
+            guarded: HashMap::new(),
+            gates: HashMap::new(),
+        })
+    }
+
+    /// Returns groups of alike areas, each with its service. `starts` selects them from one list of the directory.
+    fn ways(
+        &self,
+        old: &'t Snapshot,
+        starts: impl Fn(List<'_>) -> Vec<&'t str>,
+    ) -> impl Iterator<Item = (&'t Service, impl Iterator<Item = Area<'t>>)> {
+        let directory = self.directory;
+        // An open way ends the search for a page's guards, so those come first.
+        let uses = [Use::WithoutPolicies, Use::WithPolicies, Use::Mirror];
+        iproduct!(uses, &self.entries).flat_map(move |(usage, entry)| {
+            let list = List::Service(entry.first, usage);
+            let starts = if entry.keeps_paths {
+                starts(list)
+            } else {
+                directory.starts_near(list, "")
+            };
+            let groups = starts
+                .into_iter()
+                .flat_map(move |start| directory.groups(old, list, start));
+            groups.map(|group| (entry.last, group))
+        })
+    }
 }
 
 impl Arrival<'_> {
@@ -193,7 +164,7 @@ impl Arrival<'_> {
 
 impl<'a> Search<'a> {
     /// Records a loss for each new URL that admits a caller whom all former URLs of its page refused.
-    pub(super) fn follow_pages(&mut self) -> Option<()> {
+    pub(super) fn follow_pages(&mut self, directory: &'a Directory) -> Option<()> {
         let new = self.new.table;
         if !self.old.table.may_have_guards() {
             return Some(());
@@ -202,11 +173,12 @@ impl<'a> Search<'a> {
             && !new.has_places()
             && self.changes.policies.is_empty();
         let doors = self.changes.new_urls(self.new);
-        let mut backends = self.former_ways(&doors)?;
+        let mut backends = HashMap::new();
         for door in &doors {
             for service in services_of(new, door.rule) {
                 let name = &service.id.name;
-                let Some(backend) = backends.get_mut(name) else {
+                let find = || Backend::find(self.old.table, directory, new, service);
+                let Some(backend) = backends.entry(name).or_insert_with(find) else {
                     continue;
                 };
                 // The policies that the door keeps everywhere, and those whose loss has its example.
@@ -214,11 +186,8 @@ impl<'a> Search<'a> {
                 settled.retain(|_| is_uniform);
                 let mut tried = HashSet::new();
                 for own in pages_of(new, door, name) {
-                    for (guarded, method, policies) in backend
-                        .guarded
-                        .near(literal_start(&own))
-                        .cloned()
-                        .collect_vec()
+                    for (guarded, method, policies) in
+                        self.guarded_pages(backend, literal_start(&own))?.iter()
                     {
                         self.solver.spend(5)?;
                         if !policies.is_empty()
@@ -228,7 +197,7 @@ impl<'a> Search<'a> {
                         }
                         for page in self
                             .solver
-                            .paths(&[&own, &guarded], &[])
+                            .paths(&[&own, guarded], &[])
                             .into_iter()
                             .take(2)
                             .filter(|page| tried.insert((page.clone(), method.clone())))
@@ -244,72 +213,41 @@ impl<'a> Search<'a> {
         Some(())
     }
 
-    /// Indexes the old table's ways to the backends of `doors`.
-    fn former_ways(&self, doors: &[Area<'a>]) -> Option<HashMap<&'a Name, Backend<'a>>> {
-        let [old, new] = [self.old.table, self.new.table];
-        let services = doors
-            .iter()
-            .flat_map(|door| services_of(new, door.rule))
-            .unique_by(|service| &service.id.name);
-        let wanted = services
-            .flat_map(|service| {
-                identities(new, service)
-                    .into_iter()
-                    .map(|identity| (identity, &service.id.name))
-            })
-            .into_group_map();
-        let heirs_of = |service: &Service| {
-            BTreeSet::from_iter(
-                identities(old, service)
-                    .iter()
-                    .filter_map(|identity| wanted.get(identity))
-                    .flatten()
-                    .copied(),
-            )
-        };
-        let has_outer_guards = old.policies.guard_listeners();
-        let mut guarded = old
-            .guards
-            .guarded_services()
-            .filter_map(|name| old.service(name))
-            .flat_map(|first| old.with_fallbacks(first));
-        let mut backends: HashMap<_, Backend<'_>> = HashMap::new();
-        if wanted.is_empty()
-            || !(has_outer_guards || guarded.any(|service| !heirs_of(service).is_empty()))
-        {
-            return Some(backends);
+    /// Returns the guarded pages of the old table whose paths may have this start.
+    fn guarded_pages(&self, backend: &mut Backend<'a>, start: &str) -> Option<Guarded> {
+        if let Some(known) = backend.guarded.get(start) {
+            return Some(Rc::clone(known));
         }
-        let mut heirs = HashMap::new();
-        for area in areas_of(old.routes.values().chain(old.streams.all.values()), |_| {
-            true
-        }) {
-            for service in services_of(old, area.rule) {
-                let name = &service.id.name;
-                for heir in &*heirs.entry(name).or_insert_with(|| heirs_of(service)) {
-                    self.solver.spend(1)?;
-                    let backend = backends.entry(*heir).or_default();
-                    backend.services.insert(name);
-                    let mut patterns = pages_of(old, &area, name);
-                    patterns
-                        .iter()
-                        .for_each(|pattern| backend.ways.at(literal_start(pattern)).push(area));
-                    if !has_outer_guards && !old.guards.may_have_guards(area.rule) {
-                        continue;
-                    }
-                    patterns.extend(self.placed_pages(&area, name)?);
-                    for pattern in patterns {
-                        let known = backend.guarded.at(literal_start(&pattern));
-                        let entry = (
-                            pattern,
-                            area.conditions.method.cloned(),
-                            named_policies(old, area.rule, service),
-                        );
-                        known.extend((!known.contains(&entry)).then_some(entry));
-                    }
-                }
+        let old = self.old.table;
+        self.solver.spend(backend.entries.len())?;
+        let mut guarded = ByStart::default();
+        for (service, mut alike) in
+            backend.ways(old, |list| backend.directory.starts_near(list, start))
+        {
+            self.solver.spend(1)?;
+            let is_guarded = |area: &Area<'_>| {
+                old.policies.guard_listeners() || old.guards.may_have_guards(area.rule)
+            };
+            let Some(area) = alike.next().filter(is_guarded) else {
+                continue;
+            };
+            let name = &service.id.name;
+            for pattern in pages_of(old, &area, name)
+                .into_iter()
+                .chain(self.placed_pages(&area, name)?)
+            {
+                let known = guarded.at(literal_start(&pattern));
+                let entry = (
+                    pattern,
+                    area.conditions.method.cloned(),
+                    named_policies(old, area.rule, service),
+                );
+                known.extend((!known.contains(&entry)).then_some(entry));
             }
         }
-        Some(backends)
+        let near = Rc::new(guarded.near(start).cloned().collect_vec());
+        backend.guarded.insert(start.to_owned(), Rc::clone(&near));
+        Some(near)
     }
 
     /// Returns the pages of an old area at which a place begins.
@@ -376,6 +314,32 @@ impl<'a> Search<'a> {
             .collect()
     }
 
+    /// Returns the policies of each URL through which an old area leads to a page.
+    fn gates_through(
+        &self,
+        area: &Area<'_>,
+        services: &BTreeSet<&Name>,
+        page: &str,
+        method: &Method,
+    ) -> Option<Vec<Vec<AttachedPolicy>>> {
+        let mut gates = Vec::new();
+        let urls = self.urls(self.old.table, area, page, Some(method));
+        for witness in urls.iter().filter(|witness| witness.method == method) {
+            self.solver.spend(WITNESS_COST)?;
+            let arrival = self
+                .old
+                .receive(witness)
+                .filter(|arrival| std::ptr::eq(&*arrival.matched.rule, area.rule));
+            gates.extend(
+                arrival
+                    .iter()
+                    .flat_map(|arrival| arrival.gates_to(services, page)),
+            );
+        }
+        Some(gates)
+    }
+
+    /// Returns the policies of all former URLs of a page, or nothing if one of them had no guard.
     fn former_gates(
         &self,
         backend: &mut Backend<'a>,
@@ -386,26 +350,35 @@ impl<'a> Search<'a> {
         if let Some(known) = backend.gates.get(&key) {
             return Some(Rc::clone(known));
         }
+        let old = self.old.table;
+        self.solver.spend(backend.entries.len())?;
+        let hosts_differ = self
+            .changes
+            .places
+            .iter()
+            .any(|place| !place.hostnames.is_empty())
+            || (old.policies.guard_listeners()
+                && old
+                    .listeners
+                    .values()
+                    .any(|listener| listener.spec.hostname.is_some()));
         let mut gates: Vec<(Vec<AttachedPolicy>, _)> = Vec::new();
-        'ways: for area in backend.ways.above(page) {
-            for witness in self
-                .urls(self.old.table, area, page, Some(method))
-                .iter()
-                .filter(|witness| witness.method == method)
-            {
-                self.solver.spend(WITNESS_COST)?;
-                let arrival = self
-                    .old
-                    .receive(witness)
-                    .filter(|arrival| std::ptr::eq(&*arrival.matched.rule, area.rule));
-                for policies in arrival
+        'ways: for (service, alike) in
+            backend.ways(old, |list| backend.directory.starts_above(list, page))
+        {
+            for area in alike {
+                self.solver.spend(1)?;
+                let patterns = pages_of(old, &area, &service.id.name);
+                if !patterns
                     .iter()
-                    .flat_map(|arrival| arrival.gates_to(&backend.services, page))
+                    .any(|pattern| page.starts_with(literal_start(pattern)))
                 {
-                    if !policies
-                        .iter()
-                        .any(|attached| self.old.table.can_refuse(attached))
-                    {
+                    break;
+                }
+                let found = self.gates_through(&area, &backend.services, page, method)?;
+                let is_group_settled = !found.is_empty() && !hosts_differ;
+                for policies in found {
+                    if !policies.iter().any(|attached| old.can_refuse(attached)) {
                         gates.clear();
                         break 'ways;
                     }
@@ -415,6 +388,9 @@ impl<'a> Search<'a> {
                             .is_none_or(|(last, _)| *last != policies)
                             .then_some((policies, area.rule)),
                     );
+                }
+                if is_group_settled {
+                    break;
                 }
             }
         }
