@@ -34,12 +34,13 @@
 //!
 //! # Crates
 //!
-//! This package assembles a node ([`server`]), builds the program, and re-exports the public items
-//! of the crates in `src/`. A crate depends only on those in lower rows, and `proxy` never on
+//! This package builds the program, and re-exports the public items of the crates in `src/`.
+//! A crate depends only on those in lower rows, and `proxy` never on
 //! `raft`.
 //!
 //! | crates | modules |
 //! |---|---|
+//! | `server` | [`server`]: the assembly of a node, its reload and its restart; the program's commands |
 //! | `ctl`, `admin`, `proxy` | [`ctl`]: the command line, a client of the admin API; [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher |
 //! | `kubernetes` | Kubernetes as a registry, and the controller for Gateway API, Ingress and policies |
 //! | `controllers` | [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates; other background work |
@@ -74,7 +75,6 @@
 pub mod program;
 mod public;
 mod released;
-pub mod server;
 #[cfg(test)]
 mod tests;
 

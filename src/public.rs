@@ -1,7 +1,7 @@
 //! The library's public paths. Each item is listed, so that an item that a crate makes public for
 //! another crate does not become part of the released API.
 
-pub use crate::released::{config, ctl};
+pub use crate::released::{config, ctl, server};
 
 /// The admin API: REST and JSON, built on axum.
 pub mod admin {

@@ -14,4 +14,4 @@ macro_rules! copy {
 pub mod config;
 pub mod ctl;
 pub(crate) mod parts;
-pub(crate) mod server;
+pub mod server;

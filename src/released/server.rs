@@ -1,13 +1,17 @@
-//! The functions that run, check, recover or restore a node with the released configuration.
+//! Runs, checks, recovers or restores a node.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raftgate_raft::store::RecoveryError;
+use raftgate_server as server;
+pub use raftgate_server::{
+    Recovery, RestoreError, Restored, ServerError, disable_huge_pages, runtime, stdin_closed,
+    terminated,
+};
 use tokio::runtime::Runtime;
 
 use crate::config::{ConfigError, NodeConfig};
-use crate::server::{self, Recovery, RestoreError, Restored, ServerError};
 
 /// A function that reloads the configuration.
 pub type Reread = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>;
@@ -50,7 +54,7 @@ pub async fn run_announced(
     .await
 }
 
-/// Like [`runtime`](server::runtime), but an ephemeral node gets one thread of normal priority, because no election
+/// Like [`runtime`], but an ephemeral node gets one thread of normal priority, because no election
 /// depends on it.
 ///
 /// # Errors

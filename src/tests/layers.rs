@@ -6,7 +6,7 @@ use raftgate_testing::in_repository;
 use toml::{Table, Value};
 
 /// The layers from the bottom up. A crate may depend only on those in earlier layers.
-const LAYERS: [&[&str]; 10] = [
+const LAYERS: [&[&str]; 11] = [
     &["features", "testing", "model"],
     &["base", "api", "ingress"],
     &["observe", "script"],
@@ -17,6 +17,7 @@ const LAYERS: [&[&str]; 10] = [
     &["proxy", "checks"],
     &["controllers"],
     &["kubernetes", "admin"],
+    &["server"],
 ];
 
 /// The imports that the layers allow, but that would tie separate parts together.

@@ -44,7 +44,10 @@ pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
                 command,
                 connection,
             };
-            let ran = tokio::task::spawn_blocking(|| crate::program::run(arguments)).await;
+            let ran = tokio::task::spawn_blocking(|| {
+                raftgate_server::program::run(arguments, crate::program::VERSION)
+            })
+            .await;
             ran.unwrap_or_else(|error| fail(&error.into()))
         }
     }

@@ -25,8 +25,8 @@ use super::channel::{Channel, RESPONSE_TIMEOUT};
 use super::messages::{FromNew, FromOld, LastTable, Offer, Reply, Request};
 use super::successor::{Failure, Program, Successor};
 use super::{Process, supervisor};
-use crate::server::preflight::absolute;
-use crate::server::{Server, ServerError, system};
+use crate::preflight::absolute;
+use crate::{Server, ServerError, system};
 
 /// The time limit of a process that replaces a failed one.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
@@ -39,14 +39,14 @@ const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 const ADMIN_GRACE: Duration = Duration::from_secs(1);
 
 /// A restart whose new process has passed its checks.
-pub(in crate::server) struct Handover {
+pub(crate) struct Handover {
     command: Channel,
     successor: Successor,
 }
 
 /// Waits for a command. Only one restart runs at a time, so this first waits for `alone`, which is
 /// cancelled once the process of the previous restart has ended.
-pub(in crate::server) async fn requested(
+pub(crate) async fn requested(
     process: Option<&Process>,
     alone: &CancellationToken,
 ) -> Option<Channel> {
@@ -62,7 +62,7 @@ async fn begin(command: &mut Channel) -> Option<Request> {
 
 impl Server {
     /// Starts and checks a new process. If this returns `None`, nothing has changed.
-    pub(in crate::server) async fn begin_restart(&self, mut command: Channel) -> Option<Handover> {
+    pub(crate) async fn begin_restart(&self, mut command: Channel) -> Option<Handover> {
         let request = begin(&mut command).await?;
         let process = self.process.as_ref()?;
         let own_file = process.file.as_deref().map(absolute);
@@ -143,7 +143,7 @@ impl Server {
     }
 
     /// Completes a restart. This process ends afterwards, whatever the result.
-    pub(in crate::server) async fn finish_restart(
+    pub(crate) async fn finish_restart(
         mut self,
         Handover {
             mut command,
@@ -219,7 +219,7 @@ impl Server {
             pass_logout(logout, &mut successor).await;
         }
         pass_usage(&self.live, &mut last_report, &mut successor).await;
-        self.sinks.end(crate::server::exporter::RESTART_WAIT).await;
+        self.sinks.end(crate::exporter::RESTART_WAIT).await;
         info!("the old process has stopped");
         outcome.map_err(system("the new process"))
     }

@@ -1,4 +1,4 @@
-//! Implements `raftgate recover` and `raftgate restore`, which run the [`crate::store`] operations
+//! Implements `raftgate recover` and `raftgate restore`, which run the [`raftgate_raft::store`] operations
 //! for a configuration and describe the results.
 
 use std::collections::BTreeSet;
@@ -74,7 +74,7 @@ impl fmt::Display for Recovery {
 ///
 /// Fails if the data directory is in use, damaged or unusable, or if `agree` fails. No data is ever
 /// deleted, and calling this function again resumes the recovery.
-pub(crate) fn recover<E>(
+pub fn recover<E>(
     config: &NodeConfig,
     agree: impl FnOnce(&str) -> Result<bool, E>,
 ) -> Result<Recovery, E>
@@ -199,7 +199,7 @@ const NEXT_STEP: &str = "start this node with `raftgate serve`, and add each fur
 ///
 /// Fails if the backup is damaged or from a newer version, the data directory is not empty, or the
 /// configuration lacks `node_id` or uses peer port 0.
-pub(crate) fn restore(
+pub fn restore(
     config: &NodeConfig,
     backup: &Path,
     key_files: &[PathBuf],

@@ -4,7 +4,7 @@
 //! threads that send Raft heartbeats, a few hundred such calls would make the leader lose its
 //! leadership. The admin API therefore has its own threads, which run at the process's normal
 //! priority, below the control threads. Raft operations still run on the control threads
-//! ([`crate::raft::Node`]).
+//! ([`raftgate_raft::Node`]).
 
 use std::future::pending;
 use std::io;

@@ -14,7 +14,7 @@ const SHELLS: [&str; 8] = ["sh", "ash", "dash", "bash", "ksh", "zsh", "fish", "t
 const FIRST_NAMESPACE: &str = "pid:[4026531836]";
 
 /// Sends a line of `sd_notify(3)`, if systemd expects any.
-pub(in crate::server) fn notify(state: &str) {
+pub(crate) fn notify(state: &str) {
     let Ok(path) = env::var("NOTIFY_SOCKET") else {
         return;
     };
@@ -31,7 +31,7 @@ pub(in crate::server) fn notify(state: &str) {
 
 /// Tells systemd after a delay that the node has started, although it has no table yet. Otherwise,
 /// `systemctl start` would wait for nodes that the user has yet to start. The future never completes.
-pub(in crate::server) async fn announce_wait(cold_start_wait: Duration) -> Infallible {
+pub(crate) async fn announce_wait(cold_start_wait: Duration) -> Infallible {
     tokio::time::sleep(cold_start_wait + Duration::from_secs(1)).await;
     notify("READY=1\nSTATUS=waiting for the other nodes");
     std::future::pending().await

@@ -25,21 +25,26 @@ use tokio_util::sync::DropGuard;
 use super::channel::{self, Channel, RESPONSE_TIMEOUT};
 use super::messages::{FromNew, FromOld, LastTable, Offer};
 use super::old_census::OldCensus;
-use crate::server::inherited::Inherited;
+use crate::inherited::Inherited;
 
 const REVOCATION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The connection to the old process, before the new process has started its runtime.
 #[derive(Debug)]
 pub(crate) struct Takeover {
+    /// The version of this program.
+    version: &'static str,
     stream: UnixStream,
     offer: Offer,
-    pub(in crate::server) sockets: Inherited,
+    pub(crate) sockets: Inherited,
 }
 
 impl Takeover {
     /// Receives the offer on stdin, calls `serve`, and reports its result to the old process.
-    pub(crate) fn run<T>(serve: impl FnOnce(Takeover) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub(crate) fn run<T>(
+        version: &'static str,
+        serve: impl FnOnce(Takeover) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let mut stream = UnixStream::from(rustix::stdio::stdin().try_clone_to_owned()?);
         stream.write_all(&channel::line(&FromNew::Started)?)?;
         let (offer, descriptors) = channel::receive_first::<Offer>(&stream)?;
@@ -58,6 +63,7 @@ impl Takeover {
             stream: stream.try_clone()?,
             offer,
             sockets,
+            version,
         });
         let last = match &outcome {
             Ok(_) => FromNew::Stopped,
@@ -92,7 +98,7 @@ impl Takeover {
 
     /// Checks that this process can be the same node, and waits until the store is free. `keys` has the IDs of
     /// the configured encryption keys.
-    pub(in crate::server) async fn await_store(
+    pub(crate) async fn await_store(
         self,
         config: &NodeConfig,
         keys: &[String],
@@ -110,6 +116,7 @@ impl Takeover {
         Ok(Predecessor {
             channel,
             offer: self.offer,
+            version: self.version,
             table,
             confirmed: watch::Sender::default(),
         })
@@ -141,12 +148,14 @@ fn objection(offer: &Offer, config: &NodeConfig, keys: &[String]) -> Option<Stri
 
 /// The old process, after it has released the store.
 #[derive(Debug)]
-pub(in crate::server) struct Predecessor {
+pub(crate) struct Predecessor {
+    /// The version of this program.
+    version: &'static str,
     channel: Channel,
     offer: Offer,
     table: LastTable,
     /// The table that every new request gets, in either process.
-    pub(in crate::server) confirmed: watch::Sender<Published>,
+    pub(crate) confirmed: watch::Sender<Published>,
 }
 
 /// The state of the table with which the old process drains.
@@ -161,23 +170,23 @@ enum OldTable {
 }
 
 /// The parts of the new process that follow the old process's drain.
-pub(in crate::server) struct Parts {
-    pub(in crate::server) node: Node,
-    pub(in crate::server) live: Arc<Live>,
-    pub(in crate::server) proxy: Succession,
-    pub(in crate::server) endpoints: Arc<EndpointRegistry>,
-    pub(in crate::server) usage: mpsc::Sender<Report>,
-    pub(in crate::server) logouts: LogoutQueue,
+pub(crate) struct Parts {
+    pub(crate) node: Node,
+    pub(crate) live: Arc<Live>,
+    pub(crate) proxy: Succession,
+    pub(crate) endpoints: Arc<EndpointRegistry>,
+    pub(crate) usage: mpsc::Sender<Report>,
+    pub(crate) logouts: LogoutQueue,
 }
 
 impl Predecessor {
     /// Lets the old process drain, and drops `overlap` once that process has ended. Until then, a new
     /// table is confirmed only if the old process starts no further request with its own table.
-    pub(in crate::server) async fn relieve(mut self, parts: Parts, overlap: DropGuard) {
+    pub(crate) async fn relieve(mut self, parts: Parts, overlap: DropGuard) {
         let mut published = parts.live.published();
         self.channel
             .send(&FromNew::Serving {
-                version: crate::program::VERSION.to_owned(),
+                version: self.version.to_owned(),
             })
             .await;
         self.follow_drain(parts).await;

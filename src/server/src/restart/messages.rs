@@ -12,7 +12,7 @@ use raftgate_upstream::MarkList;
 use raftgate_upstream::census::{Question, UseReport};
 use serde::{Deserialize, Serialize};
 
-use crate::server::addresses::Addresses;
+use crate::addresses::Addresses;
 
 /// The command's request.
 #[derive(Debug, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::channel::Channel;
 use super::messages::{Reply, Request};
-use crate::server::preflight::absolute;
+use crate::preflight::absolute;
 
 const NAME: &str = "restart.sock";
 /// The exit status that tells a script to stop and start the node instead.
@@ -34,14 +34,14 @@ fn short_path(dir: &File) -> PathBuf {
 
 /// The node's end of the socket.
 #[derive(Debug)]
-pub(in crate::server) struct Socket {
+pub(crate) struct Socket {
     listener: UnixListener,
     path: PathBuf,
 }
 
 impl Socket {
     /// Replaces the socket of any earlier process. The caller has locked `dir`.
-    pub(in crate::server) fn bind(dir: &Path) -> io::Result<Socket> {
+    pub(crate) fn bind(dir: &Path) -> io::Result<Socket> {
         let path = dir.join(NAME);
         // If the old file cannot be removed, binding fails and reports that.
         let _ = fs::remove_file(&path);
@@ -67,7 +67,7 @@ impl Socket {
         }
     }
 
-    pub(in crate::server) fn remove(self) {
+    pub(crate) fn remove(self) {
         // A failure is harmless, because the next process replaces the file.
         let _ = fs::remove_file(self.path);
     }

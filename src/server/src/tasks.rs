@@ -154,7 +154,7 @@ mod tests {
     use raftgate_testing::wait::{TIMEOUT, until};
 
     use super::*;
-    use crate::server::Launch;
+    use crate::Launch;
 
     async fn assemble(testbed: &Testbed) -> (Server, Vec<Task>) {
         let file = testbed.founder(1, 1, "tasks", "").config_file();

@@ -21,7 +21,7 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A connection to another process.
 #[derive(Debug)]
-pub(in crate::server) struct Channel(Lines<BufReader<UnixStream>>);
+pub(crate) struct Channel(Lines<BufReader<UnixStream>>);
 
 impl Channel {
     pub(super) fn new(stream: UnixStream) -> Channel {

@@ -1,4 +1,4 @@
-//! Wires up and runs a node, from its configuration to graceful shutdown. This is the only module
+//! Wires up and runs a node, from its configuration to graceful shutdown. This is the only crate
 //! that depends on all others.
 //!
 //! ```text
@@ -12,7 +12,7 @@
 //! [`cold_start`] decides when the first table is published. Until then, the kernel refuses
 //! connections to the listeners.
 //!
-//! Raft and most background [`tasks`] run on the runtime that calls [`run`]. The admin API
+//! Raft and most background [`tasks`] run on the runtime that calls [`run_node`]. The admin API
 //! ([`admin_threads`]), the publisher and the proxy have their own threads, so that a flood of
 //! calls or requests cannot cause an election.
 //!
@@ -26,19 +26,20 @@ mod admin_threads;
 mod advertised;
 mod certificates;
 mod cold_start;
-pub(crate) mod control_threads;
+pub mod control_threads;
 mod error;
 mod exporter;
-pub(crate) mod founding;
+mod founding;
 mod huge_pages;
 mod inherited;
 mod listener_plan;
 mod listener_resources;
 mod ownership;
-pub(crate) mod preflight;
-pub(crate) mod recovery;
+pub mod preflight;
+pub mod program;
+pub mod recovery;
 mod reload;
-pub(crate) mod restart;
+mod restart;
 mod series;
 mod sessions;
 mod shutdown;
@@ -94,7 +95,6 @@ pub use self::signals::{stdin_closed, terminated};
 use self::sinks::Sinks;
 use self::start::{Member, keyring};
 use self::tasks::Tasks;
-pub use crate::released::server::*;
 
 /// The interval at which UDP ports are bound again, and their problems are reported.
 const UDP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -105,7 +105,7 @@ type ReadConfig = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>
 
 /// The circumstances of a start, other than the configuration.
 #[derive(Debug, Default)]
-pub(crate) struct Launch {
+pub struct Launch {
     /// The revision to serve instead of the latest one.
     pub(crate) held: Option<Revision>,
     pub(crate) process: Option<Process>,
@@ -115,7 +115,7 @@ pub(crate) struct Launch {
 /// Runs a node until `shutdown` completes, then stops it gracefully. On SIGHUP, updates the
 /// listeners and tokens from the configuration that `reread` returns. Calls `announce` once the proxy
 /// is serving.
-pub(crate) async fn run_node(
+pub async fn run_node(
     config: NodeConfig,
     launch: Launch,
     reread: ReadConfig,
