@@ -11,6 +11,7 @@ pub mod memory;
 pub mod pb;
 pub mod priority;
 pub mod sandbox;
+pub mod stream;
 pub mod task;
 pub mod testing;
 pub mod time;

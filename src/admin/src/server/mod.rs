@@ -20,10 +20,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use raftgate_base::descriptors;
+use raftgate_base::stream::BoxedStream;
 use raftgate_identity::tls::{AdminTls, HandshakeLimit, HandshakePermit};
 use raftgate_observe::{Counter, CounterVec};
 use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -166,7 +166,7 @@ async fn connection(
         client.insert(ClientAddress(address));
     }
     let Some((Secured { tls, failures }, handshake_permit)) = secured else {
-        return calls(stream, false, client, router, activity, stopping).await;
+        return calls(Box::new(stream), false, client, router, activity, stopping).await;
     };
     let handshake = tokio::select! {
         handshake = handshake_permit.hold(tls.accept(stream, HANDSHAKE_TIMEOUT)) => handshake,
@@ -187,7 +187,7 @@ async fn connection(
             tokio::select! {
                 biased;
                 () = distrusted => info!("closed an admin connection whose certificate is no longer trusted"),
-                () = calls(stream, is_http2, client, router, activity, stopping) => {}
+                () = calls(Box::new(stream), is_http2, client, router, activity, stopping) => {}
             }
         }
         Err(error) => {
@@ -199,7 +199,7 @@ async fn connection(
 
 /// Serves the calls on one connection. `client` is attached to each request.
 async fn calls(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: BoxedStream,
     is_http2: bool,
     client: Extensions,
     router: Router,

@@ -21,10 +21,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use itertools::Itertools as _;
 use percent_encoding::percent_decode;
 use prost::Message;
+use raftgate_base::stream::BoxedStream;
 use raftgate_base::time;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -104,10 +104,6 @@ struct Delay {
     #[prost(uint32, tag = "2")]
     nanos: u32,
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 enum Sender {
     Http1(http1::SendRequest<Full<Bytes>>),
@@ -265,7 +261,7 @@ async fn connect(destination: &Destination, load_tls: LoadTls) -> Result<Connect
     let port = url.port_u16().unwrap_or(if is_secured { 443 } else { 80 });
     let socket = TcpStream::connect((host, port)).await?;
     socket.set_nodelay(true)?;
-    let stream: Box<dyn Stream> = if is_secured {
+    let stream: BoxedStream = if is_secured {
         let mut config = load_tls(&destination.tls)?;
         config.alpn_protocols = vec![if is_grpc { "h2" } else { "http/1.1" }.into()];
         let name = ServerName::try_from(host.to_owned())?;

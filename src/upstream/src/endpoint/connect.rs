@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use std::sync::atomic::Ordering;
 
 use raftgate_base::descriptors;
-use tokio::io::{AsyncRead, AsyncWrite};
+use raftgate_base::stream::LocalStream;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::client::TlsStream;
 
@@ -20,11 +20,6 @@ use crate::http2::{self, HandshakeError};
 use crate::monitor::host_name::HostName;
 use crate::overload::Slot;
 use crate::tls::{Secured, TlsError, TlsProblem};
-
-/// A connection with or without TLS.
-pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> ByteStream for T {}
 
 impl Endpoint {
     pub(crate) async fn open_http1(&self, slot: Option<Slot>) -> Result<Box<Http1>, SendFailure> {
@@ -41,22 +36,17 @@ impl Endpoint {
         slot: Option<Slot>,
     ) -> Result<http2::Begun, SendFailure> {
         let stream = self.connect().await?;
-        let begun = match &self.tls {
-            None => {
-                http2::handshake(CountedStream {
-                    stream,
-                    _slot: slot,
-                })
-                .await
-            }
-            Some(tls) => {
-                http2::handshake(CountedStream {
-                    stream: self.secure(tls, stream).await?,
-                    _slot: slot,
-                })
-                .await
-            }
+        let stream: LocalStream = match &self.tls {
+            None => Box::new(CountedStream {
+                stream,
+                _slot: slot,
+            }),
+            Some(tls) => Box::new(CountedStream {
+                stream: self.secure(tls, stream).await?,
+                _slot: slot,
+            }),
         };
+        let begun = http2::handshake(stream).await;
         begun.map_err(|error| match error {
             HandshakeError::Failed {
                 source,
@@ -85,7 +75,7 @@ impl Endpoint {
 
     /// Opens a raw connection, with TLS if the service uses it, for callers that speak HTTP
     /// themselves.
-    pub(crate) async fn open_stream(&self) -> Result<Box<dyn ByteStream>, SendFailure> {
+    pub(crate) async fn open_stream(&self) -> Result<LocalStream, SendFailure> {
         let stream = self.connect_for_check().await?;
         Ok(match &self.tls {
             None => Box::new(stream),

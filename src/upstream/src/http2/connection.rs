@@ -9,8 +9,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use h2::client::{Builder, Connection, SendRequest};
 use h2::{Ping, PingPong};
+use raftgate_base::stream::LocalStream;
 use raftgate_base::time;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
@@ -21,9 +23,11 @@ use crate::wire::Http2Io;
 
 /// The flow-control window of one response.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-/// The round trip for which that window suffices. A more distant endpoint gets a multiple.
-const NEAR_MILLIS: u128 = 8;
-const WINDOW_FACTOR_MAX: u128 = 24;
+/// The round trip from which an endpoint gets a larger window.
+const DISTANT: Duration = Duration::from_millis(16);
+/// The part of the round trip for which a distant endpoint gets that window once, which allows 21 MB/s.
+const MILLIS_PER_WINDOW: u128 = 3;
+const WINDOW_FACTOR_MAX: u128 = 64;
 /// The flow-control window of a connection. It is large enough for all streams, so that a stalled
 /// client cannot block other clients' responses.
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX;
@@ -142,11 +146,10 @@ pub(crate) enum HandshakeError {
 
 /// Performs the HTTP/2 handshake and waits for the endpoint's settings. Until they arrive the
 /// stream limit is unknown, and h2 would queue excess streams behind each other.
-pub(crate) async fn handshake<I>(io: I) -> Result<Begun, HandshakeError>
-where
-    I: AsyncRead + AsyncWrite + Unpin + 'static,
-{
-    begin(io, SILENCE_MAX).await
+///
+/// The future is boxed, because it would otherwise be compiled again in each crate that sends requests.
+pub(crate) fn handshake(io: LocalStream) -> LocalBoxFuture<'static, Result<Begun, HandshakeError>> {
+    Box::pin(begin(io, SILENCE_MAX))
 }
 
 async fn begin<I>(io: I, silence_max: Duration) -> Result<Begun, HandshakeError>
@@ -212,6 +215,13 @@ where
     }
 }
 
+fn window_factor(round_trip: Duration) -> u32 {
+    if round_trip < DISTANT {
+        return 1;
+    }
+    (round_trip.as_millis() / MILLIS_PER_WINDOW).min(WINDOW_FACTOR_MAX) as u32
+}
+
 /// The future that reads and writes a connection until it ends.
 struct Driver<I: AsyncRead + AsyncWrite + Unpin> {
     connection: Connection<Http2Io<I>, Bytes>,
@@ -239,8 +249,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
         {
             // The receiver is gone if the handshake timed out.
             let _ = settings_sender.send(Ok(()));
-            this.window_factor =
-                (time::since(this.started).as_millis() / NEAR_MILLIS).min(WINDOW_FACTOR_MAX) as u32;
+            this.window_factor = window_factor(time::since(this.started));
         }
         // This fails until the endpoint has acknowledged the first settings.
         if this.window_factor > 1

@@ -32,6 +32,7 @@ use bytes::Bytes;
 use h2::server::{Builder, Handshake, SendResponse};
 use h2::{Reason, RecvStream, server};
 use http::Request;
+use raftgate_base::stream::LocalStream;
 use raftgate_upstream::wire::Http2Io;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
@@ -109,6 +110,15 @@ where
         blocks,
         sent: Sent::default(),
     });
+    serve_frames(connection, Box::new(io), refused_bytes, findings).await;
+}
+
+async fn serve_frames(
+    connection: &Rc<Downstream>,
+    io: LocalStream,
+    refused_bytes: usize,
+    findings: Rc<Findings>,
+) {
     let mut builder = Builder::new();
     builder
         .max_concurrent_streams(STREAMS_MAX)
