@@ -1,17 +1,47 @@
 //! Finds the commit that `--version` shows, and chooses how the program is linked.
 
-use std::env;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
+
+const MERGING: &str = "-Wl,--icf=all";
 
 fn main() {
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit());
+    // Many instances of generic functions have the same machine code. GNU ld cannot merge them.
+    if can_link_with(MERGING) {
+        println!("cargo:rustc-link-arg-bins={MERGING}");
+    }
     // A process reads all of its relocations at the start, and they then stay in its memory.
     // Packing them saves 2.5 MiB, but the program then does not start with an older glibc.
     println!("cargo:rerun-if-env-changed=BUILD_PORTABLE");
     if env::var_os("BUILD_PORTABLE").is_none() && can_load_packed_relocations() {
         println!("cargo:rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
+}
+
+/// Returns true if the linker for the target accepts an argument.
+fn can_link_with(argument: &str) -> bool {
+    let link = || -> Option<bool> {
+        let directory = PathBuf::from(env::var_os("OUT_DIR")?);
+        fs::write(directory.join("empty.rs"), "fn main() {}").ok()?;
+        let flags = env::var("CARGO_ENCODED_RUSTFLAGS").ok()?;
+        let mut rustc = Command::new(env::var_os("RUSTC")?);
+        rustc
+            .current_dir(directory)
+            .args(["empty.rs", "--target", &env::var("TARGET").ok()?]);
+        rustc.args(flags.split('\x1f').filter(|flag| !flag.is_empty()));
+        rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
+        Some(
+            rustc
+                .arg(format!("-Clink-arg={argument}"))
+                .output()
+                .ok()?
+                .status
+                .success(),
+        )
+    };
+    env::var("PROFILE").is_ok_and(|profile| profile == "release") && link() == Some(true)
 }
 
 /// Returns true if the program is built for this machine, and its glibc has version 2.36 or later.

@@ -130,8 +130,12 @@ pub const BLOCKING_THREADS_MAX: usize = handlers::config_upload::CONFIGURATIONS_
     + handlers::backup::BACKUPS_MAX
     + protocol::body::OFFLOADED_MAX;
 
-/// The state shared by all handlers.
-struct Shared {
+raftgate_base::opaque! {
+    /// The state shared by all handlers.
+    struct Shared(SharedFields);
+}
+
+struct SharedFields {
     admin: AdminState,
     options: ServingOptions,
     budgets: Budgets,
@@ -296,7 +300,7 @@ fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
         let members = Arc::new(Members::new(cluster, move |query| {
             Box::pin(responder::report(shared.clone(), query))
         }));
-        Shared {
+        Shared::from(SharedFields {
             admin,
             budgets: Budgets::new(),
             checks,
@@ -314,7 +318,7 @@ fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
             key_check: handlers::overview::keys::StartCheck::new(),
             turns: Turns::default(),
             overlaps: Overlaps::default(),
-        }
+        })
     })
 }
 

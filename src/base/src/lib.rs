@@ -8,6 +8,7 @@ pub mod key_exchange;
 pub mod limits;
 pub mod membership;
 pub mod memory;
+mod opaque;
 pub mod pb;
 pub mod priority;
 pub mod sandbox;

@@ -132,6 +132,7 @@ pub fn set_client_certificate(
 
 /// Sets `Host`, `X-Forwarded-*` and `Via` from the connection, keeping the values sent by a trusted
 /// proxy. `authority` is the requested host and port. Call [`set_client_certificate`] first.
+#[inline]
 pub fn set_forwarded(
     headers: &mut HeaderMap,
     authority: &HeaderValue,

@@ -35,9 +35,12 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 const NO_QUORUM: &str = "the leader did not hear from a quorum";
 
-/// This node's Raft, its replicated state, and its view of the other members.
-#[derive(Debug)]
-pub(super) struct Core {
+raftgate_base::opaque! {
+    /// This node's Raft, its replicated state, and its view of the other members.
+    pub(super) struct Core(CoreFields);
+}
+
+pub(super) struct CoreFields {
     pub(super) identity: Arc<Identity>,
     pub(super) peers: Arc<Peers>,
     pub(super) tiers: Tiers,
@@ -76,7 +79,7 @@ impl Core {
         let raft = watch::Sender::new(None);
         let timing = Arc::new(Timing::new(options.settings, opened.closer.disk().clone()));
         let dialer = options.transport.dialer(&options.metrics);
-        Core {
+        Core::from(CoreFields {
             identity: Arc::new(Identity::new(options)),
             peers: Arc::new(Peers::new(dialer, Arc::clone(&timing))),
             tiers: Tiers {
@@ -102,7 +105,7 @@ impl Core {
             stopping: CancellationToken::new(),
             runtime: Handle::current(),
             tasks: TaskTracker::new(),
-        }
+        })
     }
 
     /// Starts a task that the node awaits when it stops. The box lets all tasks share tokio's code.

@@ -24,12 +24,15 @@ use crate::server::snapshots::Snapshots;
 use crate::upkeep::authority::ClusterCa;
 use crate::upkeep::voters::Promotion;
 
-/// The parts of a node. An ephemeral node replaces them when it joins again.
-///
-/// This type has no methods. State belongs in a part, next to the code that changes it. Only a
-/// function that needs several parts accepts the whole.
-#[derive(Debug)]
-pub(super) struct Shared {
+raftgate_base::opaque! {
+    /// The parts of a node. An ephemeral node replaces them when it joins again.
+    ///
+    /// This type has no methods. State belongs in a part, next to the code that changes it. Only a
+    /// function that needs several parts accepts the whole.
+    pub(super) struct Shared(SharedFields);
+}
+
+pub(super) struct SharedFields {
     pub(super) core: Core,
     pub(super) attached: Arc<Attached>,
     pub(super) proposals: Proposals,

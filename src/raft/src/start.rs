@@ -26,6 +26,7 @@ use super::shared::Shared;
 use super::supervision::{stop_raft_on_removal, stop_raft_on_storage_failure, watch_core};
 use super::upkeep::authority::ClusterCa;
 use super::{rate_limits, renewals, server};
+use crate::shared::SharedFields;
 use crate::store::{self, ClusterId, LogStore, SnapshotTrigger, StateMachine};
 
 /// The maximum number of entries in one append. The byte limit may reduce it further.
@@ -109,7 +110,7 @@ fn assemble(options: NodeOptions, kind: Kind<'_>) -> Result<(Arc<Shared>, TaskIn
     let (leader_rounds, leader_reads) = Rounds::new();
     let (follower_rounds, follower_reads) = Rounds::new();
     let (roster, roster_waiting) = Roster::new();
-    let shared = Shared {
+    let shared = Shared::from(SharedFields {
         attached,
         formation,
         roster,
@@ -139,7 +140,7 @@ fn assemble(options: NodeOptions, kind: Kind<'_>) -> Result<(Arc<Shared>, TaskIn
         reception: Default::default(),
         peer_port: Default::default(),
         broken_links: Default::default(),
-    };
+    });
     let inputs = TaskInputs {
         raft: RaftInputs {
             config,
