@@ -1,7 +1,7 @@
 //! Hides the fields of a large shared struct from the compiler's checks for `Send` and `Sync`.
 //!
 //! The compiler repeats these checks for each generic function that sees a future with such a struct. A trait object
-//! ends them, which halves the time for compiling the admin API.
+//! ends them, which saves a quarter of the time for compiling the admin API.
 
 /// Declares a struct that dereferences to `$fields`, and is built from them with `From`.
 #[macro_export]

@@ -91,6 +91,11 @@ pub(super) fn services_serve_files() {
 }
 
 #[test]
+fn header_values_keep_letters_outside_ascii() {
+    run(include_str!("letters.script"));
+}
+
+#[test]
 pub(super) fn guards_cannot_be_walked_around() {
     run(include_str!("places.script"));
 }
