@@ -243,6 +243,7 @@ step_containers() {
     needs guest qemu-system-x86
     check tests/packages/containers.sh "$PROGRAM" target/guest
     check tests/packages/containers.sh "$PROGRAM" target/guest labels.sh
+    check tests/packages/containers.sh "$PROGRAM" target/guest engines.sh
 }
 
 # ---- Kubernetes

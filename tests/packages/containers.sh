@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the image and runs a script from guest/, with Docker in an emulated machine that has no network. Needs root, qemu and e2fsprogs.
-# Usage: tests/packages/containers.sh PROGRAM GUEST [SCRIPT]    build-guest.sh creates the directory GUEST. SCRIPT is compose.sh, labels.sh or record.sh.
+# Builds the image and runs a script, with Docker and Podman in an emulated machine that has no network. Needs root, qemu and e2fsprogs.
+# Usage: tests/packages/containers.sh PROGRAM GUEST [SCRIPT]    build-guest.sh creates the directory GUEST. SCRIPT is a file in guest/.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/../.." && pwd)
 work=$(mktemp -d)

@@ -6,6 +6,7 @@ use axum::Router;
 use axum::response::IntoResponse as _;
 use axum::routing::get;
 use http::{Method, StatusCode, Uri};
+use itertools::Itertools as _;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -566,4 +567,59 @@ async fn a_stopped_container_is_not_blamed_on_the_revision_that_has_added_it() {
     })
     .await;
     assert!(!status.contains("Began after revision"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_reaches_only_the_containers_that_name_it() {
+    let (cluster, engine, _backend, shop) = shop().await;
+    let stranger = Backend::start("blog").await;
+    let blog = container(
+        "site",
+        &stranger.address,
+        json!({"raftgate.host": "blog.example.com"}),
+    );
+    engine.list(&[&shop, &blog]);
+    eventually("the blog", || async {
+        assert_eq!(page(&cluster, 0, "shop").await, "shop");
+        (page(&cluster, 0, "blog").await == "blog").then_some(())
+    })
+    .await;
+    for name in ["shop", "blog"].repeat(3).into_iter().sorted() {
+        assert_eq!(page(&cluster, 0, name).await, name);
+    }
+    engine.list(&[&shop]);
+    eventually("one service", || async {
+        assert_eq!(page(&cluster, 0, "shop").await, "shop");
+        let (_, services) = cluster.command(0, "get services").await;
+        (!services.contains("docker_site-shop-")).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_gets_no_requests_is_reported_and_the_others_serve() {
+    let (cluster, engine, _backend, shop) = shop().await;
+    let stranger = Backend::start("stranger").await;
+    let replica = |labels| container("site", &stranger.address, labels);
+    let mut unhealthy = replica(json!({}));
+    unhealthy["Status"] = "Up 1 minute (unhealthy)".into();
+    let mut without_host = replica(json!({"raftgate.service": "other"}));
+    without_host["Labels"]
+        .as_object_mut()
+        .unwrap()
+        .remove("raftgate.host");
+    let hook = replica(json!({"com.docker.compose.hook": "pre_start"}));
+    let detached = replica(json!({"raftgate.network": "web"}));
+    engine.list(&[&shop, &detached, &unhealthy, &without_host, &hook]);
+    let findings = [
+        "not in the network",
+        "containers are not ready",
+        "No route leads to some containers",
+    ];
+    shows(&cluster, 0, "status", &findings).await;
+    for _ in 0..4 {
+        assert_eq!(page(&cluster, 0, "shop").await, "shop");
+    }
+    engine.list(&[&detached]);
+    becomes(&cluster, 0, "shop", "500").await;
 }

@@ -50,6 +50,9 @@ pub struct Container {
     pub wait: Option<String>,
     /// The host and port at which all nodes reach it, while it may get requests.
     pub address: Option<(String, Option<u16>)>,
+    /// The reason why it has no such address although it is ready, with the fix.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
     /// Whether that port is published on all addresses of its machine.
     pub is_exposed: bool,
     /// The reason why its routes must refuse requests, with the fix.

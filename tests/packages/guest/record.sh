@@ -7,4 +7,4 @@ docker run --name shop --label raftgate.host=shop.example.com debian:bookworm-sl
 get /_ping -i --no-styled-output
 echo
 get "/events?since=$start&until=$((EPOCHSECONDS + 1))" -G \
-    --data-urlencode 'filters={"event":["start","die","pause","unpause","health_status","connect","disconnect"]}'
+    --data-urlencode 'filters={"event":["start","die","died","rename","pause","unpause","health_status","connect","disconnect"]}'

@@ -1,5 +1,8 @@
 //! Describes the containers that the nodes have reported.
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
 use itertools::Itertools as _;
 use raftgate_checks::{Fact, Finding, codes};
 use raftgate_model::docker::{Container, Engine};
@@ -64,4 +67,52 @@ pub(super) fn exposed(state: &State, table: &Snapshot) -> impl Iterator<Item = F
                 Fact::unscoped(Fact::some_of(containers)),
             )
         })
+}
+
+/// Returns the notices about containers that get no requests, unless their `Discovery` already has a problem
+/// about them.
+pub(super) fn unused(state: &State, table: &Snapshot) -> impl Iterator<Item = Finding> {
+    let routed = LazyCell::new(|| {
+        let names = table
+            .endpoints_in_use()
+            .into_iter()
+            .map(|(name, _)| name)
+            .dedup();
+        BTreeSet::from_iter(names.filter_map(|name| {
+            Some(
+                table
+                    .service(name)?
+                    .spec
+                    .discovery
+                    .as_ref()?
+                    .service_name(name)
+                    .to_string(),
+            )
+        }))
+    });
+    let mut unready = Vec::new();
+    let mut unrouted = Vec::new();
+    // Several nodes can share an engine.
+    let all =
+        Container::all(state.status()).sorted_by_key(|(_, container)| container.address.is_none());
+    for (_, container) in all.unique_by(|(id, _)| id.rsplit('/').next()) {
+        let text = format!("{} on node {}", container.name, container.node);
+        if container.address.is_none() {
+            unready.extend(
+                container
+                    .fault
+                    .or(container.obstacle)
+                    .is_none()
+                    .then_some(text),
+            );
+        } else if container.hosts.is_empty() && !routed.contains(&container.service) {
+            unrouted.push(text);
+        }
+    }
+    let listed =
+        |names: Vec<String>| (!names.is_empty()).then(|| Fact::unscoped(Fact::some_of(names)));
+    listed(unready)
+        .map(codes::containers_unready)
+        .into_iter()
+        .chain(listed(unrouted).map(codes::containers_unrouted))
 }

@@ -459,8 +459,17 @@ codes! {
         "{percent}% of the usage of policy {policy:name} is estimated"
         detail "Those responses were cancelled, or stated no cost."
         fix "For OpenAI's streams, set `cost.tokens.includeUsage`.";
+    quota_path_estimated(policy, path): Notice("QuotaFull"),
+        "The tokens of calls to {path} are often estimated for policy {policy:name}"
+        detail "Their responses were cancelled, or had no usage in a known form."
+        fix "If these calls generate no tokens, give them a rule without this policy.";
     registry_failing(registry, problems): Problem("RegistryFailing"),
         "Registry {registry:name} has a problem" detail "{problems}";
+    containers_unready(containers): Notice("RegistryFailing"), "Some containers are not ready, and get no requests"
+        detail "They are starting, unhealthy, paused, or not in any network: {containers}.";
+    containers_unrouted(containers): Notice("RegistryFailing"), "No route leads to some containers"
+        detail "They have labels, but name no host: {containers}."
+        fix "Add the label raftgate.host, or write a route to their service.";
     listener_failed(listener, state, reason): Problem("ListenerFailed"),
         "{listener:plain} is {state}" detail "{reason}";
     listener_not_allowed(listener): Problem("ListenerFailed"), "{listener:plain} is NotAllowed on all nodes"

@@ -258,6 +258,7 @@ fn problems(
     problems.extend(crate::drains::marks::notices(state.status()));
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(crate::handlers::containers::exposed(state, &table));
+    problems.extend(crate::handlers::containers::unused(state, &table));
     problems.extend(resource_problems::of_certificates(state, &table));
     problems
 }

@@ -1,12 +1,13 @@
 //! Chooses the address at which every node reaches a container. An ambiguous address is an error.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
+use ipnet::IpNet;
 use itertools::Itertools as _;
 use raftgate_model::NodeId;
 
-use super::engine::Listed;
 use super::labels::of_compose;
+use super::listed::{Attachment, Listed};
 
 /// The reason why a container has no address.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +27,15 @@ pub(super) enum Unreachable {
          `sharedNetworks`"
     )]
     Unpublished(String),
+    #[error(
+        "this node cannot reach its network, as with a rootless engine or an overlay; publish its port, \
+         or list the network in `sharedNetworks` if the node has a route to it"
+    )]
+    Distant,
+    #[error(
+        "it uses the host's network, but the gateway has no bridge to the host; give the gateway `network_mode: host`"
+    )]
+    NoBridge,
 }
 
 /// The labels that affect the address.
@@ -38,7 +48,7 @@ pub(super) struct Choice<'a> {
 }
 
 /// A node and its engine.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Machine<'a> {
     pub(super) node: NodeId,
     /// The host at which other nodes reach this machine, or `None` in a cluster of one node.
@@ -47,6 +57,25 @@ pub(super) struct Machine<'a> {
     pub(super) containers: &'a [Listed],
     /// The container in which the node runs.
     pub(super) own: Option<&'a Listed>,
+    /// The host of `docker.socket`, unless that is a file.
+    pub(super) engine_host: Option<&'a str>,
+    pub(super) is_podman: bool,
+    /// The test of whether a node outside a container is in the same network as an address.
+    pub(super) is_on_link: fn(IpNet) -> bool,
+}
+
+/// Returns true if this process has an address in the same network. It sends nothing.
+pub(super) fn is_on_link(address: IpNet) -> bool {
+    let any = match address {
+        IpNet::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        IpNet::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    };
+    let source = || {
+        let socket = UdpSocket::bind((any, 0))?;
+        socket.connect((address.addr(), 1))?;
+        socket.local_addr()
+    };
+    address.addr().is_loopback() || source().is_ok_and(|source| address.contains(&source.ip()))
 }
 
 fn is_any(address: &str) -> bool {
@@ -78,11 +107,9 @@ impl<'a> Machine<'a> {
     /// Returns true if the engine has not yet attached a container to its network, or has just detached it.
     pub(super) fn is_detached(&self, listed: &'a Listed) -> bool {
         let carrier = self.carrier_of(listed);
-        // The containers of a rootless Podman are reachable only through their published ports.
-        let has_network = !matches!(
-            &*carrier.network_mode,
-            "host" | "none" | "pasta" | "slirp4netns"
-        );
+        // These containers have no address of their own.
+        let mode = carrier.network_mode.split(':').next().unwrap_or_default();
+        let has_network = !matches!(mode, "host" | "none" | "pasta" | "slirp4netns");
         has_network && carrier.networks.is_empty()
     }
 
@@ -140,21 +167,48 @@ impl<'a> Machine<'a> {
             self.shared_networks.contains(name)
                 || (self.host.is_none() && own.is_some_and(|own| own.networks.contains_key(name)))
         };
-        if let Some((_, address)) = networks.iter().find(|(name, _)| is_known(*name)) {
-            return Ok(((*address).clone(), port));
+        let at = |attachment: &Attachment| (attachment.address.addr().to_string(), port);
+        if let Some((_, attachment)) = networks.iter().find(|(name, _)| is_known(*name)) {
+            return Ok(at(attachment));
         }
-        match (self.host, &networks[..]) {
+        let engine_host = self
+            .engine_host
+            .filter(|_| self.own.is_none())
+            .unwrap_or("127.0.0.1");
+        match (self.host, own) {
             (Some(host), _) if is_on_host => Ok((host.to_owned(), port)),
             (Some(host), _) => published(carrier, port, host)
                 .ok_or_else(|| Unreachable::Unpublished(host.to_owned())),
-            (None, _) if own.is_some() => Err(Unreachable::Isolated),
-            (None, _) if is_on_host => Ok(("127.0.0.1".to_owned(), port)),
-            (None, []) => Err(Unreachable::Isolated),
-            (None, [(_, address)]) => Ok(((*address).clone(), port)),
-            (None, several) => Err(Unreachable::Networks(
-                several.iter().map(|(name, _)| name).join(", "),
-            )),
+            (None, Some(own)) if is_on_host => Ok((self.host_seen_from(own)?, port)),
+            (None, Some(own)) if own == carrier => Ok(("127.0.0.1".to_owned(), port)),
+            (None, Some(_)) => Err(Unreachable::Isolated),
+            (None, None) if is_on_host => Ok((engine_host.to_owned(), port)),
+            (None, None) => {
+                let near = networks
+                    .iter()
+                    .filter(|(_, attachment)| (self.is_on_link)(attachment.address));
+                match &near.collect_vec()[..] {
+                    [] => published(carrier, port, engine_host).ok_or(Unreachable::Distant),
+                    [(_, attachment)] => Ok(at(attachment)),
+                    several => Err(Unreachable::Networks(
+                        several.iter().map(|(name, _)| name).join(", "),
+                    )),
+                }
+            }
         }
+    }
+
+    /// Returns the address at which the gateway's container reaches its machine.
+    fn host_seen_from(&self, own: &Listed) -> Result<String, Unreachable> {
+        // The bridge of a rootless Podman is not on the machine itself.
+        if self.is_podman {
+            return Ok("host.containers.internal".to_owned());
+        }
+        let gateway = own
+            .networks
+            .values()
+            .find_map(|attachment| attachment.gateway);
+        Ok(gateway.ok_or(Unreachable::NoBridge)?.to_string())
     }
 }
 

@@ -12,7 +12,7 @@ use raftgate_model::{Name, hostname, units};
 use serde_json::json;
 
 use super::address::{Choice, Machine};
-use super::engine::Listed;
+use super::listed::{Listed, SWARM_SERVICE};
 
 const KEYS: [&str; 8] = [
     "raftgate.host",
@@ -58,6 +58,13 @@ pub(super) fn of_compose<'a>(listed: &'a Listed, name: &str) -> Option<&'a str> 
         .or(label("container-number"))
         .and(label(name))
         .map(String::as_str)
+}
+
+/// Returns true for the containers of `compose run` and of hooks. They have their service's labels, but run
+/// another command.
+pub(super) fn is_temporary(listed: &Listed) -> bool {
+    of_compose(listed, "oneoff") == Some("True")
+        || listed.labels.contains_key("com.docker.compose.hook")
 }
 
 /// Our labels of one container, and the first mistake in them.
@@ -176,7 +183,11 @@ fn waiting_time(text: &str) -> Option<String> {
 fn default_service(listed: &Listed) -> String {
     let name = match of_compose(listed, "project").zip(of_compose(listed, "service")) {
         Some((project, service)) => format!("{project}-{service}"),
-        None => listed.name.clone(),
+        None => listed
+            .labels
+            .get(SWARM_SERVICE)
+            .unwrap_or(&listed.name)
+            .clone(),
     };
     let valid = name.to_lowercase().replace(
         |c: char| !c.is_ascii_alphanumeric() && !"._".contains(c),
@@ -224,8 +235,10 @@ pub(super) fn describe(listed: &Listed, machine: &Machine<'_>) -> Container {
     }
     let address = (listed.is_ready && !machine.is_detached(listed))
         .then(|| machine.address_of(listed, choice));
-    let address =
-        address.and_then(|found| found.map_err(|fault| labels.fail(fault.to_string())).ok());
+    let (address, obstacle) = match address.filter(|_| labels.fault.is_none()).transpose() {
+        Ok(address) => (address, None),
+        Err(obstacle) => (None, Some(obstacle.to_string())),
+    };
     Container {
         node: machine.node,
         name: listed.name.clone(),
@@ -242,7 +255,8 @@ pub(super) fn describe(listed: &Listed, machine: &Machine<'_>) -> Container {
         strips_prefix: strips_prefix == Some(true),
         policies,
         wait,
-        address: address.filter(|_| labels.fault.is_none()),
+        address,
+        obstacle,
         is_exposed: machine.is_exposed(listed, choice),
         fault: labels.fault,
     }

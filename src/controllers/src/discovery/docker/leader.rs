@@ -268,16 +268,6 @@ impl Leader<'_> {
             let instances = instances
                 .or_else(|| (state.endpoints().count_of(&source) > 0).then(BTreeMap::new))?;
             let is_empty = instances.is_empty();
-            // Comparing the IDs is enough, because an instance has only the host and the port that form its ID.
-            if !is_empty
-                && state
-                    .endpoints()
-                    .of(&source)
-                    .map(|(id, _)| id)
-                    .eq(instances.keys())
-            {
-                return None;
-            }
             let mut change = difference(source, instances, state, usize::MAX);
             if is_empty {
                 mark_empty_list(&mut change, state);

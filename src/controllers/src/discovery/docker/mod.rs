@@ -1,7 +1,7 @@
 //! Derives routes and endpoints from the containers on all machines.
 //!
 //! ```text
-//! each node:   engine -> labels, address -> reporter -> status documents
+//! each node:   engine -> listed -> labels, address -> reporter -> status documents
 //! the leader:  status documents -> plan -> Routes, Services and endpoints
 //! ```
 //!
@@ -13,7 +13,9 @@ mod address;
 mod engine;
 mod labels;
 mod leader;
+mod listed;
 mod plan;
+mod reader;
 mod reporter;
 #[cfg(test)]
 mod tests;

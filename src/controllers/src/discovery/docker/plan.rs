@@ -2,6 +2,9 @@
 //!
 //! Each Docker service gets a Service, and each pair of a host and a path gets a Route. A resource's name
 //! depends on nothing else, so the stored resource shows which project has claimed it first.
+//!
+//! If only some of a service's containers name a host and a path, that route gets a Service of its own, which
+//! selects their instances by a tag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,6 +58,15 @@ pub(super) struct Planner {
     owners: BTreeMap<ResourceKey, ManagedBy>,
     /// The routes that name each allowed host.
     routes: BTreeMap<String, BTreeSet<ResourceKey>>,
+}
+
+fn claims_of(container: &Container) -> impl Iterator<Item = (&String, &String)> {
+    container.hosts.iter().cartesian_product(&container.path)
+}
+
+/// Returns the tag of the instances that name a host and a path.
+fn tag(host: &str, path: &str) -> String {
+    digest(&[host, path].concat())
 }
 
 fn document(resource: &Resource) -> Value {
@@ -156,6 +168,7 @@ impl Planner {
                     .any(|host| !self.spec.allows_host(host))
             };
             let is_kept = is_allowed
+                && key.kind == Kind::Route
                 && replicas.is_some_and(|replicas| {
                     replicas.owner == *owner
                         && (replicas.is_faulty || replicas.containers.iter().any(has_wrong_host))
@@ -228,8 +241,23 @@ impl Planner {
                 plan.report(container, &fault);
             } else if let Some((host, port)) = &container.address {
                 let instance = Instance::new(host, *port);
-                instances.insert(instance.id(), instance);
+                let tags = claims_of(container).map(|(host, path)| tag(host, path));
+                instances
+                    .entry(instance.id())
+                    .or_insert(instance)
+                    .tags
+                    .extend(tags);
+            } else if let Some(obstacle) = &container.obstacle {
+                plan.report(container, obstacle);
             }
+        }
+        // Unlike an invalid label, a missing address cannot hide a guard, so the other replicas still serve.
+        for (name, replicas) in &mut services {
+            replicas.is_faulty |= plan.instances.get(*name).is_some_and(BTreeMap::is_empty)
+                && replicas
+                    .containers
+                    .iter()
+                    .any(|container| container.obstacle.is_some());
         }
         services
     }
@@ -295,7 +323,7 @@ impl Planner {
             .replace(|c: char| !c.is_ascii_alphanumeric(), "_");
         self.key(
             Kind::Route,
-            &format!("{host}{words:.32}-{}", digest(&[host, path].concat())),
+            &format!("{host}{words:.32}-{}", tag(host, path)),
         )
     }
 
@@ -303,7 +331,7 @@ impl Planner {
         let mut claims: BTreeMap<ResourceKey, Vec<_>> = BTreeMap::new();
         for replicas in services.values() {
             for container in &replicas.containers {
-                for (host, path) in container.hosts.iter().cartesian_product(&container.path) {
+                for (host, path) in claims_of(container) {
                     match self.route_key(host, path) {
                         Ok(key) => claims
                             .entry(key)
@@ -339,7 +367,23 @@ impl Planner {
             let Some((replicas, container, host, path)) = winner else {
                 continue;
             };
-            let route = route_spec(replicas, host, path, container.strips_prefix);
+            let own = claims.iter().filter(|(other, ..)| other.owner == *owner);
+            let naming = own.map(|(_, container, ..)| *container).collect_vec();
+            let service = if naming.len() == replicas.containers.len() {
+                Ok(replicas.service.clone())
+            } else {
+                self.add_part(replicas, &tag(host, path), plan)
+            };
+            let route = route_spec(
+                owner,
+                &naming,
+                service.as_ref().ok(),
+                [host, path],
+                container.strips_prefix,
+            );
+            if let Err(problem) = &service {
+                plan.report(container, problem);
+            }
             let valid = validated(Kind::Route, route.clone())
                 .inspect_err(|error| plan.report(container, &error.to_string()));
             let spec = match valid {
@@ -348,6 +392,35 @@ impl Planner {
             };
             plan.resources.insert(key, spec);
         }
+    }
+
+    /// Adds a Service for the replicas that have a tag, and returns its name.
+    fn add_part(
+        &self,
+        replicas: &Replicas<'_>,
+        tag: &str,
+        plan: &mut Plan,
+    ) -> Result<Name, String> {
+        let key = self.key(Kind::Service, &format!("{}-{tag}", replicas.owner.name))?;
+        let whole = plan
+            .resources
+            .get(&ResourceKey::new(Kind::Service, replicas.service.clone()));
+        let mut spec: Value = whole
+            .and_then(|spec| serde_json::from_slice(spec.as_ref()?).ok())
+            .unwrap_or_default();
+        spec["discovery"]["tags"] = json!([tag]);
+        let is_taken = self
+            .owners
+            .get(&key)
+            .is_some_and(|owner| *owner != replicas.owner)
+            || plan.resources.contains_key(&key);
+        if is_taken {
+            return Err(format!(
+                "{key} belongs to another service; change that service's label"
+            ));
+        }
+        plan.resources.insert(key.clone(), canonical(&spec).ok());
+        Ok(key.name)
     }
 
     /// Returns a route without its backend, which responds with 500. The route keeps its stored policies, so
@@ -375,17 +448,24 @@ fn taken(claim: &str, owner: &ManagedBy, key: &ResourceKey) -> String {
     format!("{claim} belongs to {owner}; change the label, or stop the owner and run `{command}`")
 }
 
-fn route_spec(replicas: &Replicas<'_>, host: &str, path: &str, strips_prefix: bool) -> Value {
-    let policies = replicas
-        .containers
+/// Returns the route to the `containers` that name a host and a path. Without a service, it responds with 500.
+fn route_spec(
+    owner: &ManagedBy,
+    containers: &[&Container],
+    service: Option<&Name>,
+    [host, path]: [&str; 2],
+    strips_prefix: bool,
+) -> Value {
+    let policies = containers
         .iter()
         .flat_map(|container| &container.policies)
         .unique()
         .collect_vec();
-    let mut rule = json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": replicas.service}]});
+    let backends = Vec::from_iter(service.map(|name| json!({"name": name})));
+    let mut rule = json!({"matches": [{"path": {"value": path}}], "backendRefs": backends});
     if strips_prefix && path != "/" {
         let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"});
         rule["filters"] = json!([{"type": "URLRewrite", "urlRewrite": {"path": path}}]);
     }
-    json!({"hostnames": [host], "managedBy": replicas.owner, "policies": policies, "rules": [rule]})
+    json!({"hostnames": [host], "managedBy": owner, "policies": policies, "rules": [rule]})
 }

@@ -19,37 +19,30 @@ use raftgate_model::{
     Command, CommandBody, EndpointSource, Kind, Name, State, StatusChanges, Stored as _, hostname,
 };
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::active;
-use super::address::Machine;
-use super::engine::{self, EngineError, Listed};
-use super::labels::{describe, has_labels_of, of_compose};
+use super::address::{Machine, is_on_link};
+use super::engine::EngineError;
+use super::labels::{describe, has_labels_of, is_temporary};
+use super::reader::{Seen, read};
 use super::withdrawal::Withdrawal;
 use crate::discovery::Options;
 use crate::discovery::sources::wanted;
 
-/// The time between two lists. An event triggers a list earlier, but a proxy of the socket may forbid events.
+/// The time between two comparisons with the settings.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two comparisons with the state, and between two probes.
 const STEP: Duration = Duration::from_millis(250);
-/// The time without a list after which addresses are probed.
+/// The wait for a list after which addresses are probed.
 const DOUBT_AFTER: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const DOCUMENTS_PER_WRITE: usize = 250;
 const FOREIGN_MAX: usize = 20;
-
-/// This process's knowledge of its engine.
-#[derive(Debug, Default)]
-struct Seen {
-    list: Option<Vec<Listed>>,
-    error: Option<String>,
-    listed_at: Option<Instant>,
-}
 
 /// The trust in the addresses that the state has for this node's containers.
 #[derive(Clone, Copy, PartialEq)]
@@ -133,48 +126,6 @@ async fn is_up_to_date(options: &Options) -> bool {
         .is_ok()
 }
 
-async fn read(socket: &DockerSocket, seen: &watch::Sender<Seen>) {
-    let changed = Notify::new();
-    let on_event = |stopped: Option<&str>| {
-        // A stopped container is withdrawn immediately, because the next list may be slow or hang.
-        seen.send_if_modified(|seen| {
-            let found = seen
-                .list
-                .iter_mut()
-                .flatten()
-                .find(|listed| Some(listed.id.as_str()) == stopped);
-            found.is_some_and(|listed| std::mem::take(&mut listed.is_ready))
-        });
-        changed.notify_one();
-    };
-    let watching = async {
-        loop {
-            if let Err(error) = engine::watch(socket, on_event).await {
-                tracing::debug!(%error, "cannot follow Docker's events");
-                sleep(4 * POLL_INTERVAL).await;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    let listing = async {
-        loop {
-            let result = engine::list(socket).await;
-            seen.send_modify(|seen| {
-                seen.error = result.as_ref().err().map(ToString::to_string);
-                if let Ok(list) = result {
-                    seen.list = Some(list);
-                    seen.listed_at = Some(Instant::now());
-                }
-            });
-            // The engine's list can lag behind its event, so the next list waits briefly.
-            if timeout(POLL_INTERVAL, changed.notified()).await.is_ok() {
-                sleep(STEP / 5).await;
-            }
-        }
-    };
-    tokio::join!(watching, listing);
-}
-
 async fn publish(options: &Options, mut seen: watch::Receiver<Seen>, settled: &CancellationToken) {
     // Docker mounts this file from a directory with the container's ID.
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
@@ -182,26 +133,34 @@ async fn publish(options: &Options, mut seen: watch::Receiver<Seen>, settled: &C
         .lines()
         .find(|line| line.contains(" /etc/hostname "))
         .unwrap_or_default();
-    let mut listed_at = Instant::now();
+    let mut count = 0;
+    let mut compared_at = Instant::now();
     let mut stopped = BTreeSet::new();
     let mut withdrawal = Withdrawal::new(options);
     let mut services = (None, BTreeSet::new());
     loop {
         let is_new = timeout(STEP, seen.changed()).await.is_ok();
         let has_failed = seen.borrow().error.is_some();
-        if let Some(time) = seen.borrow().listed_at.filter(|time| *time > listed_at) {
-            listed_at = time;
+        if std::mem::replace(&mut count, seen.borrow().count) != count {
             stopped.clear();
         }
-        let is_doubtful = has_failed || listed_at.elapsed() >= DOUBT_AFTER;
+        let is_doubtful = has_failed
+            || seen
+                .borrow()
+                .asked_at
+                .is_some_and(|time| time.elapsed() >= DOUBT_AFTER);
         let phase = Phase::current(options, settled).await;
         let state = options.node.state();
-        let is_due = seen.borrow().list.is_some()
-            && (phase == Phase::Confirming || services.0 != Some(state.revision()));
+        // The members, the leader and the stored documents can change while the containers do not.
+        let is_due = seen.borrow().listing.is_some()
+            && (phase == Phase::Confirming
+                || services.0 != Some(state.revision())
+                || compared_at.elapsed() >= POLL_INTERVAL);
         let Some((discovery, spec)) = active(&state).filter(|_| is_new || is_doubtful || is_due)
         else {
             continue;
         };
+        compared_at = Instant::now();
         if services.0 != Some(state.revision()) {
             services = (
                 Some(state.revision()),
@@ -244,7 +203,7 @@ fn documents(
 ) -> (Engine, BTreeMap<String, Container>) {
     let state = options.node.state();
     let node = options.node.node_id();
-    let Some(list) = &seen.list else {
+    let Some(listing) = &seen.listing else {
         let own = Container::all(state.status()).filter(|(_, container)| container.node == node);
         let withdrawn = own.map(|(id, container)| {
             (
@@ -264,6 +223,8 @@ fn documents(
             withdrawn.collect(),
         );
     };
+    let list = &listing.containers;
+    let settings = options.settings.get();
     let members = options.node.status().members;
     let member = members.iter().find(|member| member.id == node);
     let host = member
@@ -274,15 +235,24 @@ fn documents(
         host: (members.len() > 1).then(|| host.trim_matches(['[', ']'])),
         shared_networks: &spec.shared_networks,
         containers: list,
+        engine_host: match &settings.local.docker {
+            Some(DockerSocket::Tcp(address)) => {
+                hostname::host_of(address).map(|host| host.trim_matches(['[', ']']))
+            }
+            _ => None,
+        },
+        is_podman: listing.is_podman,
+        is_on_link: if listing.is_rootless {
+            |_| false
+        } else {
+            is_on_link
+        },
         own: list
             .iter()
             .find(|listed| own_mount.contains(&format!("/{}/", listed.id))),
     };
 
-    // A container of `compose run` has its service's labels, but runs another command.
-    let lasting = list
-        .iter()
-        .filter(|listed| of_compose(listed, "oneoff") != Some("True"));
+    let lasting = list.iter().filter(|listed| !is_temporary(listed));
     let containers = lasting.filter_map(|listed| {
         let container = describe(listed, &machine);
         let is_wanted = has_labels_of(listed, "raftgate") || selected.contains(&container.service);

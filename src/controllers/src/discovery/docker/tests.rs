@@ -5,8 +5,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::address::Machine;
-use super::engine::Listed;
-use super::labels::describe;
+use super::engine::Event;
+use super::labels::{describe, is_temporary};
+use super::listed::Listed;
 
 /// Returns the recorded container `site-shop-1` with further labels, and with replaced fields.
 fn listed(labels: Value, fields: Value) -> Listed {
@@ -25,8 +26,22 @@ fn listed(labels: Value, fields: Value) -> Listed {
     Listed::read(&entry)
 }
 
+/// Returns a single node outside a container, which reaches every network.
+fn alone() -> Machine<'static> {
+    Machine {
+        node: 1,
+        host: None,
+        shared_networks: &[],
+        containers: &[],
+        own: None,
+        engine_host: None,
+        is_podman: false,
+        is_on_link: |_| true,
+    }
+}
+
 fn labelled(labels: Value) -> Container {
-    describe(&listed(labels, json!({})), &Machine::default())
+    describe(&listed(labels, json!({})), &alone())
 }
 
 #[test]
@@ -67,7 +82,6 @@ fn a_mistake_in_a_label_withholds_the_address() {
         ("raftgate.host", "*.a.test", "names such as"),
         ("raftgate.path", "/api/*", "one prefix"),
         ("raftgate.port", "8080:80", "own port"),
-        ("raftgate.network", "other", "not in the network"),
     ] {
         let container = labelled(json!({key: value}));
         assert!(
@@ -111,12 +125,22 @@ fn an_address_is_never_guessed() {
         json!({"IP": address, "PrivatePort": private,
         "PublicPort": public, "Type": "tcp"})
     };
-    let gateway = Listed {
-        networks: [("web".to_owned(), "172.21.0.9".to_owned())].into(),
-        ..Listed::default()
-    };
+    let gateway = listed(
+        json!({}),
+        json!({"Id": "g", "NetworkSettings": {"Networks": {"web": {"IPAddress": "172.21.0.9", "Gateway": "172.21.0.1"}}}}),
+    );
     let web = ["web".to_owned()];
-    let alone = Machine::default();
+    let alone = alone();
+    let rootless = Machine {
+        is_on_link: |_| false,
+        ..alone
+    };
+    let in_podman = Machine {
+        own: Some(&gateway),
+        is_podman: true,
+        ..alone
+    };
+    let on_host = json!({"NetworkSettings": null, "HostConfig": {"NetworkMode": "host"}});
     let inside = Machine {
         own: Some(&gateway),
         ..alone
@@ -144,6 +168,21 @@ fn an_address_is_never_guessed() {
         ),
         (&inside, json!({}), networks.clone(), "172.21.0.2"),
         (&inside, json!({}), json!({}), "not in its network"),
+        (&inside, json!({}), on_host.clone(), "172.21.0.1"),
+        (&in_podman, json!({}), on_host, "host.containers.internal"),
+        (
+            &alone,
+            json!({"raftgate.network": "other"}),
+            json!({}),
+            "not in the network",
+        ),
+        (&rootless, json!({}), json!({}), "rootless"),
+        (
+            &rootless,
+            json!({}),
+            json!({"Ports": [port("0.0.0.0", 80, 81)]}),
+            "\"127.0.0.1\", Some(81)",
+        ),
         (&shared, json!({}), networks.clone(), "172.21.0.2"),
         (&member, json!({}), networks, "publish its port on 10.0.0.1"),
         (
@@ -177,7 +216,11 @@ fn an_address_is_never_guessed() {
             "127.0.0.1",
         ),
     ] {
-        let Container { address, fault, .. } = describe(&listed(labels, fields), machine);
+        let Container {
+            address,
+            obstacle: fault,
+            ..
+        } = describe(&listed(labels, fields), machine);
         let text = format!("{address:?} {fault:?}");
         assert!(
             text.contains(part) && address.is_some() != fault.is_some(),
@@ -213,7 +256,9 @@ async fn an_event_names_a_stopped_container() {
     let stopped = std::cell::RefCell::new(String::new());
     let socket = raftgate_config::DockerSocket::Unix(path);
     let (result, ()) = tokio::join!(
-        super::engine::watch(&socket, |id| stopped.borrow_mut().extend(id)),
+        super::engine::watch(&socket, |event| if let Event::Stopped(id) = event {
+            stopped.borrow_mut().push_str(id)
+        }),
         engine
     );
     result.unwrap();
@@ -228,9 +273,9 @@ fn a_container_without_an_address_yet_is_skipped() {
     for (mode, is_faulty) in [("site_default", false), ("none", true)] {
         let fields = json!({"NetworkSettings": {"Networks": {mode: {"IPAddress": ""}}},
             "HostConfig": {"NetworkMode": mode}});
-        let container = describe(&listed(json!({}), fields), &Machine::default());
+        let container = describe(&listed(json!({}), fields), &alone());
         assert_eq!(
-            (container.address, container.fault.is_some()),
+            (container.address, container.obstacle.is_some()),
             (None, is_faulty)
         );
     }
@@ -253,4 +298,114 @@ async fn probes_do_not_fill_the_queue_of_a_shared_address() {
     let mut stopped = Default::default();
     super::reporter::probe(&containers.collect(), &mut stopped).await;
     assert_eq!(Vec::from_iter(stopped), [address(1)]);
+}
+
+#[test]
+fn hooks_are_temporary() {
+    assert!(is_temporary(&listed(
+        json!({"com.docker.compose.hook": "pre_start"}),
+        json!({})
+    )));
+    assert!(!is_temporary(&listed(json!({}), json!({}))));
+}
+
+#[test]
+fn the_tasks_of_a_swarm_service_are_one_service() {
+    let tasks: Vec<Value> = serde_json::from_str(include_str!(
+        "../../../../../tests/fixtures/docker-swarm.json"
+    ))
+    .unwrap();
+    let described = tasks.iter().map(|task| {
+        let mut task = Listed::read(task);
+        task.labels
+            .insert("raftgate.port".to_owned(), "80".to_owned());
+        let container = describe(&task, &alone());
+        format!("{} {}", container.service, container.address.unwrap().0)
+    });
+    assert_eq!(
+        Vec::from_iter(described),
+        ["site_shop 10.0.1.4", "site_shop 10.0.1.3"]
+    );
+}
+
+#[test]
+fn podmans_details_complete_its_list() {
+    let recorded: Vec<[Value; 2]> = serde_json::from_str(include_str!(
+        "../../../../../tests/fixtures/podman-containers.json"
+    ))
+    .unwrap();
+    let described = recorded.iter().map(|[entry, details]| {
+        let mut listed = Listed::read(entry);
+        listed.complete(details);
+        let container = describe(&listed, &alone());
+        format!(
+            "{} {} {:?}",
+            listed.name,
+            listed.ports.len(),
+            container.address
+        )
+    });
+    assert_eq!(
+        Vec::from_iter(described),
+        [
+            "pub 2 None",
+            "host 1 Some((\"127.0.0.1\", Some(80)))",
+            "side 1 Some((\"10.88.0.2\", Some(80)))",
+            "none 1 None",
+            "pasta 1 Some((\"127.0.0.1\", Some(35405)))",
+        ]
+    );
+}
+
+#[tokio::test]
+async fn an_engine_is_rarely_listed_while_its_events_work() {
+    use std::cell::Cell;
+    use std::time::Duration;
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = raftgate_config::DockerSocket::Tcp(listener.local_addr().unwrap().to_string());
+    let seen = tokio::sync::watch::Sender::new(super::reader::Seen::default());
+    let events = Cell::new(None);
+    let engine = async {
+        loop {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut received = Vec::new();
+            while !received.ends_with(b"\r\n\r\n") {
+                received.push(stream.read_u8().await.unwrap());
+            }
+            stream
+                .write_all(b"HTTP/1.0 200 OK\r\nApi-Version: 1\r\n\r\n[]\n")
+                .await
+                .unwrap();
+            if received.starts_with(b"GET /v1/events") {
+                events.set(Some(stream));
+            }
+        }
+    };
+    // Advances the clock in steps, and lets each list end before the next step.
+    let lists_in = async |seconds: u32| {
+        let before = seen.borrow().count;
+        for _ in 0..seconds * 10 {
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_millis(100)).await;
+            tokio::time::resume();
+            tokio::task::yield_now().await;
+            while seen.borrow().asked_at.is_some() {
+                tokio::task::yield_now().await;
+            }
+        }
+        seen.borrow().count - before
+    };
+    let test = async {
+        lists_in(10).await;
+        assert!((1..=2).contains(&lists_in(60).await));
+        let mut stream = events.take().unwrap();
+        stream.write_all(b"{}\n").await.unwrap();
+        assert!((2..=3).contains(&lists_in(5).await));
+    };
+    tokio::select! {
+        () = super::reader::read(&socket, &seen) => {}
+        () = engine => {}
+        () = test => {}
+    }
 }

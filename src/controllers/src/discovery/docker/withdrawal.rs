@@ -26,7 +26,7 @@ impl Withdrawal<'_> {
         self.is_active
     }
 
-    /// Keeps a reported address only while one of `containers` has it, with the same owner and policies.
+    /// Keeps a reported address only while one of `containers` has it, with the same owner, policies and routes.
     pub(super) fn update(
         &mut self,
         discovery: &Resource,
@@ -40,6 +40,8 @@ impl Withdrawal<'_> {
                 container.service,
                 container.project,
                 container.policies,
+                container.hosts,
+                container.path,
             )
         };
         let current = BTreeSet::from_iter(containers.values().cloned().map(identity));
