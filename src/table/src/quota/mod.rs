@@ -3,6 +3,7 @@
 //! A caller has used its [logged total](raftgate_model::usage), plus what this node has counted since. An amount is
 //! open, then part of a report, and is forgotten when a table includes that report.
 
+mod estimates;
 mod reports;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use raftgate_model::{Digest, Name, Status, Stored as _, Timestamp};
 use serde_json::Value;
 use tokio::sync::Notify;
 
+pub use self::estimates::Estimates;
 use crate::Snapshot;
 use crate::policy::{Caller, LimitState};
 
@@ -65,6 +67,8 @@ type SharedAccount = Arc<Mutex<Account>>;
 /// The accounts that this node has recently used.
 #[derive(Debug, Default)]
 pub struct Meters {
+    /// The paths whose tokens were estimated.
+    pub estimates: Estimates,
     accounts: RwLock<HashMap<Arc<str>, SharedAccount, foldhash::fast::RandomState>>,
     /// The accounts whose open amounts must not wait for the regular report.
     urgent: Mutex<Vec<SharedAccount>>,

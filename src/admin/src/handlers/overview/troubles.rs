@@ -47,6 +47,10 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
         });
     let of_quotas =
         crate::handlers::usage::full(table).map(|name| codes::quota_full((Kind::Policy, name)));
+    let estimated = shared.admin.live.meters().estimates.frequent().into_iter();
+    let of_paths = estimated
+        .filter(|(policy, _)| table.quotas().contains_key(policy))
+        .map(|(policy, path)| codes::quota_path_estimated((Kind::Policy, &policy), path));
     let of_fallbacks = troubles
         .recent(Event::Fallback)
         .into_iter()
@@ -67,6 +71,7 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
         .chain(of_issuers)
         .chain(of_fallbacks)
         .chain(of_quotas)
+        .chain(of_paths)
         .chain(of_balancers)
         .collect()
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, RANGE, UPGRADE};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, request};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, request};
 use raftgate_base::clock;
 use raftgate_model::Name;
 use raftgate_model::overrides::overrides_method;
@@ -32,6 +32,8 @@ const COST_MAX: u64 = 1_000_000_000_000;
 pub(crate) struct Bill {
     items: Vec<Item>,
     prompt: Option<Rc<RefCell<Prompt>>>,
+    /// The target that the backend gets, if tokens count.
+    target: Option<Uri>,
     /// Whether the backend gets a call that generates no tokens.
     is_free: bool,
     /// The reader of a successful response, if its tokens count.
@@ -132,6 +134,7 @@ impl Bill {
     /// Reads the request's body as it passes. The backend gets this `path`.
     pub(super) fn read_prompt(&mut self, request: &mut Incoming, path: &str) {
         let headers = &request.head.headers;
+        // Spaces would be added after the end of a form.
         let is_form = headers
             .get(CONTENT_TYPE)
             .is_some_and(|media| media.as_bytes().starts_with(b"multipart/"));
@@ -139,16 +142,14 @@ impl Bill {
             && !headers.contains_key(CONTENT_ENCODING)
             && path.trim_end_matches('/').ends_with("/completions")
             && self.items.iter().any(|item| item.settings.includes_usage);
-        let prompt = self.prompt.insert(bodies::read_prompt(request, asks));
-        prompt.borrow_mut().is_upload = is_form
-            && matches!(path.rsplit('/').nth(1), Some("audio" | "images"))
-            && !path.contains([';', '%']);
+        self.prompt = Some(bodies::read_prompt(request, asks));
     }
 
     /// Keeps the client from requesting a response whose usage cannot be read.
     pub(super) fn note_request(&mut self, request: &mut Request<RequestBody>) {
         if self.counts_tokens() {
-            self.is_free = is_free(request.method(), request.uri().path())
+            self.target = Some(request.uri().clone());
+            self.is_free = is_free(request.method(), request.uri())
                 && !request
                     .headers()
                     .keys()
@@ -204,6 +205,18 @@ impl Bill {
                 Cost::Tokens => tokens(),
             };
             let used = used.min(COST_MAX);
+            // A path without a successful response may not exist.
+            if let Some(target) = self
+                .target
+                .as_ref()
+                .filter(|_| self.reader.is_some() && item.settings.cost == Cost::Tokens)
+            {
+                worker
+                    .live
+                    .meters()
+                    .estimates
+                    .note(&item.policy, target.path(), estimated > 0);
+            }
             worker
                 .live
                 .meters()

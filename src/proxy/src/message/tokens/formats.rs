@@ -1,6 +1,9 @@
-//! The formats of OpenAI, Anthropic, Gemini, Ollama and Bedrock's Converse, as the types of their SDKs declare them.
+//! The names that OpenAI, Anthropic, Gemini, Ollama and Bedrock's Converse use, as their SDKs declare them.
+//!
+//! Few rules depend on a whole path, so that a new API with the same names needs no change.
 
-use http::Method;
+use http::{Method, Uri};
+use percent_encoding::percent_decode_str;
 
 /// The meaning of a number in a response.
 #[derive(Debug, Clone, Copy)]
@@ -17,121 +20,219 @@ pub(super) enum Count {
     CacheRead,
 }
 
-/// Returns the meaning of the number at a path, and whether it is final.
-pub(super) fn count_at(path: &[u8]) -> Option<(Count, bool)> {
-    // Anthropic's first event has the usage of its empty message.
-    let early = path.strip_prefix(b".message");
-    let count = match early.or(path.strip_prefix(b".response")).unwrap_or(path) {
-        b".usage.total_tokens" | b".usage.totalTokens" => Count::Total,
-        b".usageMetadata.totalTokenCount" => return Some((Count::Total, false)),
-        b".usageMetadata.promptTokenCount" => return Some((Count::Input, false)),
-        b".usageMetadata.candidatesTokenCount" => return Some((Count::Output, false)),
-        b".usage.completion_tokens"
-        | b".usage.output_tokens"
-        | b".usage.outputTokens"
-        | b".eval_count" => Count::Output,
-        b".usage.prompt_tokens" => Count::Prompt,
-        b".usage.input_tokens" | b".usage.inputTokens" | b".prompt_eval_count" => Count::Input,
-        b".usage.cache_creation_input_tokens" | b".usage.cacheWriteInputTokens" => {
-            Count::CacheWrite
+/// The number of objects that may be above a usage.
+const USAGE_DEPTH_MAX: usize = 3;
+
+fn keys(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    path.strip_prefix(b".")
+        .unwrap_or(path)
+        .split(|byte| *byte == b'.')
+}
+
+/// Returns true if the caller, or the model at its request, chooses the keys below this one.
+fn has_own_keys(key: &[u8]) -> bool {
+    matches!(
+        key,
+        b"tools"
+            | b"functions"
+            | b"arguments"
+            | b"args"
+            | b"parameters"
+            | b"variables"
+            | b"metadata"
+            | b"labels"
+            | b"schema"
+            | b"response_format"
+            | b"responseSchema"
+            | b"responseJsonSchema"
+            | b"json"
+    )
+}
+
+/// Returns true if a response repeats its request below this key, or has generated content there.
+fn is_content(key: &[u8]) -> bool {
+    has_own_keys(key)
+        || is_text_key(key)
+        || matches!(
+            key,
+            b"delta"
+                | b"step"
+                | b"item"
+                | b"part"
+                | b"content_block"
+                | b"result"
+                | b"parsed"
+                | b"tool_choice"
+                | b"generation_config"
+                | b"agent_config"
+                | b"environment"
+        )
+}
+
+/// Returns the meaning of the number at a path, and whether it is final. No array is above the first `unlisted`
+/// bytes of the path. An array has messages or steps, so a usage in it is not the response's own.
+pub(super) fn count_at(path: &[u8], unlisted: usize) -> Option<(Count, bool)> {
+    match path {
+        b".eval_count" => return Some((Count::Output, true)),
+        b".prompt_eval_count" => return Some((Count::Input, true)),
+        b".metadata.total_usage.total_tokens" => return Some((Count::Total, false)),
+        b".metadata.total_usage.total_input_tokens" => return Some((Count::Prompt, false)),
+        b".metadata.total_usage.total_output_tokens" => return Some((Count::Output, false)),
+        _ => {}
+    }
+    let is_usage = |key: &&[u8]| matches!(*key, b"usage" | b"usageMetadata" | b"usage_metadata");
+    let mut above = keys(path)
+        .take(USAGE_DEPTH_MAX + 1)
+        .take_while(|key| !is_content(key));
+    let mut end = 0;
+    let name = above
+        .by_ref()
+        .inspect(|key| end += key.len() + 1)
+        .find(is_usage)?;
+    let count = match path.get(end..).filter(|_| end <= unlisted)? {
+        b".total_tokens" | b".totalTokens" | b".totalTokenCount" | b".total_token_count" => {
+            Count::Total
         }
-        b".usage.cache_read_input_tokens" | b".usage.cacheReadInputTokens" => Count::CacheRead,
-        b".usage.iterations.input_tokens"
-        | b".usage.iterations.output_tokens"
-        | b".usage.iterations.cache_creation_input_tokens"
-        | b".usage.iterations.cache_read_input_tokens" => Count::Iteration,
+        b".completion_tokens"
+        | b".output_tokens"
+        | b".outputTokens"
+        | b".total_output_tokens"
+        | b".candidatesTokenCount" => Count::Output,
+        b".prompt_tokens" | b".total_input_tokens" | b".promptTokenCount" => Count::Prompt,
+        b".input_tokens" | b".inputTokens" => Count::Input,
+        b".cache_creation_input_tokens" | b".cacheWriteInputTokens" => Count::CacheWrite,
+        b".cache_read_input_tokens" | b".cacheReadInputTokens" => Count::CacheRead,
+        b".iterations.input_tokens"
+        | b".iterations.output_tokens"
+        | b".iterations.cache_creation_input_tokens"
+        | b".iterations.cache_read_input_tokens" => Count::Iteration,
         _ => return None,
     };
-    Some((count, early.is_none()))
+    // Anthropic's first event has the usage of its empty message. Gemini's candidates have running counts.
+    let is_running = path.starts_with(b".message.") || name != b"usage";
+    Some((count, !is_running))
 }
 
 /// Returns true if a string at this path makes Gemini's running counts final.
 pub(super) fn is_end(path: &[u8]) -> bool {
-    matches!(
-        path,
-        b".candidates.finishReason" | b".promptFeedback.blockReason"
-    )
+    path.ends_with(b".candidates.finishReason") || path.ends_with(b".promptFeedback.blockReason")
 }
 
-pub(super) fn is_generated_text(path: &[u8]) -> bool {
+fn is_text_key(key: &[u8]) -> bool {
     matches!(
-        path.rsplit(|byte| *byte == b'.').next().unwrap_or_default(),
+        key,
         b"content"
             | b"text"
-            | b"delta"
+            | b"input"
+            | b"output"
+            | b"prompt"
+            | b"instructions"
+            | b"system"
+            | b"system_instruction"
+            | b"query"
+            | b"suffix"
             | b"refusal"
-            | b"arguments"
             | b"partial_json"
             | b"thinking"
             | b"reasoning"
             | b"reasoning_content"
-            | b"response"
+            | b"output_text"
+            | b"generated_text"
+            | b"completion"
+            | b"transcript"
     )
 }
 
-/// Returns the rest of a path within a message's part, or within one of a tool's result.
-pub(super) fn in_part(path: &[u8]) -> Option<&[u8]> {
-    let parts = [
-        ".messages.content.toolResult.content",
-        ".messages.content.content",
-        ".messages.content",
-        ".input.content",
-        ".input.output",
-        ".contents.parts",
-    ];
-    parts
-        .iter()
-        .find_map(|start| path.strip_prefix(start.as_bytes()))
+pub(super) fn is_generated_text(path: &[u8]) -> bool {
+    let key = keys(path).next_back().unwrap_or_default();
+    let is_repeated = matches!(
+        key,
+        b"input" | b"prompt" | b"instructions" | b"system" | b"system_instruction"
+    );
+    (is_text_key(key) && !is_repeated) || matches!(key, b"delta" | b"arguments" | b"response")
 }
 
-/// Returns true if the string at this path of a request is an image, a sound or a file.
-pub(super) fn is_media(path: &[u8]) -> bool {
-    matches!(path, b".images" | b".messages.images")
-        || matches!(
-            in_part(path).unwrap_or_default(),
-            b".image_url"
-                | b".image_url.url"
-                | b".input_audio.data"
-                | b".file_data"
-                | b".file.file_data"
-                | b".source.data"
-                | b".inlineData.data"
-                | b".inline_data.data"
-                | b".image.source.bytes"
-                | b".video.source.bytes"
-                | b".document.source.bytes"
-        )
+/// Returns true if a model reads or writes the string at this path as text, even if it looks like Base64.
+pub(super) fn is_text(path: &[u8]) -> bool {
+    let is_of_tool = |name: &[u8]| memchr::memmem::find(path, name).is_some();
+    keys(path).next_back().is_some_and(is_text_key)
+        || keys(path).any(has_own_keys)
+        || [
+            &b".content.input."[..],
+            b".toolUse.input.",
+            b".functionResponse.response.",
+        ]
+        .into_iter()
+        .any(is_of_tool)
+}
+
+/// Returns true if the string at this path names an image, a sound or a file.
+pub(super) fn is_link_to_media(path: &[u8]) -> bool {
+    let names = [
+        ".image_url",
+        ".image_url.url",
+        ".file_id",
+        ".file_url",
+        ".uri",
+        ".fileUri",
+        ".file_uri",
+    ];
+    names.iter().any(|name| path.ends_with(name.as_bytes())) && !is_text(path)
 }
 
 /// Returns true if a call generates nothing, because it reads, counts, stores or cancels.
-pub(crate) fn is_free(method: &Method, path: &str) -> bool {
+pub(crate) fn is_free(method: &Method, target: &Uri) -> bool {
+    let path = target.path();
+    let names = target
+        .query()
+        .unwrap_or_default()
+        .split(['&', ';'])
+        .filter_map(|pair| pair.split('=').next());
+    // Frameworks and Google's APIs also accept another method in the query, as `_method` or `$httpMethod`.
+    let mut names = names.map(|name| percent_decode_str(name).decode_utf8_lossy().to_lowercase());
+    if names.any(|name| name.contains("method")) {
+        return false;
+    }
     // A backend may end a path at `;`, or at an escape other than that of Bedrock's `:`.
     let is_plain = !path.replace("%3A", "").contains([';', '%', '\\', '#']) && !path.contains("/.");
-    let segments = Vec::from_iter(path.split('/'));
-    is_plain
-        && match (method, &segments[..]) {
-            (&Method::GET | &Method::HEAD | &Method::DELETE, [parents @ .., last]) => {
-                let stores =
-                    |name: &&str| matches!(*name, "models" | "files" | "batches" | "conversations");
-                parents
-                    .iter()
-                    .any(|name| stores(name) || matches!(*name, "responses" | "completions"))
-                    && !last.is_empty()
-                    && !last.contains(':')
-                    || stores(last)
-            }
-            (
-                &Method::POST,
-                [.., "messages", "count_tokens"]
-                | [.., "responses", "input_tokens"]
-                | [.., "model", _, "count-tokens"]
-                | [.., "responses" | "batches", _, "cancel"]
-                | [.., "v1", "files"],
-            ) => true,
-            (&Method::POST, [.., "chat", "completions", id]) => id.starts_with("chatcmpl"),
-            (&Method::POST, [.., "models", call]) => call
-                .split_once(':')
-                .is_some_and(|(_, name)| name == "countTokens"),
-            _ => false,
+    match (method, &Vec::from_iter(path.split('/'))[..]) {
+        (&Method::GET | &Method::HEAD, _) => true,
+        _ if !is_plain => false,
+        (&Method::DELETE, [.., store, id]) => {
+            !id.is_empty()
+                && !id.contains(':')
+                && matches!(
+                    *store,
+                    "models"
+                        | "files"
+                        | "batches"
+                        | "conversations"
+                        | "items"
+                        | "responses"
+                        | "completions"
+                        | "interactions"
+                        | "cachedContents"
+                )
         }
+        (&Method::POST | &Method::PUT, ["", "upload", ..])
+        | (
+            &Method::POST,
+            [.., "messages", "count_tokens"]
+            | [.., "responses", "input_tokens"]
+            | [.., "model", _, "count-tokens"]
+            | [
+                ..,
+                "responses" | "batches" | "interactions" | "uploads",
+                _,
+                "cancel",
+            ]
+            | [.., "v1", "files" | "uploads"]
+            | [.., "uploads", _, "parts" | "complete"],
+        ) => true,
+        (&Method::POST, [.., "chat", "completions", id]) => id.starts_with("chatcmpl"),
+        (&Method::POST, [.., "models", call]) => call
+            .split_once(':')
+            .is_some_and(|(_, name)| name == "countTokens"),
+        _ => false,
+    }
 }

@@ -3,12 +3,14 @@
 //! | module | purpose |
 //! |---|---|
 //! | `paths` | reads JSON in pieces, and names each value by its path |
-//! | `formats` | says what the providers' paths and URLs mean |
+//! | `content` | tells JSON from other bodies, and media from text |
+//! | `formats` | says what the providers' names and URLs mean |
 //! | `prompt` | estimates a request, and asks for its usage |
 //! | `usage` | reads the usage in a response |
 //!
-//! Only a whole path counts, so neither generated text nor a tool's arguments can state a usage or pass for an image.
+//! A usage does not count inside content, so neither generated text nor a tool's arguments can state one.
 
+mod content;
 mod formats;
 mod paths;
 mod prompt;

@@ -8,12 +8,14 @@ const DEPTH_MAX: usize = 16;
 /// A part of the value at a path.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Event<'a> {
-    /// This many bytes of a string.
-    Text(usize),
+    /// A piece of a string, with its escapes but without their backslashes.
+    Text(&'a [u8]),
     /// The end of a string, with its start.
     String(&'a [u8]),
-    /// A number, a boolean or null.
-    Literal(&'a [u8]),
+    /// A number, a boolean or null, with the length of the path's start that has no array above it.
+    Literal(&'a [u8], usize),
+    /// The brace or comma before a member of an object, with the number of bytes from there to the end of the piece.
+    Member { rest: usize },
     /// The end of an object, with the number of bytes from its brace to the end of the piece.
     Close { rest: usize, is_empty: bool },
 }
@@ -40,7 +42,7 @@ impl Reader {
                     .map_or(data.len(), |length| skipped + length);
                 self.keep(&data[..end]);
                 if !self.is_key {
-                    visit(&self.path, Event::Text(end));
+                    visit(&self.path, Event::Text(&data[..end]));
                 }
                 data = &data[end..];
             }
@@ -86,7 +88,9 @@ impl Reader {
             return self.keep(&[byte]);
         }
         if !self.token.is_empty() {
-            visit(&self.path, Event::Literal(&self.token));
+            let array = self.open.iter().find(|(_, is_object)| !is_object);
+            let unlisted = array.map_or(self.path.len(), |(length, _)| *length);
+            visit(&self.path, Event::Literal(&self.token, unlisted));
             self.token.clear();
         }
         match byte {
@@ -111,6 +115,9 @@ impl Reader {
                 self.is_key = is_object;
             }
             _ => {}
+        }
+        if self.is_key && matches!(byte, b'{' | b',') {
+            visit(&self.path, Event::Member { rest });
         }
     }
 }

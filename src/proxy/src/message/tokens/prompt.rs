@@ -4,10 +4,9 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::BYTES_PER_TOKEN;
-use super::formats::{in_part, is_media};
+use super::content::{Media, Start};
 use super::paths::{Event, Reader, count};
 
-const MEDIA_TOKENS: u64 = 1_000;
 /// The estimated output of a call in the background, unless it has a lower limit.
 const BACKGROUND_TOKENS: u64 = 4_000;
 const OPTIONS: &str = r#","stream_options":{"include_usage":true}"#;
@@ -19,32 +18,57 @@ pub(crate) const ADDED_BYTES: usize = OPTIONS.len();
 pub(crate) struct Prompt {
     reader: Reader,
     bytes: u64,
-    /// The bytes and the number of all media, and of those in the current object.
-    media: [u64; 2],
-    open_media: [u64; 2],
-    /// Whether the current `source` is binary. Anthropic uses the same field for text.
+    start: Start,
+    media: Media,
+    /// The state of `media` before the current `source`, until that turns out to be binary. Anthropic uses the same
+    /// field for text.
+    before_source: Option<Media>,
     is_base64: bool,
+    /// The distance of the current member's brace or comma from the end of this piece, if it is in this piece.
+    member: Option<usize>,
+    /// Whether the current member must be removed, because the gateway sets it.
+    is_replaced: bool,
+    /// The members to remove from this piece, by the distances of their delimiters from its end.
+    removals: Vec<[usize; 2]>,
+    /// The number of the members of `stream_options` that stay.
+    option_count: usize,
     is_stream: bool,
     is_background: bool,
     output_max: Option<u64>,
-    has_client_asked: bool,
-    /// Whether the body is a form with a sound or an image.
-    pub(crate) is_upload: bool,
+    /// Whether the client has asked for the usage, or the gateway cannot ask without repeating a key.
+    must_not_ask: bool,
     /// Whether the gateway has asked for the usage.
     pub(crate) has_asked: bool,
 }
 
 impl Prompt {
     /// Reads a piece, and returns it. If it `asks`, at most one piece grows by [`ADDED_BYTES`].
-    pub(crate) fn pass(&mut self, data: Bytes, asks: bool) -> Bytes {
+    pub(crate) fn pass(&mut self, mut data: Bytes, asks: bool) -> Bytes {
         self.bytes += data.len() as u64;
+        self.start.read(&data);
+        if self.start.is_foreign() {
+            return data;
+        }
         let mut reader = std::mem::take(&mut self.reader);
         let mut insertion = None;
+        self.member = None;
         reader.read(&data, &mut |path, event| {
-            insertion = insertion.or(self.note(path, event))
+            self.note(path, event);
+            insertion = insertion.or(self.note_options(path, event));
         });
         self.reader = reader;
-        let Some((rest, text)) = insertion.filter(|_| asks && !self.has_asked) else {
+        let removals = std::mem::take(&mut self.removals);
+        if !asks || self.has_asked {
+            return data;
+        }
+        if !removals.is_empty() {
+            let mut copy = data.to_vec();
+            removals
+                .into_iter()
+                .for_each(|delimiters| remove_member(&mut copy, delimiters));
+            data = copy.into();
+        }
+        let Some((rest, text)) = insertion else {
             return data;
         };
         self.has_asked = true;
@@ -54,55 +78,90 @@ impl Prompt {
             .into()
     }
 
-    /// Returns the place and the text that would ask for the usage, if this event has that place.
-    fn note(&mut self, path: &[u8], event: Event<'_>) -> Option<(usize, &'static str)> {
+    /// Follows the values on which the estimate depends.
+    fn note(&mut self, path: &[u8], event: Event<'_>) {
+        self.media.note(path, event);
         match (path, event) {
-            (b".stream", Event::Literal(value)) => self.is_stream = value == b"true",
-            (b".background", Event::Literal(value)) => self.is_background = value == b"true",
-            (b".max_output_tokens", Event::Literal(value)) => {
-                self.output_max = Some(count(value)).filter(|count| *count > 0)
-            }
-            (b".stream_options.include_usage", Event::Literal(value)) => {
-                self.has_client_asked = value == b"true"
-            }
-            (_, Event::Text(bytes)) if is_media(path) => self.open_media[0] += bytes as u64,
-            (_, Event::String(_)) if is_media(path) => self.open_media[1] += 1,
-            (_, Event::String(value)) if in_part(path) == Some(b".source.type") => {
+            (b".background", Event::Literal(value, _)) => self.is_background = value == b"true",
+            (
+                b".max_output_tokens" | b".generation_config.max_output_tokens",
+                Event::Literal(value, _),
+            ) => self.output_max = Some(count(value)).filter(|count| *count > 0),
+            (_, Event::String(value)) if path.ends_with(b".source.type") => {
                 self.is_base64 = value == b"base64"
             }
-            (_, Event::Close { rest, is_empty }) => {
-                let [bytes, count] = std::mem::take(&mut self.open_media);
-                let is_source = in_part(path).is_some_and(|rest| rest.starts_with(b".source"));
-                if std::mem::take(&mut self.is_base64) || !is_source {
-                    self.media = [self.media[0] + bytes, self.media[1] + count];
-                }
-                return match path {
-                    _ if self.has_client_asked => None,
-                    b".stream_options" => {
-                        Some((rest, &r#","include_usage":true"#[usize::from(is_empty)..]))
-                    }
-                    b"" => self.is_stream.then_some((rest, OPTIONS)),
-                    _ => None,
-                };
+            (_, Event::Member { .. }) if path.ends_with(b".source") => {
+                _ = self.before_source.get_or_insert(self.media)
             }
+            (_, Event::Close { .. }) if path.ends_with(b".source") => {
+                let is_binary = std::mem::take(&mut self.is_base64);
+                self.media = self
+                    .before_source
+                    .take()
+                    .filter(|_| !is_binary)
+                    .unwrap_or(self.media);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the place and the text that would ask for the usage, if this event has that place.
+    fn note_options(&mut self, path: &[u8], event: Event<'_>) -> Option<(usize, &'static str)> {
+        if let Event::Member { rest } | Event::Close { rest, .. } = event {
+            let start = self.member.replace(rest);
+            if std::mem::take(&mut self.is_replaced) {
+                self.removals.extend(start.map(|start| [start, rest]));
+                // A member that began in an earlier piece has already been sent.
+                self.must_not_ask |= start.is_none();
+                self.option_count = self.option_count.saturating_sub(1);
+            }
+        }
+        match (path, event) {
+            (b".stream", Event::Literal(value, _)) => self.is_stream = value == b"true",
+            (b".stream_options", Event::Literal(b"null", _))
+            | (b".stream_options.include_usage", Event::Literal(b"false" | b"null", _)) => {
+                self.is_replaced = true
+            }
+            (
+                b".stream_options" | b".stream_options.include_usage",
+                Event::Literal(..) | Event::String(_),
+            ) => self.must_not_ask = true,
+            (_, Event::Close { .. }) if self.must_not_ask => {}
+            (b".stream_options", Event::Member { .. }) => self.option_count += 1,
+            (b".stream_options", Event::Close { rest, is_empty }) => {
+                let is_only = is_empty || self.option_count == 0;
+                return Some((rest, &r#","include_usage":true"#[usize::from(is_only)..]));
+            }
+            (b"", Event::Close { rest, .. }) => return self.is_stream.then_some((rest, OPTIONS)),
             _ => {}
         }
         None
     }
 
-    pub(super) fn input_tokens(&self) -> u64 {
-        let [bytes, count] = if self.is_upload {
-            [self.bytes, 1]
-        } else {
-            self.media
-        };
-        (self.bytes - bytes).div_ceil(BYTES_PER_TOKEN) + count * MEDIA_TOKENS
+    /// Returns the estimate for the text, and the number of media.
+    pub(super) fn input(&self) -> (u64, u64) {
+        if self.start.is_foreign() {
+            return (0, 1);
+        }
+        let (count, bytes) = self.media.totals();
+        ((self.bytes - bytes).div_ceil(BYTES_PER_TOKEN), count)
     }
 
     /// Returns the output that the model generates after its response.
     pub(super) fn later_tokens(&self) -> u64 {
         u64::from(self.is_background) * self.output_max.unwrap_or(u64::MAX).min(BACKGROUND_TOKENS)
     }
+}
+
+/// Overwrites a member and one of its commas with spaces. The positions count from the end of the piece.
+fn remove_member(piece: &mut [u8], delimiters: [usize; 2]) {
+    let [start, end] = delimiters.map(|rest| piece.len() - rest);
+    let range = match (piece[start], piece[end]) {
+        (b',', _) => start..end,
+        (_, b',') => start + 1..end + 1,
+        _ => start + 1..end,
+    };
+    piece[range].fill(b' ');
 }
 
 /// Returns true if a line of a stream has a usage and nothing else for the client.

@@ -116,8 +116,9 @@ fn the_binary_parts_of_bedrocks_stream_are_skipped() {
 }
 
 #[test]
-fn only_known_media_get_a_fixed_estimate() {
+fn media_get_a_fixed_estimate_and_text_never_does() {
     let data = format!("data:image/png;base64,{}", "A".repeat(40_000));
+    let base64 = &data[22..];
     let part = |part| json!({"messages": [{"content": [part]}]});
     for (body, thousands) in [
         (part(json!({"image_url": {"url": data}})), 1),
@@ -125,8 +126,21 @@ fn only_known_media_get_a_fixed_estimate() {
         (json!({"images": [data, data]}), 2),
         (part(json!({"source": {"data": data, "type": "text"}})), 10),
         (part(json!({"text": data})), 10),
-        (part(json!({"image_url.url": data})), 10),
         (json!({"tools": [{"image_url": {"url": data}}]}), 10),
+        (json!({"input": [{"type": "image", "data": base64}]}), 1),
+        (json!({"instances": [{"unheard_of": base64}]}), 1),
+        (json!({"images": vec![base64; 100]}), 16),
+        (part(json!({"image_url": {"url": "https://a.test/"}})), 1),
+        (json!({"input": base64}), 10),
+        (json!({"unheard_of": "word ".repeat(8_000)}), 10),
+        (
+            part(json!({"type": "tool_use", "input": {"data": base64}})),
+            10,
+        ),
+        (
+            part(json!({"source": {"data": base64, "other": {}, "type": "text"}})),
+            10,
+        ),
         (json!({"background": true}), 4),
         (json!({"background": true, "max_output_tokens": 2000}), 2),
     ] {
@@ -144,10 +158,7 @@ fn a_stream_is_asked_for_its_usage_unless_its_client_has() {
     for (body, is_asked) in [
         (r#"{"stream":true,"a":"}"} "#, true),
         (r#"{"stream_options":{},"stream":true}"#, true),
-        (
-            r#"{"stream":true,"stream_options":{"include_usage":false}}"#,
-            true,
-        ),
+        (r#"{"stream":true,"stream_options":{"a":[]}}"#, true),
         (
             r#"{"stream":true,"stream_options":{"include_usage":true}}"#,
             false,
@@ -181,13 +192,21 @@ fn only_calls_that_generate_nothing_are_free() {
     let free = [
         "GET /v1/responses/r",
         "GET /v1/models",
+        "GET /any/path?a=method",
+        "HEAD /v1/a;b",
+        "POST /upload/v1beta/files",
+        "POST /v1/uploads/u/parts",
+        "POST /v1beta/interactions/i/cancel",
+        "DELETE /v1/files/f",
         "POST /v1/messages/count_tokens",
         "POST /v1/models/m:countTokens",
         "POST /v1/responses/r/cancel",
     ];
     let paid = [
-        "GET /v1/responses",
-        "GET /generate",
+        "GET /v1/responses?_method=POST",
+        "GET /v1/responses?a=b&%24httpMethod=POST",
+        "DELETE /generate",
+        "POST /upload/../v1/responses",
         "POST /v1/responses",
         "POST /v1/messages;/messages/count_tokens",
         "POST /v1/models/m:generateContent",
@@ -195,7 +214,7 @@ fn only_calls_that_generate_nothing_are_free() {
     for call in free.iter().chain(&paid) {
         let (method, path) = call.split_once(' ').unwrap();
         assert_eq!(
-            is_free(&method.parse().unwrap(), path),
+            is_free(&method.parse().unwrap(), &path.parse().unwrap()),
             free.contains(call),
             "{call}"
         );
@@ -225,4 +244,87 @@ fn the_added_event_is_hidden_with_all_its_lines() {
             format!("data: a\n\n{shown}data: [")
         );
     }
+}
+
+#[test]
+fn an_option_of_the_client_is_replaced_and_never_repeated() {
+    for body in [
+        r#"{"stream":true,"stream_options":null}"#,
+        "{ \"stream_options\" : null\n, \"stream\":true}",
+        r#"{"a":1,"stream_options":null,"stream":true}"#,
+        r#"{"stream":true,"stream_options":{"include_usage":false}}"#,
+        r#"{"stream":true,"stream_options":{"include_usage":null,"a":1}}"#,
+        r#"{"stream":true,"stream_options":{"a":1,"include_usage":false}}"#,
+    ] {
+        for size in 1..=body.len() {
+            let mut prompt = Prompt::default();
+            let pieces = body.as_bytes().chunks(size);
+            let sent =
+                Vec::from_iter(pieces.flat_map(|piece| prompt.pass(piece.to_vec().into(), true)));
+            let text = String::from_utf8(sent).unwrap();
+            let sent: serde_json::Value = serde_json::from_str(&text).expect(&text);
+            assert!(
+                ["stream_options", "include_usage"]
+                    .iter()
+                    .all(|key| text.matches(key).count() <= 1),
+                "{text}"
+            );
+            assert_eq!(
+                sent["stream_options"]["include_usage"] == true,
+                prompt.has_asked,
+                "{text}"
+            );
+            assert!(
+                prompt.has_asked || (size < body.len() && text == body),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_usage_counts_at_any_small_depth_but_not_in_content() {
+    let usage = json!({"usage": {"total_tokens": 7}});
+    for (body, counts) in [
+        (json!({"interaction": usage}), true),
+        (json!({"a": {"b": {"c": usage}}}), true),
+        (json!({"a": {"b": {"c": {"d": usage}}}}), false),
+        (json!({"unheard_of": [usage]}), false),
+        (json!({"response": {"metadata": usage}}), false),
+        (json!({"step": {"arguments": usage}}), false),
+        (json!({"content_block": {"input": usage}}), false),
+        (json!({"a.usage": {"total_tokens": 7}}), false),
+    ] {
+        let expected = if counts {
+            Amount(7, 0)
+        } else {
+            Amount(100, 100)
+        };
+        assert_eq!(amount(&[body.to_string().as_bytes()]), expected, "{body}");
+    }
+}
+
+#[test]
+fn leaving_after_the_usage_of_one_step_saves_nothing() {
+    let step = br#"data: {"usage":{"total_tokens":7}}"#;
+    let text = format!("data: {}", json!({"delta": {"text": "a".repeat(400_000)}}));
+    assert_eq!(amount(&[step, text.as_bytes()]), Amount(100_007, 100_000));
+    assert_eq!(amount(&[step, text.as_bytes(), step]), Amount(7, 0));
+}
+
+#[test]
+fn a_body_is_recognised_by_its_bytes() {
+    let json = r#"{"usage":{"total_tokens":7},"text":"a"}"#;
+    assert_eq!(
+        amount(&[b"\xEF\xBB", b"\xBF\n ", json.as_bytes()]),
+        Amount(7, 0)
+    );
+    assert_eq!(
+        amount(&[b"ID3", json.repeat(10_000).as_bytes()]),
+        Amount(1_100, 1_100)
+    );
+    let image = json!({"data": [{"b64_json": "A".repeat(1_000_000)}]}).to_string();
+    assert_eq!(amount(&[image.as_bytes()]), Amount(1_100, 1_100));
+    let form = prompt(&format!("--boundary\r\n{}", json.repeat(10_000)));
+    assert_eq!(TokenScanner::default().amount(&form), Amount(1_000, 1_000));
 }

@@ -4,6 +4,7 @@ use std::io;
 
 use raftgate_model::usage::Amount;
 
+use super::content::{Media, Start, media_tokens};
 use super::formats::{Count, count_at, is_end, is_generated_text};
 use super::paths::{Event, Reader, count};
 use super::{BYTES_PER_TOKEN, Prompt};
@@ -18,6 +19,7 @@ const CHECKSUM_BYTES: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct TokenScanner {
     reader: Reader,
+    start: Start,
     usage: Usage,
     bytes: u64,
     /// The prelude of the current event from AWS, and the position in that event.
@@ -31,16 +33,22 @@ struct Usage {
     /// The sum of the current event's iterations.
     iterations: u64,
     text_bytes: u64,
-    has_json: bool,
+    /// The value of `text_bytes` at the last final usage. A stream with several steps can continue after one.
+    paid_bytes: Option<u64>,
+    media: Media,
     is_ending: bool,
-    is_complete: bool,
 }
 
 impl Usage {
     fn note(&mut self, path: &[u8], event: Event<'_>) {
-        self.has_json |= !path.is_empty();
+        let text = self.media.note(path, event);
+        if text > 0 && is_generated_text(path) {
+            self.text_bytes += text;
+        }
         match event {
-            Event::Literal(value) if let Some((meaning, is_final)) = count_at(path) => {
+            Event::Literal(value, unlisted)
+                if let Some((meaning, is_final)) = count_at(path, unlisted) =>
+            {
                 let mut number = count(value);
                 self.is_ending |= is_final && number > 0;
                 if matches!(meaning, Count::Iteration) {
@@ -49,11 +57,12 @@ impl Usage {
                 }
                 self.counts[meaning as usize] = number.max(self.counts[meaning as usize]);
             }
-            Event::Text(bytes) if is_generated_text(path) => self.text_bytes += bytes as u64,
             Event::String(_) => self.is_ending |= is_end(path),
             Event::Close { .. } if path.is_empty() => {
                 self.iterations = 0;
-                self.is_complete = self.is_ending && self.counts != [0; 7];
+                if self.counts != [0; 7] && std::mem::take(&mut self.is_ending) {
+                    self.paid_bytes = Some(self.text_bytes);
+                }
             }
             _ => {}
         }
@@ -89,8 +98,11 @@ impl TokenScanner {
             }
         }
         let json = if self.frame.is_some() { &payload } else { data };
-        self.reader
-            .read(json, &mut |path, event| self.usage.note(path, event));
+        self.start.read(json);
+        if !self.start.is_foreign() {
+            self.reader
+                .read(json, &mut |path, event| self.usage.note(path, event));
+        }
     }
 
     /// Returns the stated tokens. Without a complete usage, it adds an estimate of the rest.
@@ -106,20 +118,22 @@ impl TokenScanner {
         } else {
             iterations.max(input.saturating_add(output))
         };
-        if usage.is_complete {
-            return Amount(stated, 0);
-        }
-        let of_input = if input == 0 { prompt.input_tokens() } else { 0 };
-        let bytes = if usage.has_json {
-            usage.text_bytes
-        } else {
-            self.bytes
+        let later = prompt.later_tokens() * u64::from(output == 0 && total <= input);
+        let estimate = match usage.paid_bytes {
+            Some(paid) => (usage.text_bytes - paid)
+                .div_ceil(BYTES_PER_TOKEN)
+                .max(later),
+            None => {
+                let (of_input, media) = if input == 0 { prompt.input() } else { (0, 0) };
+                let of_output = usage
+                    .text_bytes
+                    .div_ceil(BYTES_PER_TOKEN)
+                    .max(later)
+                    .saturating_sub(output);
+                let generated = usage.media.totals().0 + u64::from(self.start.is_foreign());
+                (of_input + of_output + media_tokens(media + generated)).max(1)
+            }
         };
-        let of_output = bytes
-            .div_ceil(BYTES_PER_TOKEN)
-            .max(prompt.later_tokens())
-            .saturating_sub(output);
-        let estimate = (of_input + of_output).max(1);
         Amount(stated.saturating_add(estimate), estimate)
     }
 }
