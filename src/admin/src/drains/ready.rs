@@ -341,6 +341,7 @@ impl Order {
                 options: table.service_options(&found.id.name).cloned(),
                 path: self.path.clone(),
                 is_marked,
+                hanging: None,
                 address,
             });
             let seconds = Duration::from_secs(self.time.as_secs().max(1));

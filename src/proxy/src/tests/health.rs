@@ -8,8 +8,8 @@ use raftgate_model::Kind::{Route, Service};
 use serde_json::{Value, json};
 use tonic_health::ServingStatus;
 
-use super::clock::pass_until;
-use super::gateway::{Backend, Gateway, OK, Seen, route_to, service, status};
+use super::clock::{pass, pass_until};
+use super::gateway::{Backend, Gateway, OK, Seen, block_until, route_to, service, status};
 use crate::ListenerOptions;
 
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx";
@@ -315,4 +315,65 @@ fn an_active_check_can_require_a_text_in_the_first_64_kib() {
         backends.iter().all(|backend| backend.seen().len() > 1) && unhealthy().len() == 3
     });
     assert_eq!(unhealthy(), expected.into());
+}
+
+#[test]
+fn an_endpoint_that_several_clients_give_up_on_is_ejected_only_if_it_ignores_the_gateway_too() {
+    // The clients that give up, their wait, whether the gateway's own request hangs, and the result.
+    for (clients, millis, hangs, is_checked) in [
+        ([1, 2, 3], 5_000, true, true),
+        ([1, 2, 3], 5_000, false, true),
+        ([1, 1, 2], 5_000, true, false),
+        ([1, 2, 3], 500, true, false),
+    ] {
+        let primary = Backend::with(move |_, seen, stream| {
+            let is_served = seen.bytes.starts_with("POST /later ")
+                || (!hangs && seen.bytes.starts_with("GET / "));
+            !is_served
+                || stream
+                    .write_all(b"HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n")
+                    .is_ok()
+        });
+        let spare = Backend::responding(OK);
+        let mut spec = service(&[primary.address]);
+        spec["fallback"] = json!({"service": "spare"});
+        let options = ListenerOptions {
+            trusted_proxies: vec![([127, 0, 0, 1].into(), 32)],
+            ..ListenerOptions::default()
+        };
+        let documents = [
+            (Service, "s", spec),
+            (Service, "spare", service(&[spare.address])),
+            (Route, "r", route_to("s")),
+        ];
+        let gateway = Gateway::start(options, &documents);
+        let waiting = clients.map(|client| {
+            gateway.sent(&POST.replace(
+                "Host: a",
+                &format!("Host: a\r\nX-Forwarded-For: 192.0.2.{client}"),
+            ))
+        });
+        block_until("the primary has all requests", || primary.seen().len() == 3);
+        pass(millis);
+        drop(waiting);
+        block_until("the clients have left", || {
+            gateway.metrics.requests_active.get() == 0
+        });
+        if is_checked {
+            block_until("the gateway's own request", || primary.seen().len() == 4);
+        }
+        let later = || status(&gateway.request(&POST.replace("POST /", "POST /later")));
+        if is_checked && hangs {
+            pass_until("the ejection", || {
+                !gateway.endpoints.excluded(&gateway.live.load()).is_empty()
+            });
+            assert_eq!(later(), 200);
+        } else {
+            pass(10_000);
+            assert_eq!(
+                (later(), primary.seen().len()),
+                (500, 4 + usize::from(is_checked))
+            );
+        }
+    }
 }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::check::{Check, check};
 use super::{EndpointRegistry, at_port};
-use crate::addresses::{ResolvedEndpoint, resolve};
+use crate::addresses::{EndpointId, ResolvedEndpoint, resolve};
 use crate::endpoint::idle::IdleBudget;
 use crate::endpoint::{Connects, Endpoint};
 use crate::tls::TlsClients;
@@ -36,6 +36,8 @@ pub struct Probe {
     pub path: Option<String>,
     /// Whether the endpoint is marked, so that an earlier ejection no longer says anything about it.
     pub is_marked: bool,
+    /// The one of its IP addresses that seems to hang. Any response to `GET /` then passes the probe.
+    pub hanging: Option<EndpointId>,
 }
 
 /// A probe, and the receiver of its result.
@@ -56,6 +58,7 @@ impl Probe {
             expected_statuses: Box::new([statuses]),
         };
         let further = match (&self.path, own) {
+            _ if self.hanging.is_some() => Some(get("/", 200..=999)),
             (Some(path), _) => Some(get(path, 200..=299)),
             (None, Some(_)) => None,
             (None, None) if options.is_some_and(|options| options.is_tcp) => {
@@ -76,7 +79,8 @@ impl Probe {
             }),
             expected_body: None,
         });
-        own.map(|own| Check::of(own, options))
+        own.filter(|_| self.hanging.is_none())
+            .map(|own| Check::of(own, options))
             .into_iter()
             .chain(further)
             .collect()
@@ -149,7 +153,10 @@ impl Checker {
             drop(tokio::time::timeout(probe.service.spec.connect_timeout, name.resolved()).await);
         }
         let (resolved, _names) = resolve(&listed, &self.registry.names);
-        try_join_all(resolved.iter().map(|one| self.probe_one(probe, one)))
+        let wanted = resolved
+            .iter()
+            .filter(|one| probe.hanging.as_ref().is_none_or(|id| *id == one.id));
+        try_join_all(wanted.map(|one| self.probe_one(probe, one)))
             .await
             .map(drop)
     }

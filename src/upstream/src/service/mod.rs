@@ -1,5 +1,6 @@
 //! A worker's runtime state for the services to which it has sent requests.
 
+mod hanging;
 mod in_flight;
 pub(super) mod marks;
 mod policy;
@@ -246,10 +247,21 @@ impl Upstreams {
         has_fallback: bool,
     ) {
         let policy = &service.spec.health_check().passive;
-        let now = time::now();
-        if !endpoint.health().note_error(policy, now) {
-            return;
+        if endpoint.health().note_error(policy, time::now()) {
+            self.eject(service, endpoint, reason, has_fallback);
         }
+    }
+
+    /// Ejects an endpoint, unless the service needs it.
+    fn eject(
+        &self,
+        service: &Service,
+        endpoint: &Rc<Endpoint>,
+        reason: &dyn ToString,
+        has_fallback: bool,
+    ) {
+        let policy = &service.spec.health_check().passive;
+        let now = time::now();
         let services = self.services.borrow();
         let Some(runtime) = services
             .get(&key_of(&service.id))

@@ -1,5 +1,8 @@
 //! Finds the side that has taken most of a request's time.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::net::IpAddr;
+use std::rc::Rc;
 use std::time::Instant;
 
 use raftgate_base::time;
@@ -68,6 +71,40 @@ impl ExchangeRecord {
                 .troubles()
                 .note_late_response(&service.id.name);
         }
+    }
+
+    /// Records that the client has stopped waiting, if an endpoint has its whole request and has not responded.
+    #[cold]
+    pub(crate) fn note_abandoned(&self) -> Option<()> {
+        let facts = &self.failure;
+        let sent = facts
+            .attempt_started
+            .filter(|_| facts.attempt_status.is_none() && self.served_by().is_none())?;
+        let wait = time::since(self.client_influence().complete_since(sent)?);
+        // One client can have many addresses in an IPv6 network.
+        let network = match self.client().to_canonical() {
+            IpAddr::V4(address) => u128::from(address.to_bits()),
+            IpAddr::V6(address) => address.to_bits() >> 64,
+        };
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        let client = facts
+            .consumer
+            .as_ref()
+            .map_or(hasher.hash_one(network), |name| hasher.hash_one(name));
+        let worker = Rc::clone(self.connection.worker());
+        let service = self.service.clone()?;
+        let endpoint =
+            worker
+                .upstreams
+                .note_abandoned(&service, facts.endpoint.as_ref()?, client, wait)?;
+        tokio::task::spawn_local(async move {
+            let table = worker.live.load();
+            worker
+                .upstreams
+                .check_hanging(&table, &service, &endpoint)
+                .await;
+        });
+        Some(())
     }
 
     /// Returns the side that has taken most of the time, if the backend's headers have come much later than

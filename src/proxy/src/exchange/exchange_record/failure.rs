@@ -10,7 +10,7 @@ use http::header::HOST;
 use http::request;
 use raftgate_base::time;
 use raftgate_model::{Name, Revision, Timestamp, hostname};
-use raftgate_observe::kept::{KeptAttempt, KeptRequest};
+use raftgate_observe::kept::{Fault, KeptAttempt, KeptRequest};
 use raftgate_observe::{ErrorKind, RequestOutcome};
 use raftgate_upstream::census::Place;
 use raftgate_upstream::{BodyProgress, Endpoint};
@@ -215,6 +215,9 @@ impl ExchangeRecord {
             return;
         };
         self.note_if_queued(fault, outcome);
+        if matches!(fault, Fault::ClientLeft) {
+            self.note_abandoned();
+        }
         if self.failure.attempt_started.is_some() {
             self.close_attempt();
         }

@@ -277,6 +277,9 @@ impl<'a> Attempts<'a> {
         copy: FailedRequest,
         record: &mut ExchangeRecord,
     ) -> Result<Step, ProxyError> {
+        if attempt.has_client_deadline() {
+            record.note_abandoned();
+        }
         record.note_failed_attempt(&"no response in time");
         let started = record.started();
         let is_foreign = self.is_foreign_timeout(attempt.deadline);

@@ -17,6 +17,7 @@
 #[cfg(test)]
 mod tests;
 
+mod abandoned;
 mod exclusion;
 mod recent;
 mod verdict;
@@ -35,6 +36,7 @@ pub(super) use self::exclusion::ExcludedEndpoints;
 pub use self::exclusion::{Exclusion, ExclusionReport};
 pub use self::recent::RecentRequests;
 
+use self::abandoned::Abandoned;
 use self::recent::Window;
 use self::verdict::{CheckResult, CheckState};
 use crate::addresses::EndpointId;
@@ -87,8 +89,9 @@ pub(crate) struct EndpointHealth {
     /// The time of the next probe or the end of the ejection, whichever is earlier. Zero if there
     /// is neither.
     due: AtomicU64,
-    /// The number of all requests.
-    attempts: AtomicU64,
+    /// The numbers of all requests that got a response, and of those that got none.
+    responses: AtomicU64,
+    unanswered: AtomicU64,
     /// The number of all failed requests.
     failures: AtomicU64,
     recent: Window,
@@ -113,6 +116,7 @@ struct Details {
     /// The number of consecutive ejections, and the time at which the last one ended.
     ejections: (u32, Option<Instant>),
     check: CheckState,
+    abandoned: Abandoned,
 }
 
 #[derive(Debug)]
@@ -298,7 +302,12 @@ impl EndpointHealth {
             is_failure,
             response_seconds.map(|it| (it * 1e6) as u64),
         );
-        self.attempts.fetch_add(1, Ordering::Relaxed);
+        let count = if response_seconds.is_some() {
+            &self.responses
+        } else {
+            &self.unanswered
+        };
+        count.fetch_add(1, Ordering::Relaxed);
         if is_failure {
             self.failures.fetch_add(1, Ordering::Relaxed);
         }
@@ -342,7 +351,10 @@ impl EndpointHealth {
     /// Returns the numbers of all requests and of failed ones.
     pub(super) fn attempts(&self) -> (u64, u64) {
         let failures = self.failures.load(Ordering::Relaxed);
-        (self.attempts.load(Ordering::Relaxed), failures)
+        (
+            self.responses.load(Ordering::Relaxed) + self.unanswered.load(Ordering::Relaxed),
+            failures,
+        )
     }
 
     pub(super) fn recent(&self, now: Instant) -> RecentRequests {
