@@ -587,13 +587,10 @@ async fn a_host_reaches_only_the_containers_that_name_it() {
     for name in ["shop", "blog"].repeat(3).into_iter().sorted() {
         assert_eq!(page(&cluster, 0, name).await, name);
     }
+    // The route of a stopped container stays, with its guards.
     engine.list(&[&shop]);
-    eventually("one service", || async {
-        assert_eq!(page(&cluster, 0, "shop").await, "shop");
-        let (_, services) = cluster.command(0, "get services").await;
-        (!services.contains("docker_site-shop-")).then_some(())
-    })
-    .await;
+    becomes(&cluster, 0, "blog", "503").await;
+    assert_eq!(page(&cluster, 0, "shop").await, "shop");
 }
 
 #[tokio::test(flavor = "multi_thread")]

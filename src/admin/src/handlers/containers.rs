@@ -84,7 +84,9 @@ pub(super) fn unused(state: &State, table: &Snapshot) -> impl Iterator<Item = Fi
                     .service(name)?
                     .spec
                     .discovery
-                    .as_ref()?
+                    .as_ref()
+                    // A Service with tags has only the containers that name its host.
+                    .filter(|discovery| discovery.tags.is_empty())?
                     .service_name(name)
                     .to_string(),
             )

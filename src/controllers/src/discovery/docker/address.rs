@@ -204,12 +204,28 @@ impl<'a> Machine<'a> {
         if self.is_podman {
             return Ok("host.containers.internal".to_owned());
         }
-        let gateway = own
+        // The gateway of a macvlan is the LAN's router. Docker takes the addresses of bridges from 172.16.0.0/12 first.
+        let gateways = own
             .networks
-            .values()
-            .find_map(|attachment| attachment.gateway);
-        Ok(gateway.ok_or(Unreachable::NoBridge)?.to_string())
+            .iter()
+            .filter_map(|(name, attachment)| Some((name, attachment.gateway?)));
+        let is_of_pool = |gateway| matches!(gateway, IpAddr::V4(own) if own.is_private() && own.octets()[0] == 172);
+        let best =
+            gateways.min_by_key(|(name, gateway)| (*name != "bridge", !is_of_pool(*gateway)));
+        Ok(best.ok_or(Unreachable::NoBridge)?.1.to_string())
     }
+}
+
+/// Returns the host of the engine's machine, unless `host` is this machine or one of its containers, such as a
+/// socket proxy.
+pub(super) fn other_machine<'h>(host: &'h str, containers: &[Listed]) -> Option<&'h str> {
+    let is_near = |address: IpAddr| {
+        let mut attachments = containers
+            .iter()
+            .flat_map(|listed| listed.networks.values());
+        attachments.any(|own| own.address.addr() == address) || is_on_link(address.into())
+    };
+    (!is_loopback(host) && !host.parse().is_ok_and(is_near)).then_some(host)
 }
 
 /// Returns the address on `host` that leads to a container's port, or to any of its ports if `private` is `None`.

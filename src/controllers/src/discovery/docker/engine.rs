@@ -143,6 +143,11 @@ async fn completed(
     let id = utf8_percent_encode(&listed.id, NON_ALPHANUMERIC);
     match get_json(socket, &format!("{prefix}/containers/{id}/json")).await {
         Err(EngineError::Status(_, StatusCode::NOT_FOUND)) => Ok(None),
+        // One broken container must not keep the others from being listed.
+        Err(EngineError::Status(_, status)) if status.is_server_error() => {
+            listed.is_ready = false;
+            Ok(Some(listed))
+        }
         details => {
             listed.complete(&details?);
             Ok(Some(listed))

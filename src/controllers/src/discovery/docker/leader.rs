@@ -6,6 +6,7 @@ use std::time::Duration;
 use itertools::Itertools as _;
 use raftgate_base::clock;
 use raftgate_model::docker::{Container, Engine};
+use raftgate_model::drain::Mark;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::spec::{DockerSpec, Instance};
 use raftgate_model::{
@@ -181,7 +182,11 @@ impl Leader<'_> {
 
     fn update_plan(&mut self, state: &State) {
         let is_current = |old: State| {
+            // A mark can end without a write.
             old.revision() == state.revision()
+                && [&old, state]
+                    .iter()
+                    .all(|state| Mark::list(state.status()).next().is_none())
                 && !state
                     .status()
                     .changes_since(old.status())
@@ -197,7 +202,7 @@ impl Leader<'_> {
             .unique_by(|(id, _)| id.rsplit('/').next())
             .map(|(_, container)| container)
             .collect_vec();
-        self.plan = self.planner.plan(state, &containers);
+        self.plan = self.planner.plan(state, &containers, clock::now());
         self.counts.ready = self.plan.instances.values().map(BTreeMap::len).sum();
         self.counts.others = containers.len() - self.counts.ready;
         let since = |key: &ResourceKey| {

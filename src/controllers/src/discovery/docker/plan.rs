@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use itertools::Itertools as _;
 use raftgate_model::docker::{Container, OWNER_KIND};
+use raftgate_model::drain::Mark;
 use raftgate_model::limits::DRAIN_LEVEL;
 use raftgate_model::managed::{ManagedBy, digest, validated};
 use raftgate_model::spec::{DockerSpec, Instance, canonical};
 use raftgate_model::spelling::suggested_resource;
-use raftgate_model::{Kind, Name, Resource, ResourceKey, State};
+use raftgate_model::{Kind, Name, Resource, ResourceKey, State, Timestamp};
 use serde_json::{Value, json};
 
 use crate::discovery::instances::InstanceSet;
@@ -143,10 +144,10 @@ impl Planner {
         Ok(key)
     }
 
-    pub(super) fn plan(&mut self, state: &State, containers: &[Container]) -> Plan {
+    pub(super) fn plan(&mut self, state: &State, containers: &[Container], now: Timestamp) -> Plan {
         self.follow(state);
         let mut plan = Plan::default();
-        let services = self.services(containers, &mut plan);
+        let services = self.services(containers, now, &mut plan);
         self.add_routes(&services, &mut plan);
         for (key, owner) in &self.owners {
             let Some(stored) = state.get(key).filter(|_| !plan.resources.contains_key(key)) else {
@@ -173,6 +174,17 @@ impl Planner {
                     replicas.owner == *owner
                         && (replicas.is_faulty || replicas.containers.iter().any(has_wrong_host))
                 });
+            // The containers of this host may have stopped, while those of another host still run.
+            let is_of_part = replicas.is_some_and(|replicas| {
+                let spec = document(stored);
+                let backend = spec["rules"][0]["backendRefs"][0]["name"].as_str();
+                key.kind == Kind::Service
+                    || backend.is_some_and(|name| name != replicas.service.as_str())
+            });
+            if is_allowed && is_of_part && !is_kept {
+                plan.idle.insert(key.clone());
+                continue;
+            }
             plan.resources.insert(
                 key.clone(),
                 is_kept
@@ -187,6 +199,7 @@ impl Planner {
     fn services<'a>(
         &self,
         containers: &'a [Container],
+        now: Timestamp,
         plan: &mut Plan,
     ) -> BTreeMap<&'a str, Replicas<'a>> {
         let mut services = BTreeMap::new();
@@ -241,7 +254,16 @@ impl Planner {
                 plan.report(container, &fault);
             } else if let Some((host, port)) = &container.address {
                 let instance = Instance::new(host, *port);
-                let tags = claims_of(container).map(|(host, path)| tag(host, path));
+                // A mark on the whole service also keeps the container out of the Services of its hosts.
+                let mark = Mark::covering(
+                    self.state.status(),
+                    replicas.service.as_str(),
+                    &instance.id(),
+                    now,
+                );
+                let tags = claims_of(container)
+                    .filter(|_| mark.is_none())
+                    .map(|(host, path)| tag(host, path));
                 instances
                     .entry(instance.id())
                     .or_insert(instance)
@@ -369,7 +391,13 @@ impl Planner {
             };
             let own = claims.iter().filter(|(other, ..)| other.owner == *owner);
             let naming = own.map(|(_, container, ..)| *container).collect_vec();
-            let service = if naming.len() == replicas.containers.len() {
+            // A route keeps its own Service, so that it neither loses its marks nor ends with its containers.
+            let part = self.key(
+                Kind::Service,
+                &format!("{}-{}", owner.name, tag(host, path)),
+            );
+            let has_part = part.is_ok_and(|key| self.owners.get(&key) == Some(owner));
+            let service = if naming.len() == replicas.containers.len() && !has_part {
                 Ok(replicas.service.clone())
             } else {
                 self.add_part(replicas, &tag(host, path), plan)

@@ -32,6 +32,7 @@ pub(super) struct Seen {
 pub(super) async fn read(socket: &DockerSocket, seen: &watch::Sender<Seen>) {
     let changed = Notify::new();
     let has_events = Cell::new(false);
+    let last_event = Cell::new(Instant::now());
     let on_event = |event: Event<'_>| {
         // A stopped container is withdrawn immediately, because the next list may be slow or hang.
         seen.send_if_modified(|seen| {
@@ -43,6 +44,7 @@ pub(super) async fn read(socket: &DockerSocket, seen: &watch::Sender<Seen>) {
             found.is_some_and(|listed| std::mem::take(&mut listed.is_ready))
         });
         has_events.set(true);
+        last_event.set(Instant::now());
         changed.notify_one();
     };
     let watching = async {
@@ -65,7 +67,7 @@ pub(super) async fn read(socket: &DockerSocket, seen: &watch::Sender<Seen>) {
         loop {
             let has_changed = list(socket, seen).await;
             // A proxy may accept the subscription, and then delay its events.
-            if has_changed && !follows_event {
+            if has_changed && !follows_event && last_event.get().elapsed() > 3 * POLL_INTERVAL {
                 has_events.set(false);
             }
             // The list can lag behind an event, so the long interval begins only once it has stayed the same.

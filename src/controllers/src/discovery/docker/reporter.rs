@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::active;
-use super::address::{Machine, is_on_link};
+use super::address::{Machine, is_on_link, other_machine};
 use super::engine::EngineError;
 use super::labels::{describe, has_labels_of, is_temporary};
 use super::reader::{Seen, read};
@@ -230,19 +230,20 @@ fn documents(
     let host = member
         .and_then(|member| hostname::host_of(&member.peer_address))
         .unwrap_or_default();
+    let engine_host = match &settings.local.docker {
+        Some(DockerSocket::Tcp(address)) => hostname::host_of(address)
+            .and_then(|host| other_machine(host.trim_matches(['[', ']']), list)),
+        _ => None,
+    };
     let machine = Machine {
         node,
         host: (members.len() > 1).then(|| host.trim_matches(['[', ']'])),
         shared_networks: &spec.shared_networks,
         containers: list,
-        engine_host: match &settings.local.docker {
-            Some(DockerSocket::Tcp(address)) => {
-                hostname::host_of(address).map(|host| host.trim_matches(['[', ']']))
-            }
-            _ => None,
-        },
+        engine_host,
         is_podman: listing.is_podman,
-        is_on_link: if listing.is_rootless {
+        // Another machine's bridge can have the same addresses as one of this machine.
+        is_on_link: if listing.is_rootless || engine_host.is_some() {
             |_| false
         } else {
             is_on_link

@@ -127,7 +127,9 @@ fn an_address_is_never_guessed() {
     };
     let gateway = listed(
         json!({}),
-        json!({"Id": "g", "NetworkSettings": {"Networks": {"web": {"IPAddress": "172.21.0.9", "Gateway": "172.21.0.1"}}}}),
+        json!({"Id": "g", "NetworkSettings": {"Networks": {
+            "lan": {"IPAddress": "192.168.1.9", "Gateway": "192.168.1.1"},
+            "web": {"IPAddress": "172.21.0.9", "Gateway": "172.21.0.1"}}}}),
     );
     let web = ["web".to_owned()];
     let alone = alone();
@@ -408,4 +410,20 @@ async fn an_engine_is_rarely_listed_while_its_events_work() {
         () = engine => {}
         () = test => {}
     }
+}
+
+#[test]
+fn a_socket_proxy_in_a_container_is_not_another_machine() {
+    let containers = [listed(json!({}), json!({}))];
+    let own = containers[0]
+        .networks
+        .values()
+        .next()
+        .unwrap()
+        .address
+        .addr()
+        .to_string();
+    let found = ["localhost", "127.0.0.1", &own, "engine.test"]
+        .map(|host| super::address::other_machine(host, &containers));
+    assert_eq!(found, [None, None, None, Some("engine.test")]);
 }
