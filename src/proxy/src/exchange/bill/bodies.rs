@@ -22,7 +22,9 @@ const EVENT_BYTES_MAX: usize = 8 * 1024;
 
 /// Makes a request's body pass the returned scanner.
 pub(super) fn read_prompt(request: &mut Incoming, asks: bool) -> Rc<RefCell<Prompt>> {
-    let prompt = Rc::default();
+    let prompt = Rc::<RefCell<Prompt>>::default();
+    let coding = request.head.headers.get(CONTENT_ENCODING);
+    prompt.borrow_mut().is_compressed = coding.is_some_and(|coding| coding != "identity");
     if !request.body.is_end_stream() {
         let inner = std::mem::replace(&mut request.body, ClientBody::Empty);
         let length = inner.size_hint().exact().filter(|_| asks);

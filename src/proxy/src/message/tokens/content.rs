@@ -31,6 +31,15 @@ impl Start {
         self.0.extend(data.iter().skip_while(is_padding).take(room));
     }
 
+    /// Returns true if the body is a JSON object in UTF-16 or UTF-32.
+    pub(super) fn is_wide(&self) -> bool {
+        let first = self
+            .0
+            .iter()
+            .find(|byte| !matches!(byte, 0 | 0xfe | 0xff) && !byte.is_ascii_whitespace());
+        self.0.contains(&0) && first == Some(&b'{')
+    }
+
     /// Returns true if the body is neither JSON nor a stream of events.
     pub(super) fn is_foreign(&self) -> bool {
         let forms = ["{", "[", ":", "data:", "event:", "id:", "retry:"];

@@ -155,7 +155,11 @@ pub(super) fn is_generated_text(path: &[u8]) -> bool {
 /// Returns true if a model reads or writes the string at this path as text, even if it looks like Base64.
 pub(super) fn is_text(path: &[u8]) -> bool {
     let is_of_tool = |name: &[u8]| memchr::memmem::find(path, name).is_some();
-    keys(path).next_back().is_some_and(is_text_key)
+    // A backend may read a key with escapes, or in another letter case, as one for text.
+    path.contains(&b'\\')
+        || keys(path)
+            .next_back()
+            .is_some_and(|key| is_text_key(&key.to_ascii_lowercase()))
         || keys(path).any(has_own_keys)
         || [
             &b".content.input."[..],
@@ -229,6 +233,7 @@ pub(crate) fn is_free(method: &Method, target: &Uri) -> bool {
             | [.., "v1", "files" | "uploads"]
             | [.., "uploads", _, "parts" | "complete"],
         ) => true,
+        (&Method::PATCH, [.., "cachedContents", id]) => !id.is_empty() && !id.contains(':'),
         (&Method::POST, [.., "chat", "completions", id]) => id.starts_with("chatcmpl"),
         (&Method::POST, [.., "models", call]) => call
             .split_once(':')

@@ -20,10 +20,10 @@ pub(crate) struct Prompt {
     bytes: u64,
     start: Start,
     media: Media,
-    /// The state of `media` before the current `source`, until that turns out to be binary. Anthropic uses the same
+    /// The state of `media` before the current `source`, in case its `type` is not `base64`. Anthropic uses the same
     /// field for text.
     before_source: Option<Media>,
-    is_base64: bool,
+    has_text_source: bool,
     /// The distance of the current member's brace or comma from the end of this piece, if it is in this piece.
     member: Option<usize>,
     /// Whether the current member must be removed, because the gateway sets it.
@@ -37,6 +37,8 @@ pub(crate) struct Prompt {
     output_max: Option<u64>,
     /// Whether the client has asked for the usage, or the gateway cannot ask without repeating a key.
     must_not_ask: bool,
+    /// Whether the request has a `Content-Encoding`.
+    pub(crate) is_compressed: bool,
     /// Whether the gateway has asked for the usage.
     pub(crate) has_asked: bool,
 }
@@ -88,17 +90,17 @@ impl Prompt {
                 Event::Literal(value, _),
             ) => self.output_max = Some(count(value)).filter(|count| *count > 0),
             (_, Event::String(value)) if path.ends_with(b".source.type") => {
-                self.is_base64 = value == b"base64"
+                self.has_text_source = value != b"base64"
             }
             (_, Event::Member { .. }) if path.ends_with(b".source") => {
                 _ = self.before_source.get_or_insert(self.media)
             }
             (_, Event::Close { .. }) if path.ends_with(b".source") => {
-                let is_binary = std::mem::take(&mut self.is_base64);
+                let is_text = std::mem::take(&mut self.has_text_source);
                 self.media = self
                     .before_source
                     .take()
-                    .filter(|_| !is_binary)
+                    .filter(|_| is_text)
                     .unwrap_or(self.media);
             }
             _ => {}
@@ -140,7 +142,11 @@ impl Prompt {
 
     /// Returns the estimate for the text, and the number of media.
     pub(super) fn input(&self) -> (u64, u64) {
-        if self.start.is_foreign() {
+        // Text shrinks to about a byte for each token.
+        if self.is_compressed {
+            return (self.bytes, 0);
+        }
+        if self.start.is_foreign() && !self.start.is_wide() {
             return (0, 1);
         }
         let (count, bytes) = self.media.totals();

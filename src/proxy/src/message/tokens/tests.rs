@@ -123,6 +123,11 @@ fn media_get_a_fixed_estimate_and_text_never_does() {
     for (body, thousands) in [
         (part(json!({"image_url": {"url": data}})), 1),
         (part(json!({"source": {"data": data, "type": "base64"}})), 1),
+        (
+            part(json!({"image": {"format": "png", "source": {"bytes": base64}}})),
+            1,
+        ),
+        (json!({"messages": [{"Content": base64}]}), 10),
         (json!({"images": [data, data]}), 2),
         (part(json!({"source": {"data": data, "type": "text"}})), 10),
         (part(json!({"text": data})), 10),
@@ -198,6 +203,7 @@ fn only_calls_that_generate_nothing_are_free() {
         "POST /v1/uploads/u/parts",
         "POST /v1beta/interactions/i/cancel",
         "DELETE /v1/files/f",
+        "PATCH /v1beta/cachedContents/c",
         "POST /v1/messages/count_tokens",
         "POST /v1/models/m:countTokens",
         "POST /v1/responses/r/cancel",
@@ -327,4 +333,36 @@ fn a_body_is_recognised_by_its_bytes() {
     assert_eq!(amount(&[image.as_bytes()]), Amount(1_100, 1_100));
     let form = prompt(&format!("--boundary\r\n{}", json.repeat(10_000)));
     assert_eq!(TokenScanner::default().amount(&form), Amount(1_000, 1_000));
+}
+
+#[test]
+fn no_encoding_makes_a_prompt_cheap() {
+    let estimate = |prompt: &Prompt| TokenScanner::default().amount(prompt).0 / 1000;
+    let escaped = format!(r#"{{"cont\u0065nt":"{}"}}"#, "A".repeat(40_000));
+    assert_eq!(estimate(&prompt(&escaped)), 10);
+    let mut wide = Prompt::default();
+    wide.pass(
+        [b"\xff\xfe{\0".as_slice(), &b"a\0".repeat(20_000)]
+            .concat()
+            .into(),
+        false,
+    );
+    assert_eq!(estimate(&wide), 10);
+    let mut compressed = prompt(&"\x1f".repeat(10_000));
+    compressed.is_compressed = true;
+    assert_eq!(estimate(&compressed), 10);
+}
+
+#[test]
+fn no_input_is_counted_twice() {
+    let start = json!({"message": {"usage": {"input_tokens": 8834}}}).to_string();
+    let end = json!({"usage": {"input_tokens": 18, "cache_read_input_tokens": 8831, "output_tokens": 426}});
+    assert_eq!(
+        amount(&[start.as_bytes(), end.to_string().as_bytes()]),
+        Amount(9_275, 0)
+    );
+    assert_eq!(
+        amount(&[br#"{"usageMetadata":{"totalTokenCount":5000}}"#]),
+        Amount(5_001, 1)
+    );
 }

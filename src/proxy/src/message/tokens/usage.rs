@@ -55,7 +55,13 @@ impl Usage {
                     number = number.saturating_add(self.iterations);
                     self.iterations = number;
                 }
-                self.counts[meaning as usize] = number.max(self.counts[meaning as usize]);
+                // Some providers first state the whole input, and later split its cached part off.
+                let known = &mut self.counts[meaning as usize];
+                *known = if matches!(meaning, Count::Input) && number > 0 {
+                    number
+                } else {
+                    number.max(*known)
+                };
             }
             Event::String(_) => self.is_ending |= is_end(path),
             Event::Close { .. } if path.is_empty() => {
@@ -124,7 +130,11 @@ impl TokenScanner {
                 .div_ceil(BYTES_PER_TOKEN)
                 .max(later),
             None => {
-                let (of_input, media) = if input == 0 { prompt.input() } else { (0, 0) };
+                let (of_input, media) = if input == 0 && total == 0 {
+                    prompt.input()
+                } else {
+                    (0, 0)
+                };
                 let of_output = usage
                     .text_bytes
                     .div_ceil(BYTES_PER_TOKEN)
