@@ -36,7 +36,7 @@ pub struct Probe {
     pub path: Option<String>,
     /// Whether the endpoint is marked, so that an earlier ejection no longer says anything about it.
     pub is_marked: bool,
-    /// The one of its IP addresses that seems to hang. Any response to `GET /` then passes the probe.
+    /// The one of its IP addresses that seems to hang. Only a `GET /` that hangs too then fails the probe.
     pub hanging: Option<EndpointId>,
 }
 
@@ -73,7 +73,11 @@ impl Probe {
                 headers: Box::default(),
                 port: None,
                 interval: TIMEOUT,
-                timeout: TIMEOUT,
+                timeout: if self.hanging.is_some() {
+                    2 * TIMEOUT
+                } else {
+                    TIMEOUT
+                },
                 healthy_after: 1,
                 unhealthy_after: 1,
             }),
@@ -173,7 +177,15 @@ impl Checker {
             );
             check(&endpoint, &settings).await
         };
-        try_join_all(probe.checks().into_iter().map(run)).await?;
+        let checked = try_join_all(probe.checks().into_iter().map(run));
+        if probe.hanging.is_some() {
+            // Only silence counts, because a server may close the connection for a host that it does not know.
+            let ended = tokio::time::timeout(TIMEOUT, checked).await;
+            return ended
+                .map(drop)
+                .map_err(|_| format!("no response within {TIMEOUT:?}"));
+        }
+        checked.await?;
         // The balancer must agree, or requests would still avoid the endpoint.
         let Some(health) = self.registry.known_health(&probe.service.id, &resolved.id) else {
             return Ok(());
