@@ -126,7 +126,10 @@ async fn measure_additions(size: usize, backend: SocketAddr) {
         let mut items = vec![
             json!({"kind": "Service", "name": "backend", "spec": {"endpoints": [{"address": backend.to_string()}]}}),
         ];
-        items.extend(has_guards.then(|| json!({"kind": "Policy", "name": "office", "spec": {"addresses": {"allow": ["10.0.0.0/8"]}}})));
+        let office = json!({"addresses": {"allow": ["10.0.0.0/8"]}});
+        items.extend(
+            has_guards.then(|| json!({"kind": "Policy", "name": "office", "spec": office})),
+        );
         items.extend((0..size).map(
             |index| json!({"kind": "Route", "name": format!("r{index}"), "spec": route(index)}),
         ));

@@ -91,7 +91,8 @@ fn host_list(host: &str) -> List<'_> {
     })
 }
 
-/// Returns a hash that two matches share if they lead to the same pages through the same policies, whatever their hosts.
+/// Returns a hash that two matches share if they lead to the same pages through the same policies, whatever
+/// their hosts.
 fn likeness(area: &Area<'_>) -> u64 {
     let rule = area.rule;
     let policies = references(rule).map(|(_, policy)| (&policy.name, policy.enabled));

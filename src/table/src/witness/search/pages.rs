@@ -37,6 +37,8 @@ struct Backend<'t> {
     /// The old services that have this backend.
     services: BTreeSet<&'t Name>,
     entries: Vec<Entry<'t>>,
+    /// The indexes of the entries by the starts of their pages, if there are too many to visit each.
+    by_start: Option<ByStart<usize>>,
     /// The known results of [`Search::guarded_pages`] and [`Search::former_gates`].
     guarded: HashMap<String, Guarded>,
     gates: HashMap<(String, Method), Gates<'t>>,
@@ -50,7 +52,36 @@ struct Entry<'t> {
     keeps_paths: bool,
 }
 
+/// The number of entries of a backend up to which a lookup visits all.
+const VISITED_MAX: usize = 8;
+/// The uses of a service. An open way ends the search for a page's guards, so those come first.
+const USES: [Use; 3] = [Use::WithoutPolicies, Use::WithPolicies, Use::Mirror];
+
+fn by_start<'t>(directory: &'t Directory, entries: &[Entry<'t>]) -> ByStart<usize> {
+    let mut all = ByStart::default();
+    for ((index, entry), usage) in iproduct!(entries.iter().enumerate(), USES) {
+        for start in directory.starts_near(List::Service(entry.first, usage), "") {
+            all.at(if entry.keeps_paths { start } else { "" })
+                .push(index);
+        }
+    }
+    all
+}
+
 impl<'t> Backend<'t> {
+    /// Returns the entries that may lead to a page with this start.
+    fn entries_near(&self, start: &str) -> Vec<&Entry<'t>> {
+        match &self.by_start {
+            Some(all) => all
+                .near(start)
+                .sorted()
+                .dedup()
+                .map(|index| &self.entries[*index])
+                .collect(),
+            None => self.entries.iter().collect(),
+        }
+    }
+
     /// Returns the ways of `old` to the backend of a service in `new`, unless none of them can have a guard.
     fn find(
         old: &'t Snapshot,
@@ -81,11 +112,14 @@ impl<'t> Backend<'t> {
         }
         let may_have_guards = |entry: &Entry<'_>| {
             old.guards.has_service(entry.first)
-                || directory.has(List::Service(entry.first, Use::WithPolicies))
+                || [Use::WithPolicies, Use::Mirror]
+                    .into_iter()
+                    .any(|usage| directory.has(List::Service(entry.first, usage)))
         };
         (old.policies.guard_listeners() || entries.iter().any(may_have_guards)).then(|| Backend {
             directory,
             services: entries.iter().map(|entry| &entry.last.id.name).collect(),
+            by_start: (entries.len() > VISITED_MAX).then(|| by_start(directory, &entries)),
             entries,
             guarded: HashMap::new(),
             gates: HashMap::new(),
@@ -96,12 +130,11 @@ impl<'t> Backend<'t> {
     fn ways(
         &self,
         old: &'t Snapshot,
+        entries: Vec<&Entry<'t>>,
         starts: impl Fn(List<'_>) -> Vec<&'t str>,
     ) -> impl Iterator<Item = (&'t Service, impl Iterator<Item = Area<'t>>)> {
         let directory = self.directory;
-        // An open way ends the search for a page's guards, so those come first.
-        let uses = [Use::WithoutPolicies, Use::WithPolicies, Use::Mirror];
-        iproduct!(uses, &self.entries).flat_map(move |(usage, entry)| {
+        iproduct!(USES, entries).flat_map(move |(usage, entry)| {
             let list = List::Service(entry.first, usage);
             let starts = if entry.keeps_paths {
                 starts(list)
@@ -178,7 +211,10 @@ impl<'a> Search<'a> {
             for service in services_of(new, door.rule) {
                 let name = &service.id.name;
                 let find = || Backend::find(self.old.table, directory, new, service);
-                let Some(backend) = backends.entry(name).or_insert_with(find) else {
+                let Some(backend) = backends
+                    .entry(identities(new, service))
+                    .or_insert_with(find)
+                else {
                     continue;
                 };
                 // The policies that the door keeps everywhere, and those whose loss has its example.
@@ -219,11 +255,12 @@ impl<'a> Search<'a> {
             return Some(Rc::clone(known));
         }
         let old = self.old.table;
-        self.solver.spend(backend.entries.len())?;
+        let entries = backend.entries_near(start);
+        self.solver.spend(entries.len())?;
         let mut guarded = ByStart::default();
-        for (service, mut alike) in
-            backend.ways(old, |list| backend.directory.starts_near(list, start))
-        {
+        for (service, mut alike) in backend.ways(old, entries, |list| {
+            backend.directory.starts_near(list, start)
+        }) {
             self.solver.spend(1)?;
             let is_guarded = |area: &Area<'_>| {
                 old.policies.guard_listeners() || old.guards.may_have_guards(area.rule)
@@ -351,7 +388,8 @@ impl<'a> Search<'a> {
             return Some(Rc::clone(known));
         }
         let old = self.old.table;
-        self.solver.spend(backend.entries.len())?;
+        let entries = backend.entries_near(page);
+        self.solver.spend(entries.len())?;
         let hosts_differ = self
             .changes
             .places
@@ -363,9 +401,9 @@ impl<'a> Search<'a> {
                     .values()
                     .any(|listener| listener.spec.hostname.is_some()));
         let mut gates: Vec<(Vec<AttachedPolicy>, _)> = Vec::new();
-        'ways: for (service, alike) in
-            backend.ways(old, |list| backend.directory.starts_above(list, page))
-        {
+        'ways: for (service, alike) in backend.ways(old, entries, |list| {
+            backend.directory.starts_above(list, page)
+        }) {
             for area in alike {
                 self.solver.spend(1)?;
                 let patterns = pages_of(old, &area, &service.id.name);
