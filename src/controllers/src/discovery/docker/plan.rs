@@ -181,7 +181,11 @@ impl Planner {
                 key.kind == Kind::Service
                     || backend.is_some_and(|name| name != replicas.service.as_str())
             });
-            if is_allowed && is_of_part && !is_kept {
+            let is_own = key
+                .name
+                .as_str()
+                .starts_with(&format!("{}_", self.discovery));
+            if is_allowed && is_own && is_of_part && !is_kept {
                 plan.idle.insert(key.clone());
                 continue;
             }
