@@ -349,5 +349,11 @@ groups:
         expr: raftgate_issuers_failing > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot fetch an issuer's keys"
+          summary: "{{ $labels.instance }} cannot fetch an issuer's keys, or check its opaque tokens"
           remedy: docs/reference/authentication.md#how-nodes-get-an-issuers-keys
+      - alert: RaftgateRevocationListOutdated
+        expr: raftgate_revocation_lists_outdated > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a revocation list that needs to be replaced"
+          remedy: docs/reference/certificate.md#revocation

@@ -125,6 +125,8 @@ impl NodeConfig {
             .map(|(index, listener)| {
                 let of_http = if listener.role.http3 {
                     "http3"
+                } else if listener.role.client_crl.is_some() {
+                    "tls.client_crl"
                 } else if listener.role.merges_slashes {
                     "merge_slashes"
                 } else if listener.role.ignores_sampling {

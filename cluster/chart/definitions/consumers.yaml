@@ -156,6 +156,67 @@ spec:
                 maxItems: 64
                 nullable: true
                 type: array
+              signingKeys:
+                description: The keys with which the consumer signs tokens for `consumerJwt`.
+                items:
+                  properties:
+                    algorithm:
+                      description: The only accepted algorithm. Defaults to `HS256` for a secret, to `RS256` for an RSA key, and else to that of the key's curve.
+                      enum:
+                      - RS256
+                      - RS384
+                      - RS512
+                      - PS256
+                      - PS384
+                      - PS512
+                      - ES256
+                      - ES384
+                      - EdDSA
+                      - HS256
+                      - HS384
+                      - HS512
+                      type: string
+                    expiresAt:
+                      description: The time from which it is rejected, such as `2030-01-31T12:00:00Z`. A date means its start in UTC.
+                      type: string
+                    issuer:
+                      description: The value of `iss` in the consumer's tokens, which selects this key. Kong calls it `key`.
+                      type: string
+                    publicKey:
+                      description: A public key or a certificate in PEM, instead of `secret`.
+                      type: string
+                    secret:
+                      description: The shared secret, with at least 32 bytes.
+                      properties:
+                        secretKeyRef:
+                          description: An entry of a Secret that has the label `raftgate.internal/secret=true`.
+                          properties:
+                            key:
+                              type: string
+                            name:
+                              type: string
+                          required:
+                          - name
+                          - key
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                      required:
+                      - secretKeyRef
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    secretEncoding:
+                      description: '`Base64` if the consumer decodes the secret before it signs. Default: `"Text"`.'
+                      enum:
+                      - Text
+                      - Base64
+                      type: string
+                  required:
+                  - issuer
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                maxItems: 64
+                nullable: true
+                type: array
               subjects:
                 description: The identities in the consumer's tokens.
                 items:
@@ -220,7 +281,7 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "enabled groups apiKeys passwords certificates subjects",
+        "spec": "enabled groups apiKeys passwords certificates subjects signingKeys",
         "spec.apiKeys": "name key expiresAt",
         "spec.apiKeys.key": "secretKeyRef",
         "spec.apiKeys.key.secretKeyRef": "name key",
@@ -231,6 +292,9 @@ spec:
         "spec.passwords.hash.secretKeyRef": "name key",
         "spec.passwords.password": "secretKeyRef",
         "spec.passwords.password.secretKeyRef": "name key",
+        "spec.signingKeys": "issuer secret secretEncoding publicKey algorithm expiresAt",
+        "spec.signingKeys.secret": "secretKeyRef",
+        "spec.signingKeys.secret.secretKeyRef": "name key",
         "spec.subjects": "issuer subject"
       }
     name: fields

@@ -176,6 +176,40 @@ spec:
                     properties: {}
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  consumerJwt:
+                    description: Accepts the tokens that consumers sign with their `signingKeys`. Write at least `{}`.
+                    nullable: true
+                    properties:
+                      audiences:
+                        description: The accepted values of `aud`. Defaults to all.
+                        items:
+                          type: string
+                        maxItems: 64
+                        nullable: true
+                        type: array
+                      claim:
+                        description: 'The claim whose value is the `issuer` of a signing key. It may also be in the token''s header, like `kid`. Default: `"iss"`.'
+                        type: string
+                      cookie:
+                        description: A cookie that carries the token if neither `header` nor `queryParam` does.
+                        type: string
+                      forward:
+                        description: 'Whether the token is forwarded to the backend. Other values in `queryParam` and `cookie` are always removed. Default: `true`.'
+                        type: boolean
+                      header:
+                        description: 'The header that carries the token. In `Authorization`, the token must follow `Bearer`. Default: `"Authorization"`.'
+                        type: string
+                      leeway:
+                        description: 'The clock skew that is allowed when checking `exp` and `nbf`. Type: duration, 0s to 1h. Default: `"60s"`.'
+                        type: string
+                      maxLifetime:
+                        description: 'The longest time until a token''s `exp`. Without it, a token needs no `exp`. Type: duration, 1s to 8760h.'
+                        type: string
+                      queryParam:
+                        description: A query parameter that carries the token if `header` does not.
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   exemptAddresses:
                     description: The networks whose clients need no credentials.
                     items:
@@ -186,6 +220,98 @@ spec:
                   exemptPreflights:
                     description: 'Whether CORS preflights need no credentials, for backends that handle CORS themselves. Default: `false`.'
                     type: boolean
+                  introspection:
+                    description: Accepts the opaque tokens that a provider confirms (RFC 7662).
+                    nullable: true
+                    properties:
+                      audiences:
+                        description: The accepted audiences; `aud` must contain at least one of them. If omitted, any audience is accepted, and the write returns a warning.
+                        items:
+                          type: string
+                        maxItems: 64
+                        nullable: true
+                        type: array
+                      cacheFor:
+                        description: 'The time for which a node keeps a result, so a revoked token may still pass for this long. Type: duration, 1s to 5m. Default: `"30s"`.'
+                        type: string
+                      claimHeaders:
+                        additionalProperties:
+                          type: string
+                        description: 'Headers that pass claims to the backend, such as `{X-User: sub}`. Values that the client sends in these headers are removed. Default: `{}`.'
+                        type: object
+                      clientId:
+                        description: The gateway's client at the provider.
+                        type: string
+                      clientSecret:
+                        description: The client's secret.
+                        properties:
+                          secretKeyRef:
+                            description: An entry of a Secret that has the label `raftgate.internal/secret=true`.
+                            properties:
+                              key:
+                                type: string
+                              name:
+                                type: string
+                            required:
+                            - name
+                            - key
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                        required:
+                        - secretKeyRef
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      cookie:
+                        description: A cookie that carries the token if neither `header` nor `queryParam` does.
+                        type: string
+                      forward:
+                        description: 'Whether the token is forwarded to the backend. Other values in `queryParam` and `cookie` are always removed. Default: `true`.'
+                        type: boolean
+                      groupsClaim:
+                        description: 'The claim that lists the caller''s groups. Default: `"groups"`.'
+                        type: string
+                      header:
+                        description: 'The header that carries the token. In `Authorization`, the token must follow `Bearer`. Default: `"Authorization"`.'
+                        type: string
+                      issuer:
+                        description: The required value of `iss`. A consumer's `subjects` can name it.
+                        type: string
+                      queryParam:
+                        description: A query parameter that carries the token if `header` does not.
+                        type: string
+                      tls:
+                        description: The TLS settings for the endpoint, such as `caCertificates` for a private CA.
+                        nullable: true
+                        properties:
+                          caCertificates:
+                            description: The trusted CA certificates in PEM format, or a server's own self-signed certificate. Defaults to the system CAs on the node's host.
+                            type: string
+                          clientCertificate:
+                            description: The certificate to present to the server.
+                            type: string
+                          hostname:
+                            description: The name that is sent via SNI and must appear in the server's certificate. Defaults to the host in the server's address.
+                            type: string
+                          insecureSkipVerify:
+                            description: 'If `true`, any certificate is accepted, and every write returns a warning. Default: `false`.'
+                            type: boolean
+                          minVersion:
+                            description: 'The oldest allowed version of TLS. Default: `"1.2"`.'
+                            enum:
+                            - '1.2'
+                            - '1.3'
+                            type: string
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      url:
+                        description: The provider's introspection endpoint.
+                        type: string
+                    required:
+                    - url
+                    - clientId
+                    - clientSecret
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   jwt:
                     description: Accepts the tokens of these issuers.
                     items:
@@ -572,6 +698,13 @@ spec:
                       type: string
                     description: 'The lifetimes for statuses, as in `{404: 10s}`. They take the place of `defaultTtl` and `forceTtl`. Type: map (up to 32) of duration, 0s to 8760h.'
                     type: object
+                  unkeyedHeaders:
+                    description: The headers from templates on which no response depends, such as `X-Real-IP` for a log. The backend gets them, and its responses are still shared.
+                    items:
+                      type: string
+                    maxItems: 64
+                    nullable: true
+                    type: array
                   useCdnCacheControl:
                     description: Whether `CDN-Cache-Control` replaces `Cache-Control` if it has a lifetime.
                     type: boolean
@@ -913,6 +1046,24 @@ spec:
                     maxItems: 16
                     nullable: true
                     type: array
+                  setIfAbsent:
+                    description: The headers to set, unless the message has them.
+                    items:
+                      properties:
+                        name:
+                          description: The header's name.
+                          type: string
+                        value:
+                          description: The header's value.
+                          type: string
+                      required:
+                      - name
+                      - value
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 16
+                    nullable: true
+                    type: array
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               respond:
@@ -1038,6 +1189,24 @@ spec:
                           type: string
                       required:
                       - name
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 16
+                    nullable: true
+                    type: array
+                  setIfAbsent:
+                    description: The headers to set, unless the message has them.
+                    items:
+                      properties:
+                        name:
+                          description: The header's name.
+                          type: string
+                        value:
+                          description: The header's value.
+                          type: string
+                      required:
+                      - name
+                      - value
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
@@ -1382,13 +1551,21 @@ spec:
         "spec.appliesTo.exceptPaths": "",
         "spec.appliesTo.hostnames": "",
         "spec.appliesTo.paths": "",
-        "spec.authentication": "apiKey basic jwt oidc resourceMetadata certificate anonymous exemptAddresses exemptPreflights",
+        "spec.authentication": "apiKey basic jwt consumerJwt introspection oidc resourceMetadata certificate anonymous exemptAddresses exemptPreflights",
         "spec.authentication.apiKey": "header headers queryParam forward",
         "spec.authentication.apiKey.headers": "",
         "spec.authentication.basic": "realm forward",
         "spec.authentication.certificate": "",
+        "spec.authentication.consumerJwt": "claim audiences maxLifetime leeway header cookie queryParam forward",
+        "spec.authentication.consumerJwt.audiences": "",
         "spec.authentication.exemptAddresses": "",
-        "spec.authentication.jwt": "issuer withoutIssuer audiences jwksUrl keys secret secretEncoding tls algorithms leeway header cookie queryParam claimHeaders groupsClaim forward",
+        "spec.authentication.introspection": "url clientId clientSecret issuer cacheFor tls audiences claimHeaders groupsClaim header cookie queryParam forward",
+        "spec.authentication.introspection.audiences": "",
+        "spec.authentication.introspection.claimHeaders": "*",
+        "spec.authentication.introspection.clientSecret": "secretKeyRef",
+        "spec.authentication.introspection.clientSecret.secretKeyRef": "name key",
+        "spec.authentication.introspection.tls": "hostname caCertificates clientCertificate minVersion insecureSkipVerify",
+        "spec.authentication.jwt": "issuer withoutIssuer jwksUrl keys secret secretEncoding tls algorithms leeway audiences claimHeaders groupsClaim header cookie queryParam forward",
         "spec.authentication.jwt.algorithms": "",
         "spec.authentication.jwt.audiences": "",
         "spec.authentication.jwt.claimHeaders": "*",
@@ -1411,7 +1588,7 @@ spec:
         "spec.authentication.oidc.tls": "hostname caCertificates clientCertificate minVersion insecureSkipVerify",
         "spec.authentication.resourceMetadata": "scopes",
         "spec.authentication.resourceMetadata.scopes": "",
-        "spec.cache": "defaultTtl maxObjectSize staleWhileRevalidate staleIfError perCaller cookies query ignoreHeaders key ttlByStatus forceTtl useCdnCacheControl",
+        "spec.cache": "defaultTtl maxObjectSize staleWhileRevalidate staleIfError perCaller cookies query ignoreHeaders unkeyedHeaders key ttlByStatus forceTtl useCdnCacheControl",
         "spec.cache.cookies": "ignore only",
         "spec.cache.cookies.ignore": "",
         "spec.cache.cookies.only": "",
@@ -1423,6 +1600,7 @@ spec:
         "spec.cache.query.ignore": "",
         "spec.cache.query.only": "",
         "spec.cache.ttlByStatus": "*",
+        "spec.cache.unkeyedHeaders": "",
         "spec.compression": "encodings minSize contentTypes",
         "spec.compression.contentTypes": "",
         "spec.compression.encodings": "",
@@ -1449,19 +1627,21 @@ spec:
         "spec.rateLimit.by": "",
         "spec.rateLimit.groups": "*",
         "spec.rateLimit.groups.*": "requests burst",
-        "spec.requestHeaderModifier": "set add remove",
+        "spec.requestHeaderModifier": "set add setIfAbsent remove",
         "spec.requestHeaderModifier.add": "name value template",
         "spec.requestHeaderModifier.remove": "",
         "spec.requestHeaderModifier.set": "name value template",
+        "spec.requestHeaderModifier.setIfAbsent": "name value",
         "spec.respond": "hidesNothing statusCode contentType body retryAfter exemptAddresses",
         "spec.respond.exemptAddresses": "",
-        "spec.responseHeaderModifier": "set add remove cookies location",
+        "spec.responseHeaderModifier": "set add setIfAbsent remove cookies location",
         "spec.responseHeaderModifier.add": "name value template",
         "spec.responseHeaderModifier.cookies": "names secure httpOnly sameSite domain",
         "spec.responseHeaderModifier.cookies.names": "",
         "spec.responseHeaderModifier.location": "from to",
         "spec.responseHeaderModifier.remove": "",
         "spec.responseHeaderModifier.set": "name value template",
+        "spec.responseHeaderModifier.setIfAbsent": "name value",
         "spec.script": "source maxBody config secrets services serviceNames examples",
         "spec.script.config": "*",
         "spec.script.examples": "name request caller certificate secrets calls response status sent received",

@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use raftgate_model::schema::{Protection, walk};
 use raftgate_model::spec::{FieldError, HashedSecret, expiries, parse_consumer};
 use raftgate_model::{Kind, ResourceKey, State};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::at;
+use crate::issuer_keys::check_signing_keys;
 use crate::sealing::Sealer;
 
 /// The bcrypt cost, as the base-2 logarithm of the number of rounds. A hash takes about 70 ms.
 const PASSWORD_COST: u32 = 10;
 
 /// The fields of a consumer that contain secrets.
-const CREDENTIAL_LISTS: [&str; 2] = ["apiKeys", "passwords"];
+const CREDENTIAL_LISTS: [&str; 3] = ["apiKeys", "passwords", "signingKeys"];
 
 /// The length of a displayed secret digest in characters.
 const DIGEST_CHARS: usize = 16;
@@ -65,10 +67,17 @@ impl Sealer {
             .and_then(|document| parse_consumer(&document).ok())
             .map(|parsed| parsed.spec);
         let present = self.stored_document(key);
-        let mut hashed = document.clone();
+        check_signing_keys(document, present.as_ref().unwrap_or(&Value::Null))?;
+        let mut sealed = walk::secrets(key.kind, document);
+        sealed.retain(|secret| secret.protection == Protection::Sealed);
+        let mut hashed = self.seal_all(key, document, &sealed)?;
         // If the document omits a credential list, keep the stored list, so that credentials
         // created in the cluster do not have to appear in the configuration file.
-        for list in CREDENTIAL_LISTS {
+        // A Kubernetes object states all of its credentials.
+        for list in CREDENTIAL_LISTS
+            .into_iter()
+            .filter(|list| *list != "signingKeys" || document["managedBy"].is_null())
+        {
             if let Some(kept) = present
                 .as_ref()
                 .and_then(|present| present.get(list))
@@ -137,6 +146,11 @@ impl Sealer {
             gone("passwords", "username")
                 .into_iter()
                 .map(|name| format!("/passwords: the user {name:?} is removed")),
+        );
+        warnings.extend(
+            gone("signingKeys", "issuer")
+                .into_iter()
+                .map(|name| format!("/signingKeys: the key {name:?} is removed")),
         );
         match errors.is_empty() {
             true => Ok((hashed, warnings)),

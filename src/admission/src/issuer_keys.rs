@@ -23,21 +23,24 @@ pub(crate) fn check_issuer_keys(
     policy: &Value,
     stored: &Value,
 ) -> Result<Vec<String>, Vec<FieldError>> {
-    let [login, old] = [policy, stored].map(|it| &it["authentication"]["oidc"]);
-    if login["clientSecret"].is_object() && old.is_object() && login["issuer"] != old["issuer"] {
-        let message = "cannot keep the stored secret when `issuer` changes, because the new \
-                       provider would receive it; provide the secret as text";
-        return Err(vec![at("/authentication/oidc/clientSecret", message)]);
+    for (method, address) in [("oidc", "issuer"), ("introspection", "url")] {
+        let [new, old] = [policy, stored].map(|spec| &spec["authentication"][method]);
+        if new["clientSecret"].is_object() && old.is_object() && new[address] != old[address] {
+            let message = format!(
+                "cannot keep the stored secret when `{address}` changes, because the new provider would receive it; \
+                 provide the secret as text"
+            );
+            return Err(vec![at(
+                format!("/authentication/{method}/clientSecret"),
+                message,
+            )]);
+        }
     }
     let is_shared = |key: &Value| key["k"].is_string();
     let mut warnings = Vec::new();
     for (index, issuer) in issuers(policy).enumerate() {
         let pointer = format!("/authentication/jwt/{index}");
-        if changes_encoding(issuer, stored) {
-            let message = "cannot keep the stored secret when `secretEncoding` changes, because \
-                           the secret has to be checked again; provide the secret as text";
-            return Err(vec![at(format!("{pointer}/secret"), message)]);
-        }
+        check_encoding(issuer, issuers(stored), &pointer)?;
         for (index, key) in inline_keys(issuer).enumerate() {
             let pointer = format!("{pointer}/keys/keys/{index}");
             if is_shared(key) {
@@ -59,11 +62,33 @@ pub(crate) fn check_issuer_keys(
     Ok(warnings)
 }
 
-/// Returns true if `issuer` keeps a secret that `stored` has only with another encoding.
-fn changes_encoding(issuer: &Value, stored: &Value) -> bool {
-    let is_base64 = |issuer: &Value| issuer["secretEncoding"] == "Base64";
-    let digest = &issuer["secret"]["secretDigest"];
-    let same_secret = issuers(stored).filter(|old| old["secret"]["secretDigest"] == *digest);
+/// Checks the signing keys of a valid `consumer` that replaces `stored`.
+pub(crate) fn check_signing_keys(consumer: &Value, stored: &Value) -> Result<(), Vec<FieldError>> {
+    entries(&consumer["signingKeys"])
+        .enumerate()
+        .try_for_each(|(index, key)| {
+            check_encoding(
+                key,
+                entries(&stored["signingKeys"]),
+                &format!("/signingKeys/{index}"),
+            )
+        })
+}
+
+/// Refuses an `entry` that keeps a secret which the `stored` entries have only with another encoding.
+fn check_encoding<'a>(
+    entry: &Value,
+    stored: impl Iterator<Item = &'a Value>,
+    pointer: &str,
+) -> Result<(), Vec<FieldError>> {
+    let is_base64 = |entry: &Value| entry["secretEncoding"] == "Base64";
+    let digest = &entry["secret"]["secretDigest"];
+    let same_secret = stored.filter(|old| old["secret"]["secretDigest"] == *digest);
     let encodings: Vec<bool> = same_secret.map(is_base64).collect();
-    digest.is_string() && !encodings.is_empty() && !encodings.contains(&is_base64(issuer))
+    if digest.is_string() && !encodings.is_empty() && !encodings.contains(&is_base64(entry)) {
+        let message = "cannot keep the stored secret when `secretEncoding` changes, because \
+                       the secret has to be checked again; provide the secret as text";
+        return Err(vec![at(format!("{pointer}/secret"), message)]);
+    }
+    Ok(())
 }

@@ -120,6 +120,8 @@ pub struct Probes {
     pub items: Vec<Probe>,
     /// Whether the search has reached a limit.
     pub incomplete: bool,
+    /// The number of requests that are not listed, because their rules match by `addresses` or `body`.
+    pub omitted: usize,
 }
 
 /// A request that a rule matches.

@@ -24,6 +24,9 @@ pub struct ExplainRequest {
     /// The request's headers, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, HeaderValues>,
+    /// The request's body, for rules that match a field of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
     /// The listener that receives the request. The default is the listener on the URL's port, or
     /// else the first listener with the URL's scheme.
     #[serde(skip_serializing_if = "Option::is_none")]

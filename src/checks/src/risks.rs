@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use itertools::Itertools as _;
-use raftgate_model::spec::{Chain, parse_certificate_resource, parse_expiry};
+use raftgate_model::spec::{Chain, RevocationLists, parse_certificate_resource, parse_expiry};
 use raftgate_model::{Kind, Name, Operation, ResourceKey, State, Timestamp};
 use raftgate_table::Snapshot;
 use raftgate_table::acme::DEFAULT;
@@ -19,8 +19,9 @@ use crate::{Fact, Finding, codes};
 
 /// The lists of a consumer's credentials: each with its name in messages, the field that labels an
 /// entry, and the field that contains the secret. Other entries are shown and compared whole.
-const CREDENTIALS: [(&str, &str, &str, &str); 4] = [
+const CREDENTIALS: [(&str, &str, &str, &str); 5] = [
     ("apiKeys", "key", "name", "key"),
+    ("signingKeys", "signing key", "issuer", "secret"),
     ("passwords", "password of", "username", "password"),
     ("certificates", "certificate", "", ""),
     ("subjects", "subject", "", ""),
@@ -46,7 +47,7 @@ pub struct Present<'a> {
 pub fn is_relevant(key: &ResourceKey) -> bool {
     matches!(
         key.kind,
-        Kind::Certificate | Kind::AcmeIssuer | Kind::Consumer
+        Kind::Certificate | Kind::AcmeIssuer | Kind::Consumer | Kind::LISTENER
     )
 }
 
@@ -70,6 +71,10 @@ impl Present<'_> {
         let of_tls = of_kind(Kind::Certificate).chain(of_kind(Kind::AcmeIssuer));
         let mut risks = self.lost_certificates(of_tls.collect(), is_changed);
         risks.extend(of_kind(Kind::Certificate).filter_map(|it| self.older_certificate(it)));
+        risks.extend(
+            of_kind(Kind::LISTENER)
+                .flat_map(|operation| of_listener(self.state, operation, self.now)),
+        );
         let past = past_consumers(self.state);
         risks.extend(of_kind(Kind::Consumer).filter_map(|operation| {
             let key = operation.key();
@@ -233,7 +238,7 @@ impl Present<'_> {
 
 /// Returns the revoked credentials that an ordinary write brings back. Enabling a consumer or
 /// extending a key is deliberate.
-pub fn of_consumers(state: &State, operations: &[Operation], now: Timestamp) -> Vec<Finding> {
+pub fn of_credentials(state: &State, operations: &[Operation], now: Timestamp) -> Vec<Finding> {
     let past = LazyCell::new(|| past_consumers(state));
     let consumers = operations
         .iter()
@@ -243,7 +248,44 @@ pub fn of_consumers(state: &State, operations: &[Operation], now: Timestamp) -> 
         let present = state.get(key).map(|stored| credentials(&stored.spec, None));
         revived_credentials(key, operation.spec()?, present, past.get(&key.name)?, now)
     });
-    risks.collect()
+    let listeners = operations
+        .iter()
+        .filter(|operation| operation.key().kind == Kind::LISTENER);
+    risks
+        .chain(listeners.flat_map(|operation| of_listener(state, operation, now)))
+        .collect()
+}
+
+/// Returns the revoked certificates that a listener accepts again, and its new lists that have already expired.
+fn of_listener(state: &State, operation: &Operation, now: Timestamp) -> Vec<Finding> {
+    let lists = |spec: &Bytes| {
+        let spec: Value = serde_json::from_slice(spec).ok()?;
+        spec["tls"].get("clientCA")?;
+        let text = spec["tls"]["clientCRL"].as_str().unwrap_or_default();
+        Some(RevocationLists::read(text.as_bytes(), &[]).unwrap_or_default())
+    };
+    let key = operation.key();
+    let old = state
+        .get(key)
+        .and_then(|stored| lists(&stored.spec))
+        .unwrap_or_default();
+    let Some(new) = operation.spec().and_then(lists).filter(|new| *new != old) else {
+        return Vec::new();
+    };
+    // A newer list may omit certificates, because they have expired or the CA has released them.
+    let lifted = old
+        .lifted_by(&new)
+        .filter(|_| new.made_at() <= old.made_at());
+    let lifted = lifted
+        .map(|(issuer, count)| format!("client certificates of {issuer} ({count})"))
+        .join(", ");
+    let expired = new.expiring(now).filter(|(_, end)| *end <= now);
+    let expired = expired.map(|(issuer, end)| {
+        codes::revocation_list_expired(key, issuer.to_owned(), date(end.seconds()))
+    });
+    expired
+        .chain((!lifted.is_empty()).then(|| codes::revocations_lifted(key, lifted)))
+        .collect()
 }
 
 /// Returns the earlier specs of each consumer, as far as the history retains them.
@@ -301,8 +343,10 @@ fn credentials(spec: &[u8], at: Option<Timestamp>) -> BTreeMap<String, String> {
                 continue;
             }
             let part = |field| entry.get(field).unwrap_or(entry);
+            // An encrypted secret has another ciphertext after each write.
+            let identity = entry.get("publicKey").or(part(secret).get("secretDigest"));
             found.insert(
-                format!("{list} {}", part(secret)),
+                format!("{list} {}", identity.unwrap_or(part(secret))),
                 format!("{noun} {}", part(label)),
             );
         }

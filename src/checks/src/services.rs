@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgate_admission::Content;
 use raftgate_model::schema::walk::references_in;
+use raftgate_model::spec::SigningKey;
 use raftgate_model::spec::{Dns, Registry, parse_discovery};
 use raftgate_model::usage::Totals;
 use raftgate_model::{Kind, Name, ResourceKey, Stored as _};
@@ -36,6 +37,9 @@ fn credentials(change: &Change, found: &mut Findings) -> Option<()> {
                 Credential::ApiKey(_) => "API key",
                 Credential::Username(_) => "username",
                 Credential::Certificate(_) => "certificate",
+                Credential::Token(subject) if SigningKey::is_subject(subject) => {
+                    "signing key's issuer"
+                }
                 Credential::Token(_) => "token subject",
             };
             Some(codes::shared_credential(key, (key.kind, &owner.name), noun))

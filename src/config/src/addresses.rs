@@ -152,7 +152,12 @@ pub const TLS_OF_HTTP3: &str = "tls of http3";
 /// Returns a listener's TLS settings, except its certificates.
 fn handshake(listener: &ListenerConfig) -> impl PartialEq {
     let role = &listener.role;
-    (&listener.tls, &role.client_ca, role.admits_unverified)
+    (
+        &listener.tls,
+        &role.client_ca,
+        &role.client_crl,
+        role.admits_unverified,
+    )
 }
 
 /// Returns the key because of which two listeners cannot share a socket. They must differ in

@@ -1,6 +1,6 @@
 //! The keys of a `[[listener]]` that say what it serves: `protocol`, `routes` and `tls.mode`.
 
-use raftgate_model::spec::{ListenerRole, STREAM_IDLE_TIMEOUT, StreamMode};
+use raftgate_model::spec::{CrlSource, ListenerRole, STREAM_IDLE_TIMEOUT, StreamMode};
 
 use super::ConfigError;
 use super::file::ListenerFile;
@@ -68,6 +68,12 @@ pub(super) fn resolve(index: usize, file: &mut ListenerFile) -> Checked<Listener
     Ok(ListenerRole {
         stream,
         is_named: choice(key("routes"), file.routes.as_deref(), &routes)? == Some(true),
+        client_crl: match &file.tls {
+            Some(ListenerTlsFile::Section(section)) => {
+                section.client_crl.clone().map(CrlSource::File)
+            }
+            _ => None,
+        },
         http3: file.http3 == Some(true),
         merges_slashes: file.merge_slashes == Some(true),
         ignores_sampling: file.ignore_client_sampling == Some(true),

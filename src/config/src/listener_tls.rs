@@ -60,6 +60,7 @@ pub(super) struct ListenerTlsSection {
     min_version: Option<TlsVersionChoice>,
     cipher_suites: Option<Vec<String>>,
     client_ca: Option<PathBuf>,
+    pub(super) client_crl: Option<PathBuf>,
     client_auth: Option<ClientAuthChoice>,
     session_tickets: Option<bool>,
     pub(super) mode: Option<String>,
@@ -71,6 +72,7 @@ impl ListenerTlsSection {
         self.min_version.is_some()
             || self.cipher_suites.is_some()
             || self.client_ca.is_some()
+            || self.client_crl.is_some()
             || self.session_tickets.is_some()
     }
 }
@@ -145,9 +147,16 @@ pub(super) fn resolve(
             "must not be empty; remove the key to allow all suites",
         ));
     }
-    if section.client_auth.is_some() && section.client_ca.is_none() {
+    let of_clients = [
+        ("client_auth", section.client_auth.is_some()),
+        ("client_crl", section.client_crl.is_some()),
+    ];
+    if let Some((name, _)) = of_clients
+        .iter()
+        .find(|(_, is_set)| *is_set && section.client_ca.is_none())
+    {
         return Err(ConfigError::key(
-            format!("{key}.client_auth"),
+            format!("{key}.{name}"),
             format!("requires `{key}.client_ca`, the CA that issues client certificates"),
         ));
     }

@@ -58,11 +58,16 @@ use std::time::Duration;
 /// | 47 | marks on endpoints; a service's `waitForEndpoint` |
 /// | 48 | a policy's `telemetry`; a listener's `ignoreClientSampling` |
 /// | 49 | a service's `buffering` |
+/// | 50 | a match's `methods`, `addresses` and `body`; `signingKeys`, `consumerJwt` and `introspection`; `clientCRL`; `setIfAbsent`; a cache's `unkeyedHeaders` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    50
+    51
 } else {
-    49
+    50
 };
+
+/// The feature level required for matches by address and by body, for consumers' and opaque tokens, and for
+/// revocation lists.
+pub const CALLERS_LEVEL: u32 = 50;
 
 /// The feature level required for a service's `buffering`.
 pub const BUFFERING_LEVEL: u32 = 49;

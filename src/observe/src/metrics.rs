@@ -250,8 +250,10 @@ families! {
     reload_incomplete: Gauge = "raftgate_reload_incomplete";
     /// Background tasks that have panicked, and do no more work until the node restarts.
     tasks_panicked: Gauge = "raftgate_tasks_panicked";
-    /// Issuers whose keys could not be fetched three times in a row.
+    /// Issuers whose keys could not be fetched three times in a row, and introspection endpoints that have just failed.
     issuers_failing: Gauge = "raftgate_issuers_failing";
+    /// Revocation lists that have expired, will soon, or cannot be read.
+    revocation_lists_outdated: Gauge = "raftgate_revocation_lists_outdated";
     /// The amount that requests at this node have used of a quota.
     quota_used: CounterVec = "raftgate_quota_used_total" ["policy"];
     /// Quotas that have no room for further callers.

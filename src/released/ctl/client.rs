@@ -234,6 +234,7 @@ impl ClientCommand {
                 revision,
                 output,
             } => To::Explain {
+                data: None,
                 url,
                 method,
                 headers,

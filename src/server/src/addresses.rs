@@ -11,7 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raftgate_config::{EscapedSlashes, ListenerConfig, NodeConfig};
-use raftgate_proxy::{self as proxy, BindError, BoundListener, ListenerOptions, ProxyHandle, Tls};
+use raftgate_model::spec::CrlSource;
+use raftgate_proxy::{
+    self as proxy, BindError, BoundListener, ListenerOptions, ProxyHandle, Tls, TlsError,
+};
 use raftgate_table::OpenListener;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
@@ -324,7 +327,12 @@ fn options(index: usize, config: &ListenerConfig) -> Result<ListenerOptions, Ser
         .map(|tls| Tls::with_role(tls, config.http2, &config.role))
         .transpose();
     let tls = tls.map_err(|source| ServerError::Tls {
-        key: format!("listener[{index}].tls.{}", source.key()),
+        key: match (&source, &config.role.client_crl) {
+            (TlsError::ClientCa { path, .. }, Some(CrlSource::File(lists))) if path == lists => {
+                format!("listener[{index}].tls.client_crl")
+            }
+            _ => format!("listener[{index}].tls.{}", source.key()),
+        },
         source,
     })?;
     Ok(ListenerOptions {

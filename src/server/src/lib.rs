@@ -40,6 +40,7 @@ pub mod program;
 pub mod recovery;
 mod reload;
 mod restart;
+mod revocation;
 mod series;
 mod sessions;
 mod shutdown;
@@ -247,6 +248,9 @@ impl Server {
         let mut has_storage = true;
         let mut udp_checks = tokio::time::interval(UDP_CHECK_INTERVAL);
         udp_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut list_checks = tokio::time::interval(revocation::CHECK_INTERVAL);
+        list_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut list_files = revocation::ListFiles::default();
         loop {
             let has_http3 = self.proxy.as_ref().is_some_and(ProxyHandle::has_http3);
             tokio::select! {
@@ -257,6 +261,7 @@ impl Server {
                 }
                 Ok(()) = published.changed() => self.follow_table().await,
                 () = self.resources.retry_due() => self.open_resources().await,
+                _ = list_checks.tick() => self.check_revocation_lists(&mut list_files),
                 _ = udp_checks.tick(), if has_http3 => self.check_udp(),
                 Some(command) = requested(self.process.as_ref(), &self.alone) => {
                     if let Some(handover) = self.begin_restart(command).await {

@@ -26,7 +26,7 @@ const RETRY_MAX: Duration = Duration::from_secs(25);
 /// The ports that resources have opened.
 #[derive(Debug, Default)]
 pub(super) struct Resources {
-    sites: BTreeMap<u16, Site>,
+    pub(super) sites: BTreeMap<u16, Site>,
     /// The sockets of the old process, until the first table has been followed.
     pub(super) inherited: Inherited,
     /// The resources of the latest attempt.

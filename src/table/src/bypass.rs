@@ -133,11 +133,14 @@ impl Matched {
             request,
             own_path: None,
         };
-        let direct = search.bypassed(
-            self.snapshot.winner(self.routes, request)?,
-            &format!("GET {}", request.path),
-        );
-        direct.or_else(|| self.bypass(request))
+        let direct = self.snapshot.check_winners(self.routes, request, |winner| {
+            search.bypassed(winner, &format!("GET {}", request.path))
+        });
+        direct.or_else(|| {
+            self.snapshot
+                .winner(self.routes, request)
+                .and_then(|_| self.bypass(request))
+        })
     }
 
     /// Returns a guard that only another path of the same file has. A rule counts if it names that
@@ -148,10 +151,7 @@ impl Matched {
         files: &Files,
         services: &[&Service],
     ) -> Option<Bypass> {
-        aliases::of(request.path, files).iter().find_map(|path| {
-            let other = self
-                .snapshot
-                .winner(self.routes, &RequestView { path, ..*request })?;
+        let check = |other: &Candidate, path: &String| {
             let names_alias = match other.pattern() {
                 (PathMatchType::Exact, _) => true,
                 _ if files.extensions.is_empty() => false,
@@ -174,6 +174,12 @@ impl Matched {
                 route: other.rule.route.clone(),
                 rule: other.rule.rule_index,
             })
+        };
+        aliases::of(request.path, files).iter().find_map(|path| {
+            self.snapshot
+                .check_winners(self.routes, &RequestView { path, ..*request }, |other| {
+                    check(other, path)
+                })
         })
     }
 
@@ -286,14 +292,15 @@ impl Search<'_> {
         if path == self.request.path {
             return None;
         }
-        let winner = self.matched.snapshot.winner(
-            self.matched.routes,
-            &RequestView {
-                path,
-                ..*self.request
-            },
-        )?;
-        self.bypassed(winner, path)
+        let request = RequestView {
+            path,
+            ..*self.request
+        };
+        self.matched
+            .snapshot
+            .check_winners(self.matched.routes, &request, |winner| {
+                self.bypassed(winner, path)
+            })
     }
 
     /// Checks every folded rule that matches, because they may represent different spellings.

@@ -71,6 +71,11 @@ impl Snapshot {
                 Some(present) if *present == policy => Ok(()),
                 _ => Err("the policy is missing or differs from its resource"),
             },
+            Compiled::Consumer(consumer, .., keys)
+                if *keys != *self.consumers().signing_keys(&consumer.name) =>
+            {
+                Err("the consumer's signing keys differ")
+            }
             Compiled::Consumer(consumer, ..) => match self.consumers().get(&consumer.name) {
                 Some(present) if *present == consumer => Ok(()),
                 _ => Err("the consumer is missing or differs from its resource"),

@@ -14,8 +14,9 @@ use raftgate_model::managed::ManagedBy;
 use raftgate_model::refusal::is_refusal;
 use raftgate_model::spec::{
     Document, Expiries, FieldError, Filter, HeaderModifier, Parsed, PolicyOptions, PolicyRef,
-    RouteSettings, Rule, ServiceOptions, expiries, parse_consumer, parse_issuer_settings,
-    parse_listener, parse_policy_settings, parse_service_settings, parse_stream_route,
+    RouteSettings, Rule, ServiceOptions, SigningKey, expiries, parse_consumer_settings,
+    parse_issuer_settings, parse_listener, parse_policy_settings, parse_service_settings,
+    parse_stream_route,
 };
 use raftgate_model::trial::TrialId;
 use raftgate_model::{Kind, Name, Resource, Revision, managed};
@@ -34,7 +35,7 @@ use super::index::rule::{
     CompiledRoute, CompiledRule, Scope, Service, ServiceId, Unusual, UsualCounter,
 };
 use super::listeners::ListenerResource;
-use super::policy_secrets::{open_credentials, open_policy_secrets};
+use super::policy_secrets::{open_credentials, open_policy_secrets, open_signing_keys};
 use super::unreadable;
 
 /// A compiled resource.
@@ -48,7 +49,7 @@ pub(super) enum Compiled {
     /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
     Policy(Arc<Policy>, Option<Arc<PolicyOptions>>),
-    Consumer(Arc<Consumer>, FoundBy, Expiries),
+    Consumer(Arc<Consumer>, FoundBy, Expiries, Box<[SigningKey]>),
     /// A listener, and the name by which routes can use it.
     Listener(Name, Arc<ListenerResource>),
     Stream(Arc<CompiledRoute>),
@@ -191,9 +192,13 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             }
             Err(errors) => unreadable::replace(resource, &errors),
         },
-        Kind::Consumer => match parse_consumer(&document) {
+        Kind::Consumer => match parse_consumer_settings(&document) {
             Ok(parsed) => {
                 let name = resource.key.name.clone();
+                let (spec, mut signing_keys) = parsed.spec;
+                let reason = open_signing_keys(&name, &mut signing_keys, keyring)
+                    .err()
+                    .map(Arc::from);
                 let created_revision = resource.created_revision;
                 let found_by = match ManagedBy::of(&resource.spec).and_then(|it| it.confinement()) {
                     Some(prefix) => FoundBy::Namespace(prefix),
@@ -205,12 +210,13 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                         Arc::new(Consumer {
                             name,
                             created_revision,
-                            spec: parsed.spec,
+                            spec,
                         }),
                         found_by,
                         expiries(&document),
+                        signing_keys,
                     ),
-                    None,
+                    reason,
                 )
             }
             Err(errors) => unreadable::replace(resource, &errors),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use imbl::{OrdMap, OrdSet};
-use raftgate_model::spec::{CertificateName, ConsumerSpec, Expiries, TokenSubject};
+use raftgate_model::spec::{CertificateName, ConsumerSpec, Expiries, SigningKey, TokenSubject};
 use raftgate_model::{Name, Revision, Timestamp};
 
 /// A known client, as of one revision.
@@ -43,6 +43,7 @@ pub struct Consumers {
     /// The namespace of each of those consumers.
     confined: OrdMap<Name, Arc<str>>,
     expiries: OrdMap<Name, Arc<Expiries>>,
+    signing_keys: OrdMap<Name, Arc<[SigningKey]>>,
 }
 
 /// The policies that can find a consumer by its credentials.
@@ -132,6 +133,24 @@ impl Consumers {
         }
     }
 
+    pub(super) fn set_signing_keys(&mut self, consumer: &Name, keys: Box<[SigningKey]>) {
+        if !keys.is_empty() {
+            self.signing_keys.insert(consumer.clone(), keys.into());
+        }
+    }
+
+    /// Returns a consumer's signing keys.
+    pub(crate) fn signing_keys(&self, consumer: &Name) -> &[SigningKey] {
+        self.signing_keys.get(consumer).map_or(&[], |keys| keys)
+    }
+
+    /// Returns a consumer's signing key with this issuer.
+    pub(crate) fn signing_key(&self, consumer: &Name, issuer: &str) -> Option<&SigningKey> {
+        self.signing_keys(consumer)
+            .iter()
+            .find(|key| *key.issuer == *issuer)
+    }
+
     /// Returns each credential that expires, with its consumer and its end.
     #[doc(hidden)]
     pub fn expiries(&self) -> impl Iterator<Item = (&Name, &str, Timestamp)> {
@@ -151,6 +170,7 @@ impl Consumers {
 
     pub(super) fn remove(&mut self, name: &Name) {
         self.expiries.remove(name);
+        self.signing_keys.remove(name);
         let Some(consumer) = self.by_name.remove(name) else {
             return;
         };

@@ -63,6 +63,7 @@
 pub mod acme;
 mod aliases;
 mod attachments;
+pub mod body;
 mod bypass;
 mod certificate;
 mod certificates;

@@ -1,9 +1,11 @@
-//! Decrypts the secrets of policies and services.
+//! Decrypts the secrets of policies, services and consumers.
 
 use std::sync::Arc;
 
 use raftgate_identity::secrets::{Keyring, SecretLocation};
-use raftgate_model::spec::{PolicyOptions, PolicySpec, Secret, ServiceOptions};
+use raftgate_model::spec::{
+    PolicyOptions, PolicySpec, Secret, ServiceOptions, SigningKey, VerifyingKey,
+};
 use raftgate_model::{Kind, Name};
 
 /// Decrypts all secrets in place. If that fails for one, returns the reason. The policy must still be
@@ -46,6 +48,10 @@ pub fn open_policy_secrets(
         let field = "authentication/oidc/clientSecret";
         open(field, format!("/{field}"), secret);
     }
+    if let Some(provider) = &mut modifiers.tokens.introspection {
+        let field = "authentication/introspection/clientSecret";
+        open(field, format!("/{field}"), &mut provider.client_secret);
+    }
     for (key, secret) in modifiers
         .script
         .iter_mut()
@@ -79,6 +85,28 @@ pub(crate) fn open_credentials(
         )
         .map_err(|error| format!("/{field}/{header}: {error}"))
     })
+}
+
+/// Works like [`open_policy_secrets`] for the signing keys of a consumer.
+pub(crate) fn open_signing_keys(
+    name: &Name,
+    keys: &mut [SigningKey],
+    keyring: &Keyring,
+) -> Result<(), String> {
+    let mut result = Ok(());
+    for (index, key) in keys.iter_mut().enumerate() {
+        let location = SecretLocation {
+            kind: Kind::Consumer,
+            name,
+            field: "signingKeys/secret",
+        };
+        if let VerifyingKey::Secret(shared) = &mut key.key
+            && let Err(error) = open(keyring, location, &mut shared.secret)
+        {
+            result = Err(format!("/signingKeys/{index}/secret: {error}"));
+        }
+    }
+    result
 }
 
 fn open(

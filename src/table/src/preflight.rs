@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use http::header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
 use http::{HeaderMap, HeaderName, Method};
-use raftgate_model::spec::{Filter, Place, PolicySpec};
+use raftgate_model::spec::{Filter, Place, PolicySpec, Subject};
 
 use super::AcceptedRoutes;
 use super::index::conditions::{Failure, RequestView, header_matches, queries_match};
@@ -133,11 +133,11 @@ fn exempts_preflights(spec: &PolicySpec) -> bool {
 fn could_match(candidate: &Candidate, preflight: &RequestView<'_>) -> bool {
     let conditions = candidate.route_match();
     let headers = preflight.headers;
-    conditions
-        .headers
-        .iter()
-        .all(|header| header_matches(header, headers) || may_be_sent(&header.name, headers))
-        && queries_match(conditions, preflight.query)
+    conditions.headers.iter().all(|header| {
+        header_matches(header, headers)
+            || Subject::is_field(&header.name)
+            || may_be_sent(&header.name, headers)
+    }) && queries_match(conditions, preflight.query)
 }
 
 fn may_be_sent(name: &HeaderName, preflight: &HeaderMap) -> bool {
@@ -149,5 +149,6 @@ fn may_be_sent(name: &HeaderName, preflight: &HeaderMap) -> bool {
         .flat_map(|line| line.split(','))
         .map(str::trim)
         .chain(UNANNOUNCED);
-    names.any(|announced| announced.eq_ignore_ascii_case(name.as_str()))
+    !Subject::is_computed(name)
+        && names.any(|announced| announced.eq_ignore_ascii_case(name.as_str()))
 }

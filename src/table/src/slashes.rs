@@ -30,10 +30,12 @@ impl Matched {
         let mut decoded = readings.iter().filter(|it| !it.path.contains("%2F"));
         decoded.find_map(|reading| {
             let path = &*reading.path;
-            let rule = self
-                .snapshot
-                .rule_for(self.routes, &RequestView { path, ..*request });
-            Some((path.to_owned(), rule.filter(is_foreign)?))
+            let foreign = self.snapshot.check_winners(
+                self.routes,
+                &RequestView { path, ..*request },
+                |candidate| Some(&*candidate.rule).filter(is_foreign),
+            );
+            Some((path.to_owned(), foreign?))
         })
     }
 

@@ -24,6 +24,8 @@ pub enum Event {
     Unbuffered,
     /// A body was streamed, because its client had used up its share of the buffers.
     ShareUsedUp,
+    /// The introspection endpoint of a policy, whose name replaces the service's, has failed.
+    Introspection,
     /// A request is open only because its client is slow.
     SlowClient,
     /// A response was late while that was the case.
@@ -34,7 +36,7 @@ impl Event {
     fn lifetime(self) -> Duration {
         Duration::from_secs(match self {
             Event::SlowClient => 3,
-            Event::Fallback | Event::Unbuffered | Event::ShareUsedUp => 60,
+            Event::Fallback | Event::Unbuffered | Event::ShareUsedUp | Event::Introspection => 60,
             Event::QueuedBehindSlowClient => 600,
         })
     }
@@ -47,6 +49,8 @@ pub enum Trouble {
     Reload,
     /// The keys of an issuer cannot be renewed.
     Issuer,
+    /// A listener's revocation list expires, or its file cannot be read.
+    Revocation,
     /// A background task has panicked. The text is its name.
     Task,
 }

@@ -67,7 +67,7 @@ pub use monitor::{EndpointMonitor, EndpointRegistry, EndpointStatus};
 pub use overload::{Admission, Refused, ServiceLoad};
 pub use servers::{
     CodeFlow, Connection as ServerConnection, Connector, HttpClient, HttpError, IssuerClient,
-    LoginError, OpenIdClient, Tokens, token_lifetime,
+    LoginError, OpenIdClient, Tokens, introspect, token_lifetime,
 };
 pub use service::InFlight;
 pub use service::marks::MarkList;

@@ -64,6 +64,7 @@ const CASES = {
   QuotaFull: [['raftgate_quotas_full', '0+0x20', '1+0x20']],
   BufferingSkipped: [['raftgate_buffering_skipped_total{reason="disk"}', '0+0x20', '0+1x20']],
   ExportFailing: [['raftgate_exports_failing', '0+0x20', '1+0x20']],
+  RevocationListOutdated: [['raftgate_revocation_lists_outdated', '0+0x20', '1+0x20']],
   IssuerFailing: [['raftgate_issuers_failing', '0+0x20', '1+0x20']],
   EncryptionKeysDiffer: [['raftgate_encryption_keys_differ', '0+0x20', '1+0x20']],
   TokenExpiring: [['raftgate_token_expiry_timestamp_seconds{account="a"}', FAR, SOON]],

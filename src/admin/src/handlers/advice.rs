@@ -10,6 +10,7 @@ use raftgate_api as api;
 use raftgate_checks::advice::{Dismissed, Site};
 use raftgate_checks::{Class, Fact, codes};
 use raftgate_model::State;
+use raftgate_model::spec::Subject;
 use raftgate_model::{Kind, Name, ResourceKey, Stored as _};
 use raftgate_table::Snapshot;
 use raftgate_table::witness::{self, openings};
@@ -87,6 +88,9 @@ pub(crate) async fn probes(Admitted(shared, call): Admitted) -> Reply {
     offload(usize::MAX, move || {
         let (found, incomplete) =
             witness::probes(&table, |route| call.principal.sees(route.as_str()));
+        let (unsendable, found): (Vec<_>, Vec<_>) = found
+            .into_iter()
+            .partition(|witness| witness.headers.keys().any(Subject::is_computed));
         let items = found.into_iter().map(|witness| {
             let query = witness.query.unwrap_or_default();
             let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
@@ -116,6 +120,7 @@ pub(crate) async fn probes(Admitted(shared, call): Admitted) -> Reply {
             &api::Probes {
                 items: items.collect(),
                 incomplete,
+                omitted: unsendable.len(),
             },
         ))
     })

@@ -440,7 +440,7 @@ impl Reader {
         if !self.wanted.is_pruning() {
             self.wanted
                 .warnings
-                .add(risks::of_consumers(&self.wanted.base, &self.risky, now()));
+                .add(risks::of_credentials(&self.wanted.base, &self.risky, now()));
         }
         if let Some(pruned) = self.wanted.pruned.clone()
             && let Err(halt) = self.prune(&pruned)

@@ -61,10 +61,13 @@ fn sample(shared: &Shared, table: &Snapshot, certificates: &[Wanted], metrics: &
     for (gauge, kind) in [
         (&metrics.reload_incomplete, Trouble::Reload),
         (&metrics.issuers_failing, Trouble::Issuer),
+        (&metrics.revocation_lists_outdated, Trouble::Revocation),
         (&metrics.tasks_panicked, Trouble::Task),
     ] {
         gauge.set(shared.admin.live.troubles().get(kind).len() as i64);
     }
+    let of_providers = shared.admin.live.troubles().recent(Event::Introspection);
+    metrics.issuers_failing.add(of_providers.len() as i64);
     metrics
         .encryption_keys_differ
         .set(keys::problem(shared).is_some().into());

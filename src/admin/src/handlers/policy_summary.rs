@@ -3,6 +3,7 @@
 use itertools::Itertools as _;
 use raftgate_model::Name;
 use raftgate_model::spec::{Authentication, LimitKey, PolicySpec, RateLimit, format_duration};
+use raftgate_model::spec::{PolicyOptions, TokenMethods, Verifier};
 use raftgate_table::Snapshot;
 
 /// Returns the name and the main setting of each section.
@@ -37,9 +38,12 @@ pub(super) fn sections(
         ("rateLimit", rate_limit.as_ref().map(|it| limit(it))),
         (
             "authentication",
-            authentication
-                .as_ref()
-                .map(|it| methods(it, table.login(name).is_some())),
+            authentication.as_ref().map(|it| {
+                methods(
+                    it,
+                    table.sections(name).and_then(|sections| sections.options),
+                )
+            }),
         ),
         (
             "externalAuth",
@@ -87,12 +91,22 @@ fn limit(limit: &RateLimit) -> String {
     }
 }
 
-fn methods(authentication: &Authentication, has_login: bool) -> String {
+fn methods(authentication: &Authentication, options: Option<&PolicyOptions>) -> String {
+    let tokens = options.map_or(TokenMethods::NONE, |options| &options.tokens);
+    let mut verifiers = tokens.verifiers(&authentication.jwt);
     let methods = [
-        (has_login, "login"),
+        (
+            options.is_some_and(|options| options.login.is_some()),
+            "login",
+        ),
         (authentication.api_key.is_some(), "API key"),
         (authentication.basic.is_some(), "password"),
-        (!authentication.jwt.is_empty(), "JWT"),
+        (
+            verifiers.any(|(_, verifier)| matches!(verifier, Verifier::Issuer)),
+            "JWT",
+        ),
+        (tokens.consumers.is_some(), "consumer's JWT"),
+        (tokens.introspection.is_some(), "opaque token"),
         (authentication.certificate, "client certificate"),
         (authentication.anonymous, "anonymous"),
     ];

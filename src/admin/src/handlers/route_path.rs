@@ -7,6 +7,7 @@ use itertools::Itertools as _;
 use raftgate_api as api;
 use raftgate_checks::reason_of;
 use raftgate_model::secret_text::HIDDEN;
+use raftgate_model::spec::Subject;
 use raftgate_model::spec::{BackendRef, Filter, RouteMatch, format_duration};
 use raftgate_model::{Kind, Name, ResourceKey, hostname};
 use raftgate_table::policy::{Section, section_against_strangers, steps};
@@ -233,7 +234,13 @@ impl<'a> View<'a> {
 }
 
 fn condition(found: &RouteMatch) -> api::PathCondition {
-    let headers = found.headers.iter().map(|it| it.name.to_string());
+    let headers = found
+        .headers
+        .iter()
+        .map(|condition| match Subject::of(&condition.name) {
+            Subject::Header(name) => name.to_string(),
+            computed => computed.to_string(),
+        });
     let query = found.query_params.iter().map(|it| it.name.clone());
     api::PathCondition {
         r#type: found.path.match_type.as_str().to_owned(),

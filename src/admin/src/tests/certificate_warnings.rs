@@ -102,3 +102,71 @@ async fn likely_mistakes_produce_warnings() {
     let losses = reported.iter().filter(is_loss).count();
     assert_eq!((losses, reported.len() - losses), (5, 4), "{reported:?}");
 }
+
+#[tokio::test]
+async fn lists_that_revoke_less_than_they_should_produce_warnings() {
+    let api = Api::with_keys(&[1]);
+    super::certificates::raise(&api, raftgate_model::limits::FEATURE_LEVEL_MAX);
+    let [ours, namesake] = [(); 2].map(|()| {
+        let mut parameters = rcgen::CertificateParams::default();
+        parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        rcgen::CertifiedIssuer::self_signed(parameters, rcgen::KeyPair::generate().unwrap())
+            .unwrap()
+    });
+    let put = async |signer, [start, end]: [i32; 2], count: u64| {
+        let entry = |serial: u64| rcgen::RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: rcgen::date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(start, 1, 1),
+            next_update: rcgen::date_time_ymd(end, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: (1..=count).map(entry).collect(),
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        let tls = json!({"clientCA": ours.pem(), "clientCRL": list.signed_by(signer).unwrap().pem().unwrap()});
+        let response = api
+            .put(
+                "/v1/listeners/l",
+                &json!({"protocol": "HTTPS", "port": 8443, "tls": tls}),
+            )
+            .await;
+        assert!(response.status < 300, "{response:?}");
+        response.body["warnings"].to_string()
+    };
+    assert!(!put(&ours, [2020, 3000], 0).await.contains(" list "));
+    let without_any = api.revision();
+    assert!(!put(&ours, [2021, 3000], 2).await.contains(" list "));
+    let back = json!({"toRevision": without_any}).to_string();
+    let undone = api.send("POST /v1/rollback?dryRun=true", &[], back).await;
+    assert!(
+        undone
+            .body
+            .to_string()
+            .contains("accepts revoked certificates again"),
+        "{undone:?}"
+    );
+    assert!(
+        put(&ours, [2020, 3000], 1)
+            .await
+            .contains("accepts revoked certificates again")
+    );
+    assert!(
+        !put(&ours, [2022, 3000], 0).await.contains(" list "),
+        "a newer list may be shorter"
+    );
+    assert!(
+        put(&ours, [2023, 2024], 0)
+            .await
+            .contains("has expired at 2024")
+    );
+    assert!(
+        put(&namesake, [2025, 3000], 0)
+            .await
+            .contains("is not signed by that CA's key")
+    );
+}

@@ -251,7 +251,8 @@ pub(crate) async fn transact(
         operations: content.operations.clone(),
         is_partial: false,
     };
-    let mut warnings = Findings::from_iter(risks::of_consumers(&state, &effect.operations, now()));
+    let mut warnings =
+        Findings::from_iter(risks::of_credentials(&state, &effect.operations, now()));
     if !effect.gone.is_empty() {
         let shared = Arc::clone(shared);
         let operations = effect.operations.clone();

@@ -160,6 +160,12 @@ codes! {
     credentials_revived(consumer, credentials): Risk,
         "{consumer}: this brings back credentials that were revoked since: {credentials}"
         fix "remove them to keep them revoked";
+    revocations_lifted(listener, certificates): Risk,
+        "{listener}: this accepts revoked certificates again: {certificates}"
+        fix "set `tls.clientCRL` to the CA's current list to keep them revoked";
+    revocation_list_expired(listener, issuer, end): Warning,
+        "{listener}: the revocation list of {issuer} has expired at {end}, so it may lack later revocations"
+        fix "get a new one from the CA";
     large_prune(deleted, total): Risk,
         "the prune deletes {deleted} of {total} resources" fix "check that the files are complete";
     age_not_restored(level, resources, needed): Warning,
@@ -248,6 +254,9 @@ codes! {
         "{service} gets the client's path, so a page such as its /ping admits anybody"
         fix "set `http.pathOverride`";
     no_method(policy): Advice, "`authentication.jwt` is empty, so every request is refused" fix "add an issuer";
+    template_stops_cache(policy, route, header): Advice,
+        "a template sets {header} for {route}, so only its responses with `public` or `s-maxage` are cached"
+        fix "list the header in `cache.unkeyedHeaders` if no response depends on it, or else in `cache.key.headers`";
     unknown_method(resource, method): Advice, "{method} is not a registered method" fix "check its spelling";
     every_service(discovery, registry): Advice, "every service in {registry}, including databases, gets a route"
         fix "set `routes.tags` or `routes.include`, which may be `[\"*\"]`";
@@ -438,6 +447,11 @@ codes! {
         "The login of policy {policy:name} has failed in the last minute" detail "{cause}";
     issuer_failing(cause): Problem("IssuerFailing"), "An issuer's keys cannot be fetched"
         detail "Its tokens get 503 once the stored keys are 24 hours old: {cause}";
+    introspection_failing(policy, cause): Problem("IssuerFailing"),
+        "The introspection endpoint of policy {policy:name} has failed in the last minute"
+        detail "Its tokens get 503: {cause}";
+    revocation_list_outdated(cause): Problem("RevocationListOutdated"), "A revocation list needs to be replaced"
+        detail "{cause}";
     buffering_skipped(service, cause): Problem("BufferingSkipped"),
         "Bodies of service {service:name} were streamed instead of buffered in the last minute" detail "{cause}."
         fix "Give the node's `[buffers]` more room, or a writable `dir` with more space.";

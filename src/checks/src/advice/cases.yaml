@@ -43,6 +43,14 @@ auth-without-path:
 no-method:
 - Policy/a: {authentication: {jwt: [], apiKey: {}}}
 - Policy/a: {authentication: {jwt: []}}
+template-stops-cache:
+- Policy/a: {cache: {unkeyedHeaders: [X-Real-IP]}}
+  Route/r: {policies: [a], rules: [{backendRefs: [{name: app}], filters: &address [{type: RequestHeaderModifier,
+    requestHeaderModifier: {set: [{name: X-Real-IP, template: "{address}"}]}}]}]}
+- Policy/a: {cache: {}}
+- Policy/a: {listeners: ["*"], cache: {}}
+  Route/r: {rules: *app}
+- Route/r: {rules: [{backendRefs: [{name: app}], filters: *address}]}
 unknown-method:
 - Policy/a: {access: {allow: [{methods: [PROPFIND]}]}}
 - Policy/a: {access: {allow: [{methods: [PROPFND]}]}}

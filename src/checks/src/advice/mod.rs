@@ -82,6 +82,17 @@ pub fn of_files(operations: Vec<Operation>) -> Vec<Finding> {
     Site::new(&state, &Snapshot::build(&state).into(), &[]).lint()
 }
 
+fn has_templates(rule: &Rule) -> bool {
+    let of_backends = rule
+        .backend_refs
+        .iter()
+        .flat_map(|backend| &backend.filters);
+    rule.filters
+        .iter()
+        .chain(of_backends)
+        .any(rules::has_templates)
+}
+
 /// Returns false if the write certainly causes no advice, which spares most writes a compilation.
 pub(crate) fn may_arise(change: &Change) -> bool {
     let written = &change.written;
@@ -100,7 +111,9 @@ pub(crate) fn may_arise(change: &Change) -> bool {
             .any(|(_, spec, _)| spec.endpoints.iter().any(|endpoint| endpoint.weight == 0))
         || written.routes().any(|(key, route)| {
             let spec = &route.spec;
-            spec.rules.iter().any(is_sticky)
+            spec.rules
+                .iter()
+                .any(|rule| is_sticky(rule) || has_templates(rule))
                 || !rules::of_route(
                     key,
                     spec.hostnames.iter().map(String::as_str),
@@ -135,6 +148,7 @@ fn new(change: &Change, found: &mut Findings) -> Option<()> {
                 .filters
                 .iter()
                 .any(|filter| matches!(filter, Filter::Policy(_)));
+            affects_policies |= has_templates(&rule.rule);
             affects_policies |= after.table.has_places() && places::has_rewrite(rule);
             let sticky = rule
                 .rule

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::spec::{
-    AuthStyle, Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections,
+    AuthStyle, Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections, SigningKey,
     route_template_of,
 };
 use raftgate_model::{Kind, Name, ResourceKey, known_method};
+use raftgate_table::policy::{identity_by_rule, personal_template};
+use raftgate_table::{AttachedPolicy, CompiledRule};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -24,6 +26,7 @@ const OF_POLICIES: &[PolicyRule] = &[
     shared_access_token,
     auth_without_path,
     no_method,
+    template_stops_cache,
     unknown_in_policy,
     variable_in_policy,
     unused_guard,
@@ -172,6 +175,7 @@ pub(super) fn still_accepted(
     let loses_subject = old
         .subjects
         .iter()
+        .filter(|entry| !SigningKey::is_subject(entry))
         .any(|entry| new.is_none_or(|new| !new.subjects.contains(entry)));
     let accepts = |methods: &Authentication| {
         (loses_certificate && methods.certificate) || (loses_subject && !methods.jwt.is_empty())
@@ -233,6 +237,59 @@ fn auth_without_path(_: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> O
         .is_some_and(|options| options.auth.style == AuthStyle::GatewayApi);
     (auth.path.is_empty() && auth.path_override.is_none() && !is_standard)
         .then(|| codes::auth_without_path(key, (Kind::Service, &auth.service)))
+}
+
+fn template_stops_cache(
+    site: &Site<'_>,
+    key: &ResourceKey,
+    policy: Sections<'_>,
+) -> Option<Finding> {
+    let settings = policy.options?.cache.as_ref()?;
+    let table = site.table;
+    let open = site.open_listeners();
+    let of_rule = |rule: &CompiledRule, chain: &[AttachedPolicy]| {
+        table
+            .cache_of(chain)
+            .filter(|(index, _)| chain[*index].name == key.name)?;
+        // The responses to a caller are not shared in any case.
+        let is_anonymous = identity_by_rule(false, chain, &settings.key, [].into_iter()).is_none()
+            && chain.iter().filter_map(AttachedPolicy::spec).all(|spec| {
+                spec.authentication
+                    .as_ref()
+                    .is_none_or(|methods| methods.anonymous)
+            });
+        let of_policies = chain
+            .iter()
+            .filter_map(|own| table.modifiers_of(own))
+            .flat_map(|own| &own.filters);
+        let of_backends = rule
+            .rule
+            .backend_refs
+            .iter()
+            .flat_map(|backend| &backend.filters);
+        let filters = rule
+            .rule
+            .filters
+            .iter()
+            .chain(of_backends)
+            .chain(of_policies);
+        let header = personal_template(&settings.key, filters).filter(|_| is_anonymous)?;
+        Some(codes::template_stops_cache(
+            key,
+            (rule.kind(), &rule.route),
+            header.as_str(),
+        ))
+    };
+    let options = table
+        .all_policies()
+        .filter_map(|own| table.sections(&own.name)?.options);
+    let is_of_policy = options.flat_map(|own| &own.filters).any(has_templates);
+    let rules = table
+        .all_rules()
+        .filter(|rule| is_of_policy || super::has_templates(&rule.rule));
+    let mut chains =
+        rules.flat_map(|rule| site.chains_of(rule, &open).map(move |chain| (rule, chain)));
+    chains.find_map(|(rule, chain)| of_rule(rule, &chain))
 }
 
 fn no_method(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
@@ -377,4 +434,9 @@ fn fallback_lacks_identity(site: &Site<'_>, key: &ResourceKey) -> Option<Finding
                 header.as_str(),
             ))
         })
+}
+
+/// Returns true if a filter computes a header for the backend.
+pub(super) fn has_templates(filter: &Filter) -> bool {
+    matches!(filter, Filter::RequestHeaderModifier(modifier) if !modifier.templates.is_empty())
 }

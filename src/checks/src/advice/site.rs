@@ -8,7 +8,7 @@ use itertools::iproduct;
 use raftgate_model::spec::{Filter, Guard, Place};
 use raftgate_model::{Kind, Name, ResourceKey, State, hostname};
 use raftgate_table::witness::FileListener;
-use raftgate_table::{CompiledRule, Snapshot};
+use raftgate_table::{AttachedPolicy, CompiledRule, Snapshot};
 
 /// A configuration that is examined.
 #[derive(Debug)]
@@ -137,6 +137,17 @@ impl<'a> Site<'a> {
         })
     }
 
+    /// Returns a rule's policies on each of its listeners. `open` has those of a rule that names none.
+    pub(super) fn chains_of<'s>(
+        &'s self,
+        rule: &'s CompiledRule,
+        open: &'s BTreeSet<&str>,
+    ) -> impl Iterator<Item = Vec<AttachedPolicy>> {
+        let named = rule.listeners().iter().map(AsRef::as_ref);
+        let listeners = named.chain(open.iter().copied().filter(|_| rule.listeners().is_empty()));
+        listeners.flat_map(|listener| self.table.policy_chains(rule, listener))
+    }
+
     fn note_rule(&self, rule: &CompiledRule, open: &BTreeSet<&str>, uses: &mut Uses) {
         let backends = || {
             rule.rule
@@ -161,9 +172,7 @@ impl<'a> Site<'a> {
         if !self.table.may_have_own_guard(rule) {
             return;
         }
-        let named = rule.listeners().iter().map(AsRef::as_ref);
-        let listeners = named.chain(open.iter().copied().filter(|_| rule.listeners().is_empty()));
-        for chain in listeners.flat_map(|listener| self.table.policy_chains(rule, listener)) {
+        for chain in self.chains_of(rule, open) {
             let names = Vec::from_iter(
                 chain
                     .iter()

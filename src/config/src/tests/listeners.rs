@@ -30,7 +30,7 @@ fn the_kind_and_the_file_have_the_same_keys() {
         let fields = ty.fields().filter(|it| !only_kind.contains(&it.name));
         let mut count = 0;
         for field in fields {
-            let words = field.name.replace("CA", "Ca");
+            let words = field.name.replace("CA", "Ca").replace("CRL", "Crl");
             let key: String = words
                 .chars()
                 .flat_map(|it| {

@@ -58,8 +58,16 @@ pub enum ClientCommand {
         /// The request's URL, or HOST/PATH
         url: String,
         /// The request's method
-        #[arg(long, short = 'X', default_value = "GET")]
+        #[arg(
+            long,
+            short = 'X',
+            default_value = "GET",
+            default_value_if("data", clap::builder::ArgPredicate::IsPresent, "POST")
+        )]
         method: String,
+        /// The request's body, for rules that match a JSON field; implies `-X POST`
+        #[arg(long, short, value_name = "JSON")]
+        data: Option<String>,
         /// Request header, as `Name: value`; may be repeated
         #[arg(long = "header", short = 'H', value_name = "NAME: VALUE", value_parser = header)]
         headers: Vec<(String, String)>,

@@ -54,8 +54,12 @@ async fn kinds_with_encrypted_secrets(client: &Client) -> Vec<&'static str> {
         let path = format!("/v1/{}?limit=1000&consistency=local", kind.plural());
         let page = client.get::<Page<Resource>>(&path).await;
         // An issuer's account and certificates have private keys.
-        let has_secret =
-            |item: &Resource| kind == Kind::AcmeIssuer || !secrets(kind, &item.spec).is_empty();
+        let has_secret = |item: &Resource| {
+            kind == Kind::AcmeIssuer
+                || secrets(kind, &item.spec)
+                    .iter()
+                    .any(|secret| secret.protection == Protection::Sealed)
+        };
         if page.is_ok_and(|page| page.items.iter().any(has_secret)) {
             plurals.push(kind.plural());
         }

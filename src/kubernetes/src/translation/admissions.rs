@@ -12,7 +12,7 @@ use raftgate_admission::{self as admission, Sealer};
 use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::ResourceKey;
 use raftgate_model::limits::DOCUMENT_BYTES_MAX;
-use raftgate_model::schema::Protection;
+use raftgate_model::schema::{Protection, walk};
 use raftgate_model::secret_text::HIDDEN;
 use raftgate_model::spec::canonical;
 use serde::Deserialize as _;
@@ -128,7 +128,9 @@ impl Admissions {
         if let Some(stored) = stored.filter(|_| {
             keyed.is_none()
                 && !secrets.is_empty()
-                && key.kind.info().has_secrets(Protection::Sealed)
+                && walk::secrets(key.kind, &spec)
+                    .iter()
+                    .any(|secret| secret.protection == Protection::Sealed)
         }) {
             reader.plan_stored(&key, stored.clone());
             return None;

@@ -86,7 +86,11 @@ fn usable_spec(reader: &Reader<'_>, object: &Object) -> (Value, Option<Fault>) {
         let [name, key] = ["name", "key"].map(|part| field["secretKeyRef"][part].as_str());
         secret_text(reader, &object.id.namespace, name?, key?).err()
     };
-    for (list, label) in [("apiKeys", "name"), ("passwords", "username")] {
+    for (list, label) in [
+        ("apiKeys", "name"),
+        ("passwords", "username"),
+        ("signingKeys", "issuer"),
+    ] {
         let Some(Value::Array(credentials)) = spec.get_mut(list) else {
             continue;
         };

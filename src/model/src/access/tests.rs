@@ -286,7 +286,9 @@ const PLAIN_TEXT: &str = "addresses.allow addresses.deny allow.claims allow.grou
      discovery.metadata set.template add.template cookie.name cookie.path header.name \
      loadBalancing.hashOn errorPages.contentType errorPages.body oidc.issuer oidc.clientId \
      oidc.scopes oidc.claimHeaders oidc.groupsClaim oidc.groups oidc.claims oidc.emailDomains \
-     oidc.tenants oidc.parameters";
+     oidc.tenants oidc.parameters introspection.clientId introspection.issuer introspection.audiences \
+     introspection.claimHeaders introspection.groupsClaim introspection.header introspection.cookie \
+     introspection.queryParam";
 
 #[test]
 fn every_field_that_teams_write_has_a_rule_or_is_known_to_be_plain_text() {

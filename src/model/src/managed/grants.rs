@@ -185,7 +185,10 @@ impl Rights {
         let checked = scope.check_fields(key, checked.to_string().as_bytes(), true);
         checked.map_err(|error| error.to_string())?;
         let methods = &spec["authentication"];
-        if methods["jwt"].is_null() && methods["oidc"].is_null() {
+        if ["jwt", "oidc", "introspection"]
+            .iter()
+            .all(|name| methods[name].is_null())
+        {
             return Ok(());
         }
         spec["authentication"]["allowedHosts"] = json!(self.hosts.entries());
@@ -197,7 +200,13 @@ impl Rights {
         let (policy, options) = &parsed.spec;
         let issuers = policy.authentication.iter().flat_map(|it| &it.jwt);
         let issuers = issuers.chain(options.login.iter().map(|it| &it.tokens));
-        let refused = issuers.filter_map(|it| self.hosts.refused_host(&it.keys.url()?));
+        let of_provider = options
+            .tokens
+            .introspection
+            .iter()
+            .map(|provider| &provider.endpoint);
+        let sources = issuers.map(|issuer| &issuer.keys).chain(of_provider);
+        let refused = sources.filter_map(|source| self.hosts.refused_host(&source.url()?));
         refused
             .map(|host| self.lacks_host(&host))
             .next()

@@ -80,6 +80,18 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
     Ok(certificates)
 }
 
+/// Returns the decoded content of each block with this label, which rustls must know.
+pub(crate) fn blocks(text: &[u8], label: &str) -> Result<Vec<Vec<u8>>, PemError> {
+    let mut found = Vec::new();
+    for block in Blocks::of(text)? {
+        let block = block?;
+        if block.label == label {
+            found.extend(block.decode()?.map(|(_, der)| der));
+        }
+    }
+    Ok(found)
+}
+
 /// Returns the first unencrypted private key in `text` (PKCS#8, PKCS#1 or SEC1).
 ///
 /// # Errors

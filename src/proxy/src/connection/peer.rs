@@ -1,6 +1,6 @@
 //! The facts about a client that its connection and all its streams share.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -14,6 +14,8 @@ use crate::worker::Worker;
 /// The client information shared by all exchanges on a connection.
 #[derive(Debug)]
 pub(super) struct Peer {
+    /// The settings that have replaced `listener` during the handshake.
+    pub(super) newer: RefCell<Option<Rc<Listener>>>,
     pub(super) worker: Rc<Worker>,
     pub(super) listener: Rc<Listener>,
     pub(super) address: IpAddr,
@@ -45,6 +47,7 @@ impl Peer {
             is_trusted,
             forwarded_for,
             secured,
+            newer: RefCell::default(),
             is_offered: Cell::new(false),
             is_new: Cell::new(false),
         }))

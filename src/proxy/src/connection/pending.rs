@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::super::framing::FramingError;
 use super::super::listener::{Listener, ListenerOptions};
-use super::super::tls::Secured;
+use super::super::tls::{Secured, SecuredClient};
 use super::super::worker::Worker;
 use super::copy::{End, Progress};
 use super::{Downstream, Peer, Phase, Protocol, Registration, lingering_close};
@@ -42,6 +42,7 @@ impl Arrival {
         listener: &Rc<Listener>,
         options: &ListenerOptions,
         address: IpAddr,
+        client: Option<Box<SecuredClient>>,
     ) -> Option<Arrival> {
         if worker.connections.is_outdated.get() {
             return None;
@@ -51,7 +52,7 @@ impl Arrival {
             server_name: Box::default(),
             protocol: Protocol::Http1,
             listener: Some(options.name.clone()),
-            client: None,
+            client,
         };
         let peer = Peer::new(worker, listener, address, Some(secured))?;
         let mut connection = Downstream::new(peer, Protocol::Http1, None);

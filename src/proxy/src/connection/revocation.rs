@@ -3,11 +3,14 @@
 //! Once a second, the worker checks each exchange that has a credential or is ending, and moves it to its
 //! next [`Standing`].
 
+use std::rc::Rc;
+
 use raftgate_table::Snapshot;
 use raftgate_table::policy::Grant;
 
 use super::Downstream;
 use crate::listener::Listener;
+use crate::tls::SecuredClient;
 
 /// The reason that a client gets.
 pub(crate) const REVOKED: &str = "the credential is no longer valid";
@@ -107,17 +110,27 @@ impl Downstream {
     }
 
     /// Closes the connection if the new settings of its address no longer trust its client certificate.
-    pub(crate) fn check_trust(&self, new: &Listener) {
-        if let Some(secured) = self
-            .secured()
-            .filter(|_| self.is_socket() && self.listener().address == new.address)
-            && let Some(client) = &secured.client
-            && let Some(tls) = new.tls_of(secured.listener.as_deref())
+    pub(crate) fn check_trust(&self, new: &Rc<Listener>) {
+        if !self.is_socket() || self.listener().address != new.address {
+            return;
+        }
+        self.peer.newer.replace(Some(Rc::clone(new)));
+        if let Some(secured) = self.secured()
             && self.drained_since().is_none()
-            && self.listener().tls_of(secured.listener.as_deref()) != Some(tls)
-            && tls.verify_again(Some(&client.chain)).is_err()
+            && !self.trusts(secured.listener.as_deref(), secured.client.as_deref())
         {
             self.end_for("revoked");
         }
+    }
+
+    /// Returns false if the settings of a listener have changed since this connection began, and refuse `client`.
+    /// A handshake calls this at its end, because it has used the former settings.
+    pub(crate) fn trusts(&self, listener: Option<&str>, client: Option<&SecuredClient>) -> bool {
+        let newer = self.peer.newer.take();
+        let tls = newer.as_ref().and_then(|newer| newer.tls_of(listener));
+        let changed = tls.filter(|tls| self.listener().tls_of(listener) != Some(tls));
+        changed
+            .zip(client)
+            .is_none_or(|(tls, client)| tls.verify_again(Some(&client.chain)).is_ok())
     }
 }

@@ -127,7 +127,11 @@ pub(super) fn remove_owned(
     {
         if let Filter::RequestHeaderModifier(modifier) = filter {
             let set = modifier.set.iter().map(|header| &header.name);
-            let templates = modifier.templates.iter().map(|template| &template.name);
+            let templates = modifier
+                .templates
+                .iter()
+                .filter(|template| template.default_value().is_none());
+            let templates = templates.map(|template| &template.name);
             names.extend(set.chain(templates).chain(&modifier.remove).cloned());
         }
     }

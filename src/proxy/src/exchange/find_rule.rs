@@ -1,5 +1,7 @@
 //! The matching phase of an exchange, which finds the rule.
 
+use std::sync::Arc;
+
 use http::request;
 use raftgate_observe::KnownBug;
 use raftgate_table::decision::Facts;
@@ -39,16 +41,15 @@ impl Admitted<'_> {
 }
 
 impl Exchange<'_> {
-    /// Loads the routing table and finds the matching rule. The rest of the exchange uses only this
-    /// revision.
+    /// Finds the matching rule. The rest of the exchange uses only this revision of the table.
     pub(super) fn find_rule(
         &mut self,
+        table: Arc<Snapshot>,
         head: &request::Parts,
         admitted: &Admitted<'_>,
     ) -> Result<Matched, ProxyError> {
         let connection = self.connection;
         let request = admitted.view(head);
-        let table = connection.worker().live.load();
         let found = match table.trial_tables() {
             [] => table.answer_among(admitted.routes(), &request),
             _ => find_among_trials(

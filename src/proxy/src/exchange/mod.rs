@@ -3,7 +3,7 @@
 //! | phase | action | modules |
 //! |---|---|---|
 //! | admit | reject ambiguous requests, find the listener, normalise the path; respond to ACME challenges and logins, redirect to HTTPS | `admit` |
-//! | match | load the table once, for revision, trial and rule; choose the backend; get the [decision](raftgate_table::decision) that the other phases execute | `find_rule`, `draw`, `decide` |
+//! | match | load the table once, for revision, trial and rule; choose the backend; get the [decision](raftgate_table::decision) that the other phases execute | `examine`, `find_rule`, `draw`, `decide` |
 //! | guard | authenticate and authorize the client; apply its quotas | `policies`, `bill` |
 //! | script | run the policies' scripts; again after the next phase | `scripts` |
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `buffer`, `prepare`; `serve_file`, `cached` or `forward`; `respond` |
@@ -26,6 +26,7 @@ mod buffer;
 mod cached;
 mod decide;
 mod draw;
+pub(crate) mod examine;
 pub(super) mod exchange_record;
 mod failover;
 mod find_rule;
@@ -45,6 +46,7 @@ use std::rc::Rc;
 use http::{Request, Response, request};
 use raftgate_base::time;
 use raftgate_model::Name;
+use raftgate_model::spec::Subject;
 use raftgate_table::Matched;
 use raftgate_table::decision::{Decision, Ending};
 use raftgate_upstream::{ClientBody, RequestBody};
@@ -102,6 +104,7 @@ pub(super) fn serve(
             web_call: None,
             buffered: None,
             counted: Vec::new(),
+            has_computed_headers: false,
         };
         let (head, body) = request.into_parts();
         let request = Incoming {
@@ -138,6 +141,8 @@ struct Exchange<'c> {
     buffered: Option<Box<RequestBody>>,
     /// The policies that the request has passed on its way to a service that has not served it.
     counted: Vec<Name>,
+    /// Whether the request has got headers that only the table may see.
+    has_computed_headers: bool,
 }
 
 /// The client's request, until it is prepared for its backend.
@@ -199,7 +204,12 @@ impl Exchange<'_> {
             }
 
             // Match.
-            let matched = self.find_rule(&request.head, &admitted)?;
+            let matched = match connection.worker().live.load() {
+                table if table.needs_computed_headers() => {
+                    self.examine(table, &mut request, &admitted).await?
+                }
+                table => self.find_rule(table, &request.head, &admitted)?,
+            };
             if wait::is_possible(connection.worker(), &matched) {
                 return self.boxed_serve_or_wait(&admitted, matched, request).await;
             }
@@ -241,6 +251,9 @@ impl Exchange<'_> {
             }
             // The spare is a copy of the request, if its service has a fallback.
             let mut spare = self.adapt(routed, &mut request, &decision);
+            if self.has_computed_headers {
+                Subject::remove_all(&mut request.head.headers);
+            }
             self.begin(routed, &mut request.head, &decision)?;
             let mut backend = Backend::of(routed.matched, &decision, dispatch.session);
 

@@ -171,7 +171,16 @@ impl Exchange<'_> {
                 .wait_for(self.connection, &matched, &service, &original.head.headers)
                 .await?;
             self.start_again(&mut original.head.headers);
-            matched = self.find_rule(&original.head, admitted)?;
+            let table = self.connection.worker().live.load();
+            if table.needs_computed_headers() {
+                let mut request = original
+                    .again()
+                    .ok_or_else(|| ProxyError::body_broken(None))?;
+                matched = self.examine(table, &mut request, admitted).await?;
+                original = Spare::of(&mut request, Some(BODY_BYTES_MAX));
+            } else {
+                matched = self.find_rule(table, &original.head, admitted)?;
+            }
         }
     }
 

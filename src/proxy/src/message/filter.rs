@@ -90,6 +90,11 @@ fn modify(modifier: &HeaderModifier, headers: &mut HeaderMap) {
     for field in &modifier.add {
         headers.append(&field.name, field.value.clone());
     }
+    for template in &modifier.templates {
+        if let Some(Ok(value)) = template.default_value().map(header_value) {
+            headers.entry(&template.name).or_insert(value);
+        }
+    }
     for name in &modifier.remove {
         headers.remove(name);
     }

@@ -195,15 +195,21 @@ async fn establish(
         client: address,
         host: "",
     };
-    let handshake = Arrival::new(worker, listener, address)?
-        .in_time(connecting)
-        .await;
+    let arrival = Arrival::new(worker, listener, address)?;
+    let handshake = arrival.in_time(connecting).await;
     let quic = handshake
         .unwrap_or(Err(ConnectionError::TimedOut))
         .inspect_err(|error| worker.note_failed_handshake(failed, reason_of(error), error))
         .ok()?;
     listener.offer.note_handshake();
-    let Some(secured) = secured(listener, &quic) else {
+    let is_trusted = |own: &Secured| {
+        arrival
+            .connection()
+            .trusts(own.listener.as_deref(), own.client.as_deref())
+    };
+    let secured = secured(listener, &quic).filter(is_trusted);
+    drop(arrival);
+    let Some(secured) = secured else {
         worker.note_failed_handshake(
             failed,
             "client_certificate",

@@ -29,6 +29,7 @@ use crate::connection::Arrival;
 use crate::connection::copy::End;
 use crate::listener::Listener;
 use crate::listener::proxy_protocol::Ends;
+use crate::tls::SecuredClient;
 use crate::worker::Worker;
 
 /// Probes keep NAT devices from dropping an idle connection, and detect a peer that is gone.
@@ -59,7 +60,7 @@ impl ClientEnd for tokio_rustls::server::TlsStream<TcpStream> {
 /// The facts about a connection that decide where it goes.
 #[derive(Debug)]
 pub(crate) struct Client<'a> {
-    listener: &'a OpenListener,
+    pub(crate) listener: &'a OpenListener,
     mode: StreamMode,
     /// The client's address, and the address to which it connected.
     ends: (SocketAddr, SocketAddr),
@@ -67,6 +68,8 @@ pub(crate) struct Client<'a> {
     pub(crate) host: String,
     /// The bytes that were read already.
     pub(crate) early: Vec<u8>,
+    /// The verified certificate, whose revocation ends the connection.
+    pub(crate) certificate: Option<Box<SecuredClient>>,
 }
 
 impl<'a> Client<'a> {
@@ -84,6 +87,7 @@ impl<'a> Client<'a> {
             ends: (ends.client, server),
             host: String::new(),
             early: Vec::new(),
+            certificate: None,
         })
     }
 
@@ -113,10 +117,16 @@ pub(crate) async fn serve(
     worker: &Rc<Worker>,
     listener: &Rc<Listener>,
     io: &mut dyn ClientEnd,
-    client: Client<'_>,
+    mut client: Client<'_>,
 ) {
     let options = listener.options_of(client.listener);
-    let Some(arrival) = Arrival::of_stream(worker, listener, options, client.address()) else {
+    let Some(arrival) = Arrival::of_stream(
+        worker,
+        listener,
+        options,
+        client.address(),
+        client.certificate.take(),
+    ) else {
         return;
     };
     let mut record = StreamRecord::begin(worker, &client);

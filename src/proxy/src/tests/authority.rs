@@ -40,6 +40,26 @@ impl Authority {
         self.0.pem()
     }
 
+    /// Returns a list in PEM that revokes `issued`, and that has expired.
+    pub(super) fn revoke(&self, issued: &Issued) -> String {
+        let (_, parsed) = x509_parser::parse_x509_certificate(&issued.certificate).unwrap();
+        let entry = rcgen::RevokedCertParams {
+            serial_number: parsed.raw_serial().to_vec().into(),
+            revocation_time: rcgen::date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(2020, 1, 1),
+            next_update: rcgen::date_time_ymd(2020, 1, 11),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![entry],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.0).unwrap().pem().unwrap()
+    }
+
     pub(super) fn der(&self) -> CertificateDer<'static> {
         self.0.der().clone()
     }

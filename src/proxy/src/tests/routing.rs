@@ -534,3 +534,37 @@ fn listeners_of_one_address_divide_its_hosts() {
         );
     }
 }
+
+#[test]
+fn a_body_that_a_rule_needs_is_requested_and_has_a_deadline() {
+    let backend = Backend::responding(OK);
+    let rule = json!({"matches": [{"body": [{"field": "a", "value": "1"}]}], "backendRefs": [{"name": "s"}]});
+    let documents = [
+        (
+            raftgate_model::Kind::Service,
+            "s",
+            service(&[backend.address]),
+        ),
+        (raftgate_model::Kind::Route, "r", json!({"rules": [rule]})),
+    ];
+    let mut gateway = Gateway::start(ListenerOptions::default(), &documents);
+    let [mut quick, mut late, mut slow] = [(); 3].map(|()| {
+        let mut client = gateway.begin("POST / | Expect: 100-continue | Content-Length: 7");
+        assert_eq!(status(&client.response()), 100);
+        client
+    });
+    quick.send(r#"{"a":1}"#);
+    assert_eq!(status(&quick.finish()), 200);
+    // A guard applies although it is newer than the request's headers.
+    gateway.put_yaml(
+        raftgate_model::Kind::Policy,
+        "p",
+        "{listeners: ['*'], authentication: {apiKey: {}}}",
+    );
+    late.send(r#"{"a":1}"#);
+    assert_eq!(status(&late.finish()), 401);
+    slow.send("{");
+    super::clock::pass(61_000);
+    assert_eq!(status(&slow.finish()), 408);
+    assert_eq!(backend.seen().len(), 1);
+}

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use raftgate_config::{ClientAuth, ListenerTlsConfig};
 use raftgate_model::Kind::{Certificate, Route, Service};
+use raftgate_model::Timestamp;
+use raftgate_model::spec::{CrlSource, ListenerRole};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
@@ -127,6 +129,43 @@ fn a_requested_certificate_may_be_missing_but_not_bad() {
         forwarded_certificate(&backend),
         expected(&good, "Subject=\"CN=web\";URI=spiffe://x/web")
     );
+}
+
+#[test]
+fn an_expired_list_still_revokes_and_is_due_before_its_end() {
+    let authority = Authority::new("clients");
+    let [good, revoked] =
+        ["good", "revoked"].map(|name| authority.client(name, "spiffe://x/web", DAY));
+    let role = ListenerRole {
+        client_ca: Some(authority.pem()),
+        client_crl: Some(CrlSource::Text(authority.revoke(&revoked).into())),
+        ..ListenerRole::default()
+    };
+    let tls = crate::Tls::with_role(&ListenerTlsConfig::default(), true, &role).unwrap();
+    // The list is valid from 1 to 11 January 2020.
+    let is_due = |day| {
+        let now = Timestamp::of_seconds(1_577_836_800 + day * DAY);
+        tls.revocation_lists().unwrap().expiring(now).count() == 1
+    };
+    assert_eq!([7, 8, 30].map(is_due), [false, true, true]);
+    assert!(
+        tls.verify_again(Some(std::slice::from_ref(&revoked.certificate)))
+            .is_err()
+    );
+    let backend = Backend::responding(OK);
+    let gateway = gateway(
+        ListenerOptions {
+            tls: Some(tls),
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
+    for has_tls13 in [true, false] {
+        assert_eq!(
+            [&good, &revoked].map(|client| ask(&gateway, Some(client), has_tls13, "")),
+            [200, 0]
+        );
+    }
 }
 
 /// The pattern from docs/reference/certificate.md that matches a specific URI. It does not match a name that merely

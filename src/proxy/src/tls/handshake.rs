@@ -143,6 +143,12 @@ pub(crate) async fn serve(
         // The stream stays boxed, because each future that it passes through would keep its size.
         Some(Ok(Opened::Https(stream, secured))) => (stream, secured),
         Some(Ok(Opened::Stream(mut io, client))) => {
+            if !arrival
+                .connection()
+                .trusts(Some(client.listener.name()), client.certificate.as_deref())
+            {
+                return;
+            }
             drop(arrival);
             worker.note_connection(&listener, &server_name, true);
             return Box::pin(stream::serve(&worker, &listener, &mut *io, client)).await;
@@ -165,6 +171,12 @@ pub(crate) async fn serve(
             return worker.note_failed_handshake(handshake(&server_name), "timeout", &"timed out");
         }
     };
+    if !arrival
+        .connection()
+        .trusts(secured.listener.as_deref(), secured.client.as_deref())
+    {
+        return;
+    }
     drop((arrival, server_name));
     connection::serve(worker, listener, stream, address, Some(secured)).await;
 }
@@ -215,7 +227,14 @@ async fn run_handshake<'a>(
             client.early = early.received;
             return Ok(Opened::Stream(Box::new(start.io), client));
         }
-        let (stream, _) = terminate(worker, listener.options_of(role), start, name).await?;
+        let (stream, is_verified) =
+            terminate(worker, listener.options_of(role), start, name).await?;
+        client.certificate = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .filter(|_| is_verified)
+            .and_then(SecuredClient::of);
         return Ok(Opened::Stream(Box::new(stream), client));
     }
     let selected = listener.of_host(host);

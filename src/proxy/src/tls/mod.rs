@@ -21,10 +21,10 @@
 //! no longer in demand.
 
 mod client;
-mod fallback;
 mod handshake;
 mod hello;
 mod settings;
+mod verifier;
 
 use http::HeaderValue;
 use raftgate_table::policy::ClientCertificate;
@@ -56,7 +56,7 @@ pub(super) struct SecuredClient {
     pub(super) element: HeaderValue,
     /// The certificate's properties that policies can match.
     pub(super) certificate: ClientCertificate,
-    /// The chain, for verifying it again if the listener's CAs change.
+    /// The chain, for verifying it again if the listener's CAs or revocation lists change.
     pub(super) chain: Box<[CertificateDer<'static>]>,
 }
 

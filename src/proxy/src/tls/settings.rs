@@ -10,7 +10,7 @@ use raftgate_base::time;
 use raftgate_config::{ClientAuth, ListenerTlsConfig, TlsVersion};
 use raftgate_identity::tls::acme::placeholder;
 use raftgate_model::pem::{self, PemError};
-use raftgate_model::spec::ListenerRole;
+use raftgate_model::spec::{CrlSource, ListenerRole, RevocationLists};
 use raftgate_table::Live;
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -24,7 +24,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 use thiserror::Error;
 
-use super::fallback::AnyChain;
+use super::verifier::ClientVerifier;
 
 /// The ALPN identifier (RFC 7301) of HTTP/2.
 pub(super) const ALPN_HTTP2: &[u8] = b"h2";
@@ -45,7 +45,7 @@ pub enum TlsError {
     /// No configured cipher suite works with the enabled TLS versions.
     #[error("none of these cipher suites supports TLS {0} or later")]
     NoSuite(&'static str),
-    /// The client CA file cannot be read.
+    /// The client CA file, or the file with the revocation lists, cannot be read.
     #[error("cannot read the PEM file {path}: {source}")]
     ClientCa {
         /// The path of the file.
@@ -123,6 +123,7 @@ struct Origin {
     http2: bool,
     /// The certificates that were read from the client CA file.
     authorities: Vec<CertificateDer<'static>>,
+    revoked: Option<Arc<RevocationLists>>,
     role: ListenerRole,
 }
 
@@ -138,7 +139,7 @@ impl Eq for Tls {}
 /// The settings for verifying client certificates.
 #[derive(Debug, Clone)]
 struct Clients {
-    verifier: Arc<dyn ClientCertVerifier>,
+    verifier: ClientVerifier,
     is_required: bool,
 }
 
@@ -191,18 +192,26 @@ impl Tls {
             None => None,
             Some(path) => {
                 authorities = read(path, role.client_ca.as_deref())?;
+                let revoked = role
+                    .client_crl
+                    .as_ref()
+                    .map(|source| read_lists(source, &authorities));
                 Some(Clients {
-                    verifier: verifier(&provider, path, &authorities, config.client_auth)?,
+                    verifier: ClientVerifier {
+                        chains: verifier(&provider, path, &authorities, config.client_auth)?,
+                        revoked: revoked.transpose()?.map(Arc::new),
+                        admits_any: false,
+                    },
                     is_required: config.client_auth == ClientAuth::Require,
                 })
             }
         };
         let client_verifier = match &clients {
             None => WebPkiClientVerifier::no_client_auth(),
-            Some(clients) if role.admits_unverified => {
-                Arc::new(AnyChain(Arc::clone(&clients.verifier)))
-            }
-            Some(clients) => Arc::clone(&clients.verifier),
+            Some(clients) => Arc::new(ClientVerifier {
+                admits_any: role.admits_unverified,
+                ..clients.verifier.clone()
+            }),
         };
         let ticketer = config
             .session_tickets
@@ -229,6 +238,9 @@ impl Tls {
             config: config.clone(),
             http2,
             authorities,
+            revoked: clients
+                .as_ref()
+                .and_then(|clients| clients.verifier.revoked.clone()),
             role: role.clone(),
         });
         Ok(Tls {
@@ -251,6 +263,12 @@ impl Tls {
     /// Returns the rustls configuration for handshakes with one of a server's sets of groups.
     pub(crate) fn config(&self, groups: KeyExchange) -> Arc<ServerConfig> {
         Arc::clone(&self.configs[groups as usize])
+    }
+
+    /// Returns the lists of revoked client certificates.
+    #[doc(hidden)]
+    pub fn revocation_lists(&self) -> Option<&RevocationLists> {
+        self.origin.revoked.as_deref()
     }
 
     /// Returns the listener's certificates and clients.
@@ -320,6 +338,26 @@ fn read(path: &Path, text: Option<&str>) -> Result<Vec<CertificateDer<'static>>,
         path: path.to_owned(),
         source,
     })
+}
+
+fn read_lists(
+    source: &CrlSource,
+    authorities: &[CertificateDer<'static>],
+) -> Result<RevocationLists, TlsError> {
+    let (path, bytes) = match source {
+        CrlSource::Text(text) => (Path::new("`tls.clientCRL`"), Ok(text.as_bytes().to_vec())),
+        CrlSource::File(path) => (path.as_path(), fs::read(path)),
+    };
+    let lists = bytes
+        .and_then(|bytes| RevocationLists::read(&bytes, authorities).map_err(io::Error::other));
+    let lists = lists.map_err(|source| TlsError::ClientCa {
+        path: path.to_owned(),
+        source,
+    })?;
+    for warning in lists.warnings() {
+        tracing::warn!(path = %path.display(), warning, "a revocation list may have no effect");
+    }
+    Ok(lists)
 }
 
 /// Builds a client certificate verifier for `authorities`. `path` is the file they were read from,

@@ -42,6 +42,7 @@ use tokio::task::JoinSet;
 
 use self::connections::Connections;
 use super::exchange::admit::min_revision::RevisionWaiters;
+use super::exchange::examine::BodyBudget;
 use super::exchange::exchange_record::counters::Counters;
 use super::exchange::policies::login::{members, renewals::Renewals};
 use super::exchange::prepare::mirror::Mirrors;
@@ -81,6 +82,7 @@ pub(super) struct Setup {
     pub(super) cache: Arc<SharedStore>,
     pub(super) shapes: Arc<raftgate_table::impact::Shapes>,
     pub(super) waiting: Arc<waiting::Shares>,
+    pub(super) body_budget: Arc<BodyBudget>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
     /// The command channels of all workers.
@@ -167,6 +169,7 @@ pub(super) struct Worker {
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) uses: uses::Uses,
     waiting: waiting::Waiting,
+    pub(crate) body_budget: Arc<BodyBudget>,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
     pub(super) trials: trials::WorkerTrials,
@@ -266,6 +269,7 @@ impl Worker {
             budgets: Arc::clone(&setup.budgets),
             revision_waiters: RevisionWaiters::new(live),
             uses: uses::Uses::default(),
+            body_budget: Arc::clone(&setup.body_budget),
             waiting: waiting::Waiting::new(Arc::clone(&setup.waiting)),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),

@@ -109,6 +109,7 @@ impl Proxy {
         let cache = Arc::default();
         let renewals = Arc::default();
         let waiting = Arc::default();
+        let body_budget = Arc::default();
         let budgets = Arc::new(Budgets::new(options.settings.clone()));
         let mut udp = UdpPorts::new(workers.len(), options.quic_key_file);
         listeners.iter_mut().for_each(|bound| udp.add(bound));
@@ -133,6 +134,7 @@ impl Proxy {
                 logouts: options.logouts.clone(),
                 shapes: Arc::clone(&options.shapes),
                 waiting: Arc::clone(&waiting),
+                body_budget: Arc::clone(&body_budget),
                 budgets: Arc::clone(&budgets),
                 draining: draining.subscribe(),
                 commands,

@@ -160,6 +160,10 @@ fn namespace(sections: Sections<'_>) -> Option<&str> {
     sections.options?.namespace.as_deref()
 }
 
+fn provider(sections: Sections<'_>) -> Option<String> {
+    sections.tokens().introspection.as_ref()?.endpoint.url()
+}
+
 fn address_lists(Sections { spec, .. }: Sections<'_>) -> impl Iterator<Item = &Networks> {
     let own = spec
         .addresses
@@ -245,6 +249,9 @@ fn has_other_credential(sections: Sections<'_>, former: Sections<'_>) -> bool {
     let has_other_consumers = namespace(sections) != namespace(former);
     (new.api_key.is_some() && (old.api_key.is_none() || has_other_consumers))
         || (new.basic.is_some() && (old.basic.is_none() || has_other_consumers))
+        || (sections.tokens().consumers.is_some()
+            && (former.tokens().consumers.is_none() || has_other_consumers))
+        || provider(sections).is_some_and(|own| Some(own) != provider(former))
         || (new.certificate && !old.certificate)
         || new
             .jwt

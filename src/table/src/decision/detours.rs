@@ -170,8 +170,9 @@ impl Matched {
             }
             self.way_around(own, &other, call)
         };
-        let winner = table.winner(self.routes, call)?;
-        Some(Obstacle::GuardedCall(&winner.rule, check(winner)?))
+        table.check_winners(self.routes, call, |winner| {
+            Some(Obstacle::GuardedCall(&winner.rule, check(winner)?))
+        })
     }
 
     /// Checks the first rule of each detached route that matches this `form` of the request.

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use itertools::Itertools as _;
+use raftgate_model::spec::Subject;
 use raftgate_model::spelling::suggestion;
 
 use super::{CLOSEST_MAX, failure_text, path_text};
@@ -153,6 +154,9 @@ fn conditions_text(
         Failure::Listener(_) => "listener differs".to_owned(),
         Failure::NotGrpc => "the request is not a gRPC request".to_owned(),
         Failure::Method(_) => "method differs".to_owned(),
+        Failure::Header(header) if Subject::is_computed(&header.name) => {
+            format!("{} is missing or differs", Subject::of(&header.name))
+        }
         Failure::Header(header) => match request.headers.contains_key(&header.name) {
             true => format!("header {} differs", header.name),
             false => format!("header {} is missing", header.name),

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 
 use http::Method;
 use raftgate_model::Revision;
+use raftgate_model::spec::{Subject, ValueMatch};
 use serde::Serialize;
 
 use super::index::conditions::{Condition, Failure, RequestView};
@@ -214,7 +215,12 @@ pub(super) fn failure_text(failure: Failure<'_>, request: &RequestView<'_>) -> S
         Failure::Method(method) => {
             format!("requires {method}, but the request has {}", request.method)
         }
-        Failure::Header(header) => format!("requires header {}: {}", header.name, header.value),
+        Failure::Header(header) => match (Subject::of(&header.name), &header.value) {
+            (Subject::Address, ValueMatch::RegularExpression(networks)) => {
+                format!("requires a client's address in {}", networks.text())
+            }
+            (subject, value) => format!("requires {subject}: {value}"),
+        },
         Failure::Query(query) => format!("requires query parameter {}={}", query.name, query.value),
     }
 }
@@ -232,6 +238,11 @@ fn report_other_path(candidate: &Candidate, path: &str) -> CandidateReport {
 
 fn report(candidate: &Candidate, passed_over: Option<PassedOver>) -> CandidateReport {
     let rule = &candidate.rule;
+    let written_index = rule.options().and_then(|options| {
+        options
+            .written_indexes
+            .get(usize::from(candidate.match_index))
+    });
     CandidateReport {
         kind: rule.kind().as_str(),
         route: rule.route.as_str().to_owned(),
@@ -241,7 +252,7 @@ fn report(candidate: &Candidate, passed_over: Option<PassedOver>) -> CandidateRe
             .name
             .as_deref()
             .map(|name| name.as_str().to_owned()),
-        match_index: usize::from(candidate.match_index),
+        match_index: usize::from(*written_index.unwrap_or(&candidate.match_index)),
         host: candidate.host().to_owned(),
         path: path_text(candidate),
         unservable: rule.unservable().map(str::to_owned),

@@ -68,11 +68,13 @@ pub(super) fn is_revoked(old: &Snapshot, new: &Snapshot, name: &Name) -> bool {
     let [before, after] = [old, new]
         .map(|table| Some(&table.consumers().get(name)?.spec).filter(|spec| spec.enabled));
     before.is_some_and(|before| {
+        let [old_keys, new_keys] = [old, new].map(|table| table.consumers().signing_keys(name));
         after.is_none_or(|after| {
-            before
-                .api_keys
-                .iter()
-                .any(|key| !after.api_keys.contains(key))
+            old_keys.iter().any(|key| !new_keys.contains(key))
+                || before
+                    .api_keys
+                    .iter()
+                    .any(|key| !after.api_keys.contains(key))
                 || before
                     .passwords
                     .iter()

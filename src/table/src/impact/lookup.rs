@@ -4,11 +4,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use http::header::{ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE, ORIGIN};
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use raftgate_model::Name;
 use raftgate_model::hostname::intersect;
 use raftgate_model::spec::{
-    ListenerRole, PathMatch, PathMatchType, RouteMatch, StreamMode, ValueMatch,
+    ListenerRole, PathMatch, PathMatchType, RouteMatch, StreamMode, Subject, ValueMatch,
 };
 
 use super::shape::{Met, Shape, conditions, masked};
@@ -190,7 +190,18 @@ fn rivals<'t>(
 fn meets(shape: &Shape, candidate: &Candidate) -> Result<bool, String> {
     let mut result = Ok(true);
     for (is_header, name, value) in conditions(candidate.route_match()) {
-        if !shape.may_have(is_header, name) {
+        let header = HeaderName::from_bytes(name.as_bytes())
+            .ok()
+            .filter(|_| is_header);
+        let subject = header.as_ref().map(Subject::of);
+        let may_have = match subject {
+            Some(Subject::Address) => true,
+            Some(Subject::Field(_)) => {
+                shape.body_bytes > 0 || !matches!(shape.method.as_str(), "GET" | "HEAD")
+            }
+            Some(Subject::Header(_)) | None => shape.may_have(is_header, name),
+        };
+        if !may_have {
             return Ok(false);
         }
         let wanted = Met::new(is_header, name, value);
@@ -201,8 +212,11 @@ fn meets(shape: &Shape, candidate: &Candidate) -> Result<bool, String> {
                 if pattern.matches(kept.text.as_bytes()) => {}
             (Some(_), _) => return Ok(false),
             (None, _) => {
-                let place = if is_header { "header" } else { "parameter" };
-                result = Err(format!("the value of the {place} {name}"));
+                result = Err(match subject {
+                    Some(Subject::Header(_)) => format!("the value of the header {name}"),
+                    Some(computed) => computed.to_string(),
+                    None => format!("the value of the parameter {name}"),
+                });
             }
         }
     }

@@ -7,7 +7,7 @@ use http::header::ACCESS_CONTROL_REQUEST_METHOD;
 use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 use raftgate_model::path::has_dot_segment;
-use raftgate_model::spec::{RouteMatch, StreamMode, ValueMatch};
+use raftgate_model::spec::{RouteMatch, StreamMode, Subject, ValueMatch};
 use raftgate_model::{Kind, Revision, web_call};
 use serde::{Deserialize, Serialize};
 
@@ -177,13 +177,23 @@ impl Shape {
             && request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
         let parameters = request.query.into_iter().flat_map(|query| query.split('&'));
         let parameters = parameters.filter_map(|parameter| parameter.split('=').next());
-        let met = conditions.into_iter().flat_map(self::conditions);
+        // A rule also gets the requests whose body is refused, although they have met none of its conditions.
+        let is_tested = !matched.is_some_and(|matched| matched.lacks_fields(request.headers));
+        let met = conditions
+            .into_iter()
+            .filter(|_| is_tested)
+            .flat_map(self::conditions);
+        let sent = request
+            .headers
+            .keys()
+            .filter(|name| !Subject::is_computed(name));
         Shape {
             listener: request.listener.to_owned(),
             is_named: routes == AcceptedRoutes::Named,
             host: cut(request.host).to_owned(),
             method: masked(cut(request.method.as_str())).into_owned(),
             is_opaque: is_preflight
+                || !is_tested
                 || request.path.len() > TEXT_BYTES_MAX
                 || (is_masked && finds_other_rule()),
             is_masked,
@@ -194,7 +204,7 @@ impl Shape {
                 .map_or(0, |bytes| {
                     bytes.checked_next_power_of_two().unwrap_or(u64::MAX)
                 }),
-            headers: names(request.headers.keys().map(|name| name.as_str().into())),
+            headers: names(sent.map(|name| name.as_str().into())),
             parameters: names(parameters.map(|name| percent_decode_str(name).decode_utf8_lossy())),
             met: met
                 .map(|(is_header, name, value)| Met::new(is_header, name, value))

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use http::{HeaderMap, Method};
 use percent_encoding::percent_decode_str;
-use raftgate_model::spec::{HeaderMatch, QueryMatch, RouteMatch, ValueMatch};
+use raftgate_model::spec::{HeaderMatch, QueryMatch, RouteMatch, Subject, ValueMatch};
 use serde::Serialize;
 
 use super::rule::{Candidate, CompiledRule};
@@ -134,6 +134,9 @@ fn scope_failure<'t>(rule: &'t CompiledRule, request: &RequestView<'_>) -> Optio
 /// Returns true if the header matches. Repeated values are joined with commas (RFC 9110 §5.3).
 /// `Cookie` values, which HTTP/2 may split, are joined with semicolons (RFC 9113 §8.2.3).
 pub(crate) fn header_matches(expected: &HeaderMatch, headers: &http::HeaderMap) -> bool {
+    if Subject::is_computed(&expected.name) {
+        return expected.is_met_by_computed(headers);
+    }
     let separator: &[u8] = if expected.name == http::header::COOKIE {
         b"; "
     } else {

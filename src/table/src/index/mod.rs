@@ -31,6 +31,7 @@ pub(super) struct IndexPosition<'c> {
     pub(super) host_hash: u64,
     key: u64,
     precedes_all: bool,
+    is_computed: bool,
 }
 
 impl IndexPosition<'_> {
@@ -62,6 +63,7 @@ impl IndexPosition<'_> {
             host_hash,
             key: key(host_hash, hash),
             precedes_all: candidate.precedes_all(),
+            is_computed: candidate.route_match().computed_count() > 0,
         }
     }
 }
@@ -104,6 +106,8 @@ pub(super) struct Index {
     pub(super) depths: DepthCounts,
     /// The number of expressions that [precede all](Candidate::precedes_all) other candidates.
     preceding: usize,
+    /// The number of candidates that test the client's address or the body.
+    pub(super) computed: usize,
 }
 
 /// Accepts any value that has the requested hash.
@@ -161,6 +165,7 @@ impl Index {
         let position = IndexPosition::of(candidate);
         self.depths.remove(narrow(position.depth));
         self.preceding -= usize::from(position.precedes_all);
+        self.computed -= usize::from(position.is_computed);
         self.hosts
             .discount(position.host, position.host_hash, &position);
         match self.buckets_mut(position.kind) {
@@ -241,11 +246,13 @@ impl Index {
             && self.templates.is_empty()
             && self.expressions.is_empty()
             && self.depths.is_empty()
+            && self.computed == 0
     }
 
     fn count(&mut self, position: &IndexPosition<'_>) -> HostId {
         self.depths.add(narrow(position.depth));
         self.preceding += usize::from(position.precedes_all);
+        self.computed += usize::from(position.is_computed);
         self.hosts
             .count(position.host, position.host_hash, position)
     }

@@ -381,6 +381,7 @@ impl Candidate {
 
     fn rank(&self) -> impl Ord + '_ {
         let conditions = self.route_match();
+        let computed = conditions.computed_count();
         (
             // Different expressions are ranked against each other. The longer expression comes
             // first, and for gRPC, the one with the longer service name. For all other path types,
@@ -393,8 +394,9 @@ impl Candidate {
                     .map_or((0, 0), |pattern| pattern.lengths()),
             ),
             Reverse(conditions.method.is_some()),
-            Reverse(conditions.headers.len()),
+            Reverse(conditions.headers.len() - computed),
             Reverse(conditions.query_params.len()),
+            Reverse(computed),
             // A gRPC rule has one more condition than an HTTP rule with the same match.
             Reverse(self.rule.is_grpc),
             self.rule.created_revision,

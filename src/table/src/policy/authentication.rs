@@ -6,24 +6,23 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use http::HeaderValue;
 use http::header::AUTHORIZATION;
-use http::{HeaderName, HeaderValue};
-use raftgate_model::header_value;
-use raftgate_model::spec::is_claimed_group;
 use raftgate_model::spec::{
     AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
-    JwtMethod, TokenSubject,
+    PolicyOptions, TokenMethods,
 };
-use serde_json::Value;
+use raftgate_model::{Name, header_value};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use super::credentials::{Lookup, in_cookie, in_header, in_query};
+use super::bearer::{Verified, claim_headers, token, token_caller};
+use super::credentials::{in_header, in_query};
 use super::passwords::{Login, PasswordError, Passwords};
-use super::tokens::{Claims, Purpose, TOKEN_BYTES_MAX, TokenError, claimed_issuer};
+use super::tokens::TokenError;
 use super::{
-    Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Sessions, StepOutcome,
-    replace_headers,
+    AuthService, Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Sessions,
+    StepOutcome, replace_headers,
 };
 use crate::{Consumer, Consumers, Credential};
 use http::HeaderMap;
@@ -32,7 +31,7 @@ use http::HeaderMap;
 pub const NO_CREDENTIAL: &str = "no credential was provided";
 
 impl Caller {
-    fn of(consumer: Option<Arc<Consumer>>, credential: String) -> Caller {
+    pub(super) fn of(consumer: Option<Arc<Consumer>>, credential: String) -> Caller {
         let groups = consumer
             .as_ref()
             .map(|consumer| consumer.spec.groups.clone())
@@ -54,19 +53,41 @@ enum Found {
 }
 
 /// The reason that a credential is rejected.
-enum CredentialError {
+#[derive(Debug, Clone)]
+pub(super) enum CredentialError {
     Wrong(&'static str),
     InvalidToken(&'static str),
     Unchecked(PasswordError),
     NoKeys,
+    /// The provider of an opaque token has failed.
+    NoProvider,
+    /// The provider is not called, because the request is only explained.
+    NotAsked,
 }
 
-/// A verified token.
-struct Verified<'m> {
-    method: &'m JwtMethod,
-    caller: Caller,
-    /// The headers, cookies and query parameters to hide from the backend.
-    hidden: Vec<Hidden>,
+impl From<TokenError> for CredentialError {
+    fn from(error: TokenError) -> CredentialError {
+        match error {
+            TokenError::Refused(reason) => CredentialError::InvalidToken(reason),
+            TokenError::NoKeys => CredentialError::NoKeys,
+        }
+    }
+}
+
+/// The policy whose methods are tried, and the means to check a credential.
+pub(super) struct Context<'a, S> {
+    pub(super) policy: &'a Name,
+    pub(super) options: Option<&'a PolicyOptions>,
+    pub(super) checks: &'a Checks,
+    /// The client for providers, or `None` if the request is only explained.
+    pub(super) services: Option<&'a S>,
+}
+
+impl<'a, S> Context<'a, S> {
+    pub(super) fn tokens(&self) -> &'a TokenMethods {
+        self.options
+            .map_or(TokenMethods::NONE, |options| &options.tokens)
+    }
 }
 
 /// Returns the query parameters that may contain credentials. A preflight also carries these
@@ -84,15 +105,16 @@ pub(super) fn query_credentials(methods: &Authentication) -> impl Iterator<Item 
 /// Tries all authentication methods of one policy.
 pub(super) async fn authenticate(
     methods: &Authentication,
-    key_headers: &[HeaderName],
     access: &[AccessRule],
     sessions: Option<Sessions<'_>>,
     question: &Question<'_>,
-    checks: &Checks,
+    context: &Context<'_, impl AuthService>,
     passed: &mut Passed,
 ) -> StepOutcome {
     let refuses = |error: CredentialError| {
-        let mut reason = reason(methods, error);
+        let Some(mut reason) = reason(methods, error) else {
+            return StepOutcome::NotAsked;
+        };
         if let (Reason::Unauthenticated { challenges, .. }, Some(_)) = (&mut reason, sessions) {
             challenges.push(HeaderValue::from_static("Cookie"));
         }
@@ -113,8 +135,8 @@ pub(super) async fn authenticate(
         let given = key_in_headers(
             methods,
             method,
-            key_headers,
-            question.headers,
+            context,
+            question,
             &mut passed.hidden,
             &mut for_tokens,
         );
@@ -135,7 +157,7 @@ pub(super) async fn authenticate(
         }
     }
     if let Some(method) = &methods.basic {
-        match Box::pin(basic(question, access, &checks.passwords)).await {
+        match Box::pin(basic(question, access, &context.checks.passwords)).await {
             Ok(found) => {
                 let has_password = matches!(found, Found::Caller(_));
                 note(found);
@@ -151,7 +173,7 @@ pub(super) async fn authenticate(
             headers: for_tokens.as_ref().unwrap_or(question.headers),
             ..*question
         };
-        match token(&methods.jwt, question, checks).await {
+        match token(&methods.jwt, question, context).await {
             Ok(None) => {}
             Ok(Some(Verified {
                 method,
@@ -211,11 +233,21 @@ pub(super) async fn authenticate(
 fn key_in_headers<'q>(
     methods: &Authentication,
     method: &ApiKeyMethod,
-    key_headers: &[HeaderName],
-    headers: &'q HeaderMap,
+    context: &Context<'_, impl AuthService>,
+    question: &Question<'q>,
     hidden: &mut Vec<Hidden>,
     for_tokens: &mut Option<HeaderMap>,
 ) -> Result<Option<Cow<'q, str>>, &'static str> {
+    let headers = question.headers;
+    let key_headers = context
+        .options
+        .map_or(&[][..], |options| &options.key_headers);
+    // An opaque token looks like a key.
+    let may_be_token = |text: &str| {
+        is_token(text)
+            || (context.tokens().introspection.is_some()
+                && question.consumers.find(&key_credential(text)).is_none())
+    };
     let names = if key_headers.is_empty() {
         std::slice::from_ref(&method.header)
     } else {
@@ -225,7 +257,8 @@ fn key_in_headers<'q>(
     for name in names {
         let is_shared =
             !key_headers.is_empty() && methods.jwt.iter().any(|issuer| issuer.header == name);
-        let key = in_header(headers, name, "Bearer")?.filter(|key| !(is_shared && is_token(key)));
+        let key =
+            in_header(headers, name, "Bearer")?.filter(|key| !(is_shared && may_be_token(key)));
         if !method.forward && (key.is_some() || key_headers.is_empty()) {
             hidden.push(Hidden::Header(name.clone()));
         }
@@ -242,8 +275,12 @@ fn key_in_headers<'q>(
     Ok(given)
 }
 
-fn reason(methods: &Authentication, error: CredentialError) -> Reason {
-    match error {
+fn reason(methods: &Authentication, error: CredentialError) -> Option<Reason> {
+    Some(match error {
+        CredentialError::NotAsked => return None,
+        CredentialError::NoProvider => {
+            Reason::NoAnswer("the token's provider has failed, or has too many calls")
+        }
         CredentialError::Wrong(detail) => Reason::Unauthenticated {
             challenges: challenges(methods, "Bearer"),
             detail,
@@ -258,7 +295,7 @@ fn reason(methods: &Authentication, error: CredentialError) -> Reason {
         CredentialError::Unchecked(PasswordError::TooManyWrong(wait)) => {
             Reason::WrongPasswords(wait)
         }
-    }
+    })
 }
 
 /// Returns the `WWW-Authenticate` challenges. There is no challenge for certificates, because a
@@ -281,7 +318,7 @@ fn challenges(methods: &Authentication, bearer: &str) -> Vec<HeaderValue> {
 }
 
 /// Returns true if a credential has the form of a JWT.
-fn is_token(text: &str) -> bool {
+pub(super) fn is_token(text: &str) -> bool {
     text.starts_with('e') && text.matches('.').count() == 2
 }
 
@@ -320,14 +357,14 @@ fn api_key<'q>(
         .find(|key| key.key.hash() == Some(hash))
         .map_or("", |key| &key.name);
     let credential = ["key ", name].concat();
-    unless_expired(question, consumer, credential)
+    unless_expired(question, consumer, credential).map(Found::Caller)
 }
 
-fn unless_expired(
+pub(super) fn unless_expired(
     question: &Question<'_>,
     consumer: Arc<Consumer>,
     credential: String,
-) -> Result<Found, CredentialError> {
+) -> Result<Caller, CredentialError> {
     if question
         .matched
         .snapshot
@@ -336,7 +373,7 @@ fn unless_expired(
     {
         return Err(CredentialError::Wrong("the credential has expired"));
     }
-    Ok(Found::Caller(Caller::of(Some(consumer), credential)))
+    Ok(Caller::of(Some(consumer), credential))
 }
 
 /// Returns the consumer that owns `credential`, unless that consumer is disabled.
@@ -395,157 +432,11 @@ async fn basic(
         .await
         .map_err(CredentialError::Unchecked)?;
     match consumer.filter(|_| is_right) {
-        Some(consumer) => unless_expired(question, consumer, format!("user {username}")),
+        Some(consumer) => {
+            unless_expired(question, consumer, format!("user {username}")).map(Found::Caller)
+        }
         None => Err(CredentialError::Wrong("unknown user or wrong password")),
     }
-}
-
-/// Verifies the request's token with the matching method. Returns `None` if there is no token.
-async fn token<'m>(
-    methods: &'m [Arc<JwtMethod>],
-    question: &Question<'_>,
-    checks: &Checks,
-) -> Result<Option<Verified<'m>>, CredentialError> {
-    // Several entries may have the same issuer but different audiences.
-    let mut error = None;
-    for method in methods {
-        let Some(token) = find_token(method, question).map_err(CredentialError::InvalidToken)?
-        else {
-            continue;
-        };
-        error.get_or_insert(CredentialError::InvalidToken(
-            "the token is from another issuer",
-        ));
-        if token.len() > TOKEN_BYTES_MAX {
-            return Err(CredentialError::InvalidToken(
-                "the token is larger than 32 KiB",
-            ));
-        }
-        // The unverified issuer is only used to select the method. The issuer is then verified with
-        // the rest of the token.
-        if methods.len() > 1 && *claimed_issuer(&token).unwrap_or_default() != *method.issuer {
-            continue;
-        }
-        error = Some(
-            match checks
-                .tokens
-                .verify(&token, method, &checks.issuers, Purpose::Request)
-                .await
-            {
-                Ok(claims) => {
-                    let caller = token_caller(method, claims, question.consumers)?;
-                    return Ok(Some(Verified {
-                        method,
-                        caller,
-                        hidden: hidden_places(method, question, &token),
-                    }));
-                }
-                Err(TokenError::Refused(reason)) => CredentialError::InvalidToken(reason),
-                Err(TokenError::NoKeys) => CredentialError::NoKeys,
-            },
-        );
-    }
-    error.map_or(Ok(None), Err)
-}
-
-/// Returns the token in the header, or else in the query parameter, or else in the cookie.
-fn find_token<'q>(method: &JwtMethod, question: &Question<'q>) -> Lookup<'q> {
-    let mut token = in_header(question.headers, &method.header, "Bearer")?;
-    if let (None, Some(name)) = (&token, &method.query_param) {
-        token = in_query(question.query, name)?;
-    }
-    if let (None, Some(name)) = (&token, &method.cookie) {
-        token = in_cookie(question.headers, name)?;
-    }
-    Ok(token)
-}
-
-/// Returns the token locations to remove from the request. Even with `forward`, the backend sees
-/// only the verified token.
-fn hidden_places(method: &JwtMethod, question: &Question<'_>, verified: &str) -> Vec<Hidden> {
-    let is_hidden = |found: Lookup<'_>| match found {
-        Ok(None) => false,
-        Ok(Some(token)) => !method.forward || token != verified,
-        Err(_) => true,
-    };
-    // The header takes precedence, so if it contains a token, that is the token that was verified.
-    let has_header = || is_hidden(in_header(question.headers, &method.header, "Bearer"));
-    let header = (!method.forward && has_header()).then(|| Hidden::Header(method.header.clone()));
-    let parameter = method
-        .query_param
-        .as_ref()
-        .filter(|name| is_hidden(in_query(question.query, name)));
-    let cookie = method
-        .cookie
-        .as_ref()
-        .filter(|name| is_hidden(in_cookie(question.headers, name)));
-    header
-        .into_iter()
-        .chain(parameter.cloned().map(Hidden::QueryParam))
-        .chain(cookie.cloned().map(Hidden::Cookie))
-        .collect()
-}
-
-fn token_caller(
-    method: &JwtMethod,
-    claims: Claims,
-    consumers: &Consumers,
-) -> Result<Caller, CredentialError> {
-    let subject = claims
-        .0
-        .get("sub")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    let credential = ["token of ", subject].concat();
-    let known = TokenSubject {
-        issuer: method.issuer.clone(),
-        subject: subject.into(),
-    };
-    let consumer = consumers.find(&Credential::Token(known));
-    if consumer.is_some_and(|consumer| !consumer.spec.enabled) {
-        return Err(CredentialError::InvalidToken(
-            "the token's consumer is disabled",
-        ));
-    }
-    let mut caller = Caller::of(consumer.cloned(), credential);
-    // All groups share one comma-separated header.
-    let claimed = method
-        .groups_claim
-        .entries(&claims.0)
-        .into_iter()
-        .filter(|group| is_claimed_group(group))
-        .map(Box::from);
-    caller.groups = caller.groups.iter().cloned().chain(claimed).collect();
-    caller.claims = Some(claims);
-    Ok(caller)
-}
-
-fn claim_headers(method: &JwtMethod, caller: &Caller) -> Vec<(HeaderName, HeaderValue)> {
-    let headers = method.claim_headers.iter().filter_map(|(name, claim)| {
-        Some((
-            name.clone(),
-            claim_header_value(claim.of(&caller.claims.as_ref()?.0)?)?,
-        ))
-    });
-    headers.collect()
-}
-
-/// Converts a claim into a header value, or returns `None` if it cannot be represented.
-fn claim_header_value(claim: &Value) -> Option<HeaderValue> {
-    let scalar = |value: &Value| match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
-        Value::Array(_) | Value::Object(_) | Value::Null => None,
-    };
-    let text = match claim {
-        Value::Array(values) => values
-            .iter()
-            .filter_map(scalar)
-            .collect::<Vec<_>>()
-            .join(","),
-        _ => scalar(claim)?,
-    };
-    HeaderValue::from_bytes(text.as_bytes()).ok()
 }
 
 /// Authenticates by client certificate. The listener's CA vouches for the certificate, so it need

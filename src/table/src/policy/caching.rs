@@ -61,21 +61,33 @@ pub fn identity_by_rule<'a>(
     has_caller: bool,
     chain: &[AttachedPolicy],
     key: &KeySettings,
-    mut filters: impl Iterator<Item = &'a Filter>,
+    filters: impl Iterator<Item = &'a Filter>,
 ) -> Option<&'static str> {
     let mut specs = chain.iter().filter_map(AttachedPolicy::spec);
     if has_caller {
         Some("the caller is authenticated")
     } else if specs.any(|spec| spec.external_auth.is_some()) {
         Some("a service has authorized it")
-    } else if filters.any(|it| {
-        matches!(it, Filter::RequestHeaderModifier(it) if it.templates.iter()
-            .any(|it| !key.covers(&it.name)))
-    }) {
+    } else if personal_template(key, filters).is_some() {
         Some("a template sets a header")
     } else {
         None
     }
+}
+
+/// Returns a header that a template sets, and by which a response may therefore be made for one client.
+pub fn personal_template<'a>(
+    key: &KeySettings,
+    filters: impl Iterator<Item = &'a Filter>,
+) -> Option<&'a HeaderName> {
+    let templates = filters.flat_map(|filter| match filter {
+        Filter::RequestHeaderModifier(modifier) => &modifier.templates[..],
+        _ => &[],
+    });
+    let mut names = templates
+        .filter(|template| template.default_value().is_none())
+        .map(|template| &template.name);
+    names.find(|name| !key.covers(name) && !key.unkeyed_headers.contains(name))
 }
 
 /// Returns a request's cookies, each with its name.

@@ -81,6 +81,7 @@ pub async fn explain_passed(
         passed: Passed::default(),
         confinement: &mut Confinement::default(),
     };
+    let mut is_caller_unknown = false;
     for (policy, attached, section) in steps(chain) {
         let needs_credentials = matches!(
             section,
@@ -91,6 +92,9 @@ pub async fn explain_passed(
             false if needs_credentials && !tests_credentials && attached.spec().is_some() => NotRun
                 .with("checked")
                 .because("only an editor without a scope can test credentials"),
+            false if needs_credentials && is_caller_unknown => NotRun
+                .with("checked")
+                .because("the caller depends on the token's provider"),
             false => match evaluation.ask(attached, section).await {
                 StepOutcome::SwitchedOff if attached.is_outside() => {
                     Passes.because("the request is outside `appliesTo`")
@@ -100,6 +104,10 @@ pub async fn explain_passed(
                     None => SwitchedOff.with("off by `enabled: false` in the policy"),
                 },
                 StepOutcome::Exempt(why) => Passes.because(why),
+                StepOutcome::NotAsked if section == Section::Authentication => {
+                    is_caller_unknown = true;
+                    NotRun.with("asked").because("the token's provider decides")
+                }
                 StepOutcome::NotAsked => NotRun
                     .with("asked")
                     .because("an authorization service decides on each request"),

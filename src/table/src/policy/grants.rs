@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raftgate_model::login::Logout;
+use raftgate_model::spec::SigningKey;
 use raftgate_model::{Digest, Name};
 
 use super::authentication::names_of;
@@ -17,6 +18,8 @@ pub struct Grant(GrantBasis);
 enum GrantBasis {
     /// The consumer as it was then, and [`Caller::credential`].
     Consumer(Arc<Consumer>, Box<str>),
+    /// The same for a signing key, with that key.
+    SigningKey(Arc<Consumer>, Box<str>, Box<SigningKey>),
     Session(Box<OfSession>),
 }
 
@@ -29,12 +32,19 @@ struct OfSession {
 }
 
 impl Grant {
-    /// Returns the grant of a caller that is a consumer.
-    pub fn of_caller(caller: &Caller) -> Option<Grant> {
-        Some(Grant(GrantBasis::Consumer(
-            caller.consumer.clone()?,
-            caller.credential.clone(),
-        )))
+    /// Returns the grant of a caller that `table` has identified as a consumer.
+    pub fn of_caller(table: &Snapshot, caller: &Caller) -> Option<Grant> {
+        let consumer = caller.consumer.clone()?;
+        let credential = caller.credential.clone();
+        let issuer = credential
+            .strip_prefix(SigningKey::NOUN)
+            .and_then(|rest| rest.strip_prefix(' '));
+        Some(Grant(
+            match issuer.and_then(|issuer| table.consumers().signing_key(&consumer.name, issuer)) {
+                Some(key) => GrantBasis::SigningKey(consumer, credential, Box::new(key.clone())),
+                None => GrantBasis::Consumer(consumer, credential),
+            },
+        ))
     }
 
     /// Returns the grant of a session.
@@ -51,7 +61,7 @@ impl Grant {
     pub fn session(&self) -> Option<&Digest> {
         match &self.0 {
             GrantBasis::Session(session) => Some(&session.id),
-            GrantBasis::Consumer(..) => None,
+            GrantBasis::Consumer(..) | GrantBasis::SigningKey(..) => None,
         }
     }
 
@@ -64,6 +74,14 @@ impl Grant {
                 session.names.iter().map(String::as_str),
                 session.version,
             ),
+            GrantBasis::SigningKey(former, credential, key) => {
+                let consumers = table.consumers();
+                !consumers
+                    .get(&former.name)
+                    .is_some_and(|consumer| consumer.spec.enabled)
+                    || !consumers.signing_keys(&former.name).contains(key)
+                    || consumers.has_expired(&former.name, credential)
+            }
             GrantBasis::Consumer(former, credential) => {
                 !keeps(table, former, credential, certificate)
             }

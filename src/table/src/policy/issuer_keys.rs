@@ -136,15 +136,19 @@ impl KeySet {
     }
 }
 
-fn issuer_key(document: &Value) -> Option<IssuerKey> {
-    let jwk = Jwk::read(document).ok()?;
-    let key = match &jwk.material {
+pub(super) fn decoding_key(material: &KeyMaterial) -> DecodingKey {
+    match material {
         KeyMaterial::Rsa { modulus, exponent } => {
             DecodingKey::from_rsa_raw_components(modulus, exponent)
         }
         KeyMaterial::EllipticCurve(point) => DecodingKey::from_ec_der(point),
         KeyMaterial::Ed25519(point) => DecodingKey::from_ed_der(point),
-    };
+    }
+}
+
+fn issuer_key(document: &Value) -> Option<IssuerKey> {
+    let jwk = Jwk::read(document).ok()?;
+    let key = decoding_key(&jwk.material);
     Some(IssuerKey {
         id: jwk.id,
         key,

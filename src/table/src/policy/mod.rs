@@ -24,16 +24,19 @@
 //! module neither writes responses nor reads the configuration.
 
 mod authentication;
+mod bearer;
 mod cache_needs;
 mod caching;
 mod client;
 mod confinement;
 mod connections;
+mod consumer_tokens;
 mod credentials;
 mod explanation;
 mod grants;
 mod guesses;
 mod hashes;
+mod introspection;
 mod issuer_keys;
 mod key_owner;
 mod logouts;
@@ -42,6 +45,7 @@ mod preflight;
 mod rate_limits;
 mod refusal;
 mod sections;
+mod services;
 mod session_claims;
 mod session_tokens;
 mod sessions;
@@ -55,8 +59,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use raftgate_base::limits::Limits;
 use raftgate_base::time;
 use raftgate_model::Name;
@@ -65,13 +68,13 @@ use raftgate_model::spec::{
 };
 
 pub use self::authentication::NO_CREDENTIAL;
-use self::authentication::{authenticate, query_credentials};
+use self::authentication::{Context, authenticate, query_credentials};
 pub use self::cache_needs::{
     NeededParameters, is_keyed_by_caller, keep_header, keeping_needed_headers,
 };
 pub use self::caching::{
     Audience, cache_bypass, has_unkeyed_cookie, identity_by_rule, is_impersonal, keyed_cookies,
-    may_be_credential, remove_ignored, withheld_headers,
+    may_be_credential, personal_template, remove_ignored, withheld_headers,
 };
 pub use self::client::{ClientCertificate, client_address};
 pub use self::confinement::Confinement;
@@ -87,6 +90,8 @@ use self::passwords::Passwords;
 pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
 pub use self::refusal::{Reason, Refusal};
 pub use self::sections::{Section, steps};
+use self::services::NoAuthService;
+pub use self::services::{AuthAnswer, AuthService, IntrospectionCall};
 pub use self::session_claims::User;
 pub use self::session_tokens::SessionTokens;
 pub use self::sessions::{
@@ -173,45 +178,12 @@ fn replace_headers(
     present.extend(new);
 }
 
-/// The decision of an authorization service.
-#[derive(Debug)]
-pub enum AuthAnswer {
-    /// The request is allowed.
-    Passes {
-        /// The headers to send to the backend.
-        headers: Vec<(HeaderName, HeaderValue)>,
-        /// The `Set-Cookie` values for the client.
-        cookies: Vec<HeaderValue>,
-    },
-    /// The request is denied, and the client gets this response.
-    Responds(Box<Response<Bytes>>),
-    /// The service did not respond. The value gives the reason.
-    Unavailable(&'static str),
-    /// The service was not called, because the request is only being explained.
-    NotAsked,
-}
-
-/// A client for authorization services.
-pub trait AuthService {
-    /// Queries the service described by `settings`, omitting the `hidden` credentials.
-    fn ask(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> impl Future<Output = AuthAnswer>;
-}
-
-/// An [`AuthService`] for explanations, which never calls a service.
-#[derive(Debug)]
-struct NoAuthService;
-
-impl AuthService for NoAuthService {
-    async fn ask(&self, _: &ExternalAuth, _: &[Hidden]) -> AuthAnswer {
-        AuthAnswer::NotAsked
-    }
-}
-
 /// The credential verifiers and rate limit counters that all workers of a node share.
 #[derive(Debug, Default)]
 pub struct Checks {
     passwords: Passwords,
     tokens: Tokens,
+    providers: introspection::Providers,
     issuers: Arc<IssuerKeys>,
     limits: Arc<Limits>,
 }
@@ -420,13 +392,18 @@ impl<S: AuthService> Evaluation<'_, S> {
         // Equal callers must stay apart if only one of them is confined.
         let keeps_apart = namespace.is_some() || !self.confinement.is_empty();
         let earlier = keeps_apart.then(|| std::mem::take(&mut self.passed.callers));
+        let context = Context {
+            policy,
+            options: table.policies.modifiers.get(policy).map(AsRef::as_ref),
+            checks: self.checks,
+            services: self.counts.then_some(self.services),
+        };
         let verdict = authenticate(
             methods,
-            table.key_headers(policy),
             access,
             sessions,
             &question,
-            self.checks,
+            &context,
             &mut self.passed,
         )
         .await;

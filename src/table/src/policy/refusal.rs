@@ -50,7 +50,7 @@ pub enum Reason {
         /// A description of the bucket. Only set for explanations.
         of: String,
     },
-    /// Too many wrong passwords came from the address.
+    /// Too many wrong passwords or opaque tokens came from the address.
     WrongPasswords(Duration),
     /// Too many passwords are being checked.
     Busy,
@@ -78,7 +78,9 @@ impl Reason {
                 format!("responds with {}", response.status_code.as_u16()).into()
             }
             Reason::Unauthenticated { detail, .. } => (*detail).into(),
-            Reason::WrongPasswords(_) => "too many wrong passwords from this address".into(),
+            Reason::WrongPasswords(_) => {
+                "too many wrong passwords or tokens from this address".into()
+            }
             Reason::Denied(response) => format!(
                 "the authorization service responded with {}",
                 response.status().as_u16()

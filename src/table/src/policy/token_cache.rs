@@ -42,7 +42,7 @@ pub(super) struct TokenCache {
 }
 
 /// Estimates the memory that a value has allocated.
-fn allocated(value: &Value) -> usize {
+pub(super) fn allocated(value: &Value) -> usize {
     let own = |value| size_of::<Value>() + allocated(value);
     match value {
         Value::String(text) => text.len() + 16,

@@ -14,7 +14,7 @@ use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, new_error};
 use jsonwebtoken::signature::{self, Verifier};
 use jsonwebtoken::{
-    Algorithm, DecodingKey, DecodingKeyKind, Header, Validation, decode, decode_header,
+    Algorithm, DecodingKey, DecodingKeyKind, Header, TokenData, Validation, decode, decode_header,
 };
 use parking_lot::Mutex;
 use raftgate_base::time;
@@ -183,7 +183,7 @@ impl Tokens {
     }
 }
 
-fn now() -> u64 {
+pub(super) fn now() -> u64 {
     time::wall()
         .duration_since(UNIX_EPOCH)
         .unwrap_or(Duration::ZERO)
@@ -268,11 +268,6 @@ fn verify_with(
     method: &JwtMethod,
     purpose: Purpose,
 ) -> Result<Claims, TokenError> {
-    static PROVIDER: Once = Once::new();
-    PROVIDER.call_once(|| {
-        // This cannot fail, because no other code installs a provider.
-        let _ = VERIFIERS.install_default();
-    });
     let mut validation = Validation::new(algorithm);
     validation.leeway = method.leeway.as_secs();
     validation.validate_nbf = true;
@@ -294,12 +289,35 @@ fn verify_with(
     if method.issuer.is_empty() {
         validation.required_spec_claims.remove("iss");
     }
-    let decoded = decode::<Value>(token, key, &validation);
-    let claims = decoded.map_err(|error| {
+    let claims = decoded(token, key, &validation)?;
+    if purpose == Purpose::Logout {
+        check_logout(&claims.claims).map_err(TokenError::Refused)?;
+    } else if reports_event(claims.header.typ.as_deref(), &claims.claims) {
+        return Err(TokenError::Refused(
+            "the token reports a logout or another event, and grants no access",
+        ));
+    }
+    Ok(Claims(Arc::new(claims.claims)))
+}
+
+/// Checks a token's signature, and the claims that `validation` names.
+pub(super) fn decoded(
+    token: &str,
+    key: &DecodingKey,
+    validation: &Validation,
+) -> Result<TokenData<Value>, TokenError> {
+    static PROVIDER: Once = Once::new();
+    PROVIDER.call_once(|| {
+        // This cannot fail, because no other code installs a provider.
+        let _ = VERIFIERS.install_default();
+    });
+    let decoded = decode::<Value>(token, key, validation);
+    decoded.map_err(|error| {
         TokenError::Refused(match error.kind() {
             ErrorKind::ExpiredSignature => "the token has expired",
             ErrorKind::ImmatureSignature => "the token is not valid yet",
             ErrorKind::InvalidSignature => "the token's signature is invalid",
+            ErrorKind::InvalidAlgorithm => "the token's algorithm is not allowed",
             ErrorKind::InvalidAudience => "the token is for another audience",
             ErrorKind::InvalidIssuer => "the token is from another issuer",
             ErrorKind::MissingRequiredClaim(claim) => match claim.as_str() {
@@ -309,15 +327,7 @@ fn verify_with(
             },
             _ => "malformed token",
         })
-    })?;
-    if purpose == Purpose::Logout {
-        check_logout(&claims.claims).map_err(TokenError::Refused)?;
-    } else if reports_event(claims.header.typ.as_deref(), &claims.claims) {
-        return Err(TokenError::Refused(
-            "the token reports a logout or another event, and grants no access",
-        ));
-    }
-    Ok(Claims(Arc::new(claims.claims)))
+    })
 }
 
 /// Returns true for logout tokens and other security events (RFC 8417), which have the issuer, audience

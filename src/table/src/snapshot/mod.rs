@@ -473,6 +473,7 @@ impl Snapshot {
                 || (key.kind == Kind::Service && self.service(&key.name).is_some())
                 || (key.kind == Kind::LISTENER
                     && self.listeners.contains_key(&closed_listener(&key.name)))
+                || (key.kind == Kind::Consumer && self.consumers.get(&key.name).is_some())
                 || (key.kind == Kind::Policy && self.policy(&key.name).is_some())
                 || (key.kind == Kind::Certificate && self.acme.requests.contains_key(&key.name))
         };

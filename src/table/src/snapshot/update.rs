@@ -119,9 +119,11 @@ impl Snapshot {
                     self.guards.note_listener_guard();
                 }
             }
-            Compiled::Consumer(consumer, found_by, expiries) => {
+            Compiled::Consumer(consumer, found_by, expiries, signing_keys) => {
                 self.consumers.remove(&consumer.name);
                 self.consumers.set_expiries(&consumer.name, expiries);
+                self.consumers
+                    .set_signing_keys(&consumer.name, signing_keys);
                 self.consumers.insert(consumer, found_by);
             }
             Compiled::Listener(name, listener) => {

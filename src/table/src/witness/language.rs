@@ -209,6 +209,17 @@ impl Solver {
         for condition in conditions {
             match condition {
                 ValueMatch::Exact(text) => return Some(text.clone()).filter(fits),
+                // If networks overlap, one of them starts within all others.
+                ValueMatch::RegularExpression(pattern) if pattern.networks().is_some() => {
+                    let starts = conditions.iter().filter_map(|condition| match condition {
+                        ValueMatch::RegularExpression(pattern) => pattern.networks(),
+                        ValueMatch::Exact(_) => None,
+                    });
+                    return starts
+                        .flat_map(|networks| networks.edges())
+                        .map(|edge| edge.to_string())
+                        .find(fits);
+                }
                 ValueMatch::RegularExpression(pattern) => {
                     expressions.push(pattern.text().to_owned())
                 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
 use raftgate_model::hostname::taking;
-use raftgate_model::spec::ListenerRole;
+use raftgate_model::spec::{ListenerRole, Subject};
+use serde_json::Value;
 
 use crate::decision::{Decision, Facts};
 use crate::{Matched, OpenListener, RequestView, Snapshot};
@@ -206,6 +207,16 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Returns the value at a JSON pointer, after creating the objects on the way.
+fn member<'a>(document: &'a mut Value, pointer: &str) -> &'a mut Value {
+    pointer.split('/').skip(1).fold(document, |parent, key| {
+        if !parent.is_object() {
+            *parent = Value::Null;
+        }
+        &mut parent[key.replace("~1", "/").replace("~0", "~")]
+    })
+}
+
 /// Writes the command that sends the request.
 impl fmt::Display for Arrival<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -221,12 +232,26 @@ impl fmt::Display for Arrival<'_> {
             return write!(f, "a connection to listener {listener}");
         }
         f.write_str("`curl ")?;
-        if method != Method::GET {
+        if method != Method::GET || headers.keys().any(Subject::is_field) {
             write!(f, "-X {method} ")?;
         }
+        let mut body = Value::Null;
+        let mut origin = String::new();
         for (name, value) in headers {
-            let value = String::from_utf8_lossy(value.as_bytes());
-            write!(f, "-H {} ", quoted(&format!("{name}: {value}")))?;
+            let computed = || {
+                String::from_utf8_lossy(&Subject::decode(value).unwrap_or_default()).into_owned()
+            };
+            match Subject::of(name) {
+                Subject::Address => origin = format!(" from {}", computed()),
+                Subject::Field(pointer) => *member(&mut body, &pointer) = computed().into(),
+                Subject::Header(_) => {
+                    let value = String::from_utf8_lossy(value.as_bytes());
+                    write!(f, "-H {} ", quoted(&format!("{name}: {value}")))?;
+                }
+            }
+        }
+        if !body.is_null() {
+            write!(f, "--json {} ", quoted(&body.to_string()))?;
         }
         let mut url = match (self.listener.is_secured, self.listener.open.port()) {
             (false, 0 | 80) => format!("http://{host}{path}"),
@@ -235,6 +260,6 @@ impl fmt::Display for Arrival<'_> {
             (true, port) => format!("https://{host}:{port}{path}"),
         };
         url.extend(query.into_iter().flat_map(|query| ["?", query]));
-        write!(f, "{}`", quoted(&url))
+        write!(f, "{}`{origin}", quoted(&url))
     }
 }

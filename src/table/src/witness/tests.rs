@@ -15,7 +15,8 @@ use crate::Live;
 use crate::impact::tests::{changed, table};
 
 /// Parses a route such as `/admin +keys`. A path can start with `=` or `~`. The other words are
-/// `@HOST`, `>SERVICE`, `-POLICY`, `#LISTENER`, `^NEW_PREFIX`, `&MIRROR`, `HEADER:VALUE` and a method.
+/// `@HOST`, `>SERVICE`, `-POLICY`, `#LISTENER`, `^NEW_PREFIX`, `&MIRROR`, `HEADER:VALUE`, `%NETWORK`, `?MODEL`
+/// and a method.
 fn route(text: &str) -> Value {
     let mut spec = json!({"hostnames": ["a.test"]});
     let mut rule = json!({"backendRefs": [{"name": "s"}]});
@@ -42,6 +43,8 @@ fn route(text: &str) -> Value {
             ("&", mirror) => {
                 rule["filters"] = json!([{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": mirror}}}])
             }
+            ("%", network) => found["addresses"] = json!([network]),
+            ("?", model) => found["body"] = json!([{"field": "model", "value": model}]),
             (">", service) => rule["backendRefs"][0]["name"] = json!(service),
             _ if let Some((name, value)) = word.split_once(':') => {
                 found["headers"] =
@@ -124,6 +127,10 @@ const CASES: &str = "\
  | /admin/{*rest} +keys, / | NearMiss /admin
  | ~/admin/.+ +keys, / | NearMiss /admin
  | /admin x-a:1 +keys, / | NearMiss /admin
+ | /admin ?large +keys, / | NearMiss /admin
+ | /admin +keys, /{a} %10.0.0.0/8 | Hole /admin from 10.0.0.0
+ | /admin +keys, /{a} ?large | Hole -X GET --json '{\"model\":\"large\"}' /admin
+ | /admin %10.1.0.0/16 +keys, /{a} %10.0.0.0/8 >t |
  | /admin/{*rest} +keys, / >t |
  | / >placed, / >placed @b.test | OtherHost http://b.test/staff
  | / >placed, /shop >placed @b.test |

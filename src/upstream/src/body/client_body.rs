@@ -60,7 +60,8 @@ pub enum ClientBodyError {
 
 impl ClientBodyError {
     /// Returns true if the gateway has rejected the body. Otherwise the client has left.
-    pub(super) fn is_malformed(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_malformed(&self) -> bool {
         match self {
             ClientBodyError::Http1(error) => {
                 let source =

@@ -3,6 +3,7 @@
 mod code_flow;
 mod connector;
 mod http;
+mod introspection;
 mod issuer;
 mod openid_client;
 mod tunnel;
@@ -10,5 +11,6 @@ mod tunnel;
 pub use self::code_flow::CodeFlow;
 pub use self::connector::{Connection, Connector};
 pub use self::http::{HttpClient, HttpError};
+pub use self::introspection::introspect;
 pub use self::issuer::IssuerClient;
 pub use self::openid_client::{LoginError, OpenIdClient, Tokens, token_lifetime};

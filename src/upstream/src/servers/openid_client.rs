@@ -154,7 +154,15 @@ fn encoded(text: &str) -> impl std::fmt::Display {
     utf8_percent_encode(text, RESERVED)
 }
 
-fn form(fields: &[(&str, &str)]) -> String {
+/// Returns a client's `Authorization`. Both parts are encoded like a form first (RFC 6749 §2.3.1).
+pub(super) fn basic_credentials(id: &str, secret: &str) -> String {
+    format!(
+        "Basic {}",
+        STANDARD.encode(format!("{}:{}", encoded(id), encoded(secret)))
+    )
+}
+
+pub(super) fn form(fields: &[(&str, &str)]) -> String {
     fields
         .iter()
         .map(|(name, value)| format!("{name}={}", encoded(value)))
@@ -417,9 +425,7 @@ impl<'a> OpenIdClient<'a> {
         let secrets = Vec::from_iter(secrets.chain(self.secret));
         match self.secret {
             Some(secret) if uses_basic => {
-                // Both parts are encoded like a form first (RFC 6749 §2.3.1).
-                let pair = format!("{}:{}", encoded(self.id()), encoded(secret));
-                request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(pair)));
+                request = request.header(AUTHORIZATION, basic_credentials(self.id(), secret));
             }
             secret => {
                 fields.push(("client_id", self.id()));

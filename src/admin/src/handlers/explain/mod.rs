@@ -57,7 +57,7 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
         }
         return Ok(ok_at(report.revision, &report));
     }
-    let question = Question::read(
+    let mut question = Question::read(
         &question,
         &shared.admin.listeners(),
         &shared.admin.settings.get().local,
@@ -67,6 +67,7 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
         scope.check_request(&question.host, &question.path)?;
     }
     let snapshot = snapshot_at(&shared, question.revision).await?;
+    let of_body = question.examine(&snapshot).err();
     let view = question.view();
     let node = shared.admin.node_listeners();
     let sharing = node
@@ -83,6 +84,9 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
     let routes = question.listener.routes();
     let mut explanation = snapshot.explain_among(routes, &view);
     let redirect = https::listener_redirect(&snapshot, &question).filter(|_| refusal.is_none());
+    let refusal = refusal.or(of_body
+        .filter(|_| redirect.is_none())
+        .map(|body| (body.status(), body.detail())));
     if refusal.is_some() || redirect.is_some() {
         // The proxy responds to this request before it matches any rule.
         explanation.outcome = None;

@@ -63,7 +63,14 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
         .export_problems()
         .into_iter()
         .map(codes::export_failing);
+    let lists = troubles.get(Trouble::Revocation).join(" ");
+    let of_providers = troubles.recent(Event::Introspection).into_iter();
     of_reload
+        .chain(
+            of_providers
+                .map(|(name, cause)| codes::introspection_failing((Kind::Policy, &name), cause)),
+        )
+        .chain((!lists.is_empty()).then(|| codes::revocation_list_outdated(lists)))
         .chain(of_exports)
         .chain(of_buffers(shared, table))
         .chain(idle_telemetry(shared, table))

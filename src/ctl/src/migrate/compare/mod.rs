@@ -59,6 +59,12 @@ pub(crate) async fn run(client: &Client, arguments: &CompareArguments) -> anyhow
     } else {
         probes(client).await?
     };
+    if probes.as_ref().is_some_and(|probes| probes.omitted > 0) {
+        warning(
+            "some rules match by `addresses` or `body`, which this comparison cannot judge: its requests come from \
+             this machine, and no probe has a body",
+        );
+    }
     let mut plan = Plan::new(arguments, probes.as_ref());
     for path in &arguments.logs {
         logs::read_file(path, &mut plan)
@@ -215,6 +221,7 @@ async fn explain(
         method: Some(request.method.to_string()),
         url: request.origin(&arguments.new) + &request.target,
         headers: grouped(request.headers.clone()),
+        body: None,
         listener: None,
         source_address: None,
         revision: None,

@@ -7,7 +7,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::Timestamp;
 use crate::kinds::columns::elements;
 
-/// A consumer's credentials that expire, each described as in logs: `key NAME` or `user NAME`.
+/// A consumer's credentials that expire, each described as in logs, such as `key NAME` or `user NAME`.
 pub type Expiries = Vec<(String, Timestamp)>;
 
 /// Parses a date or a time.
@@ -46,6 +46,7 @@ pub fn expiries(spec: &Value) -> Expiries {
     let lists = [
         ("apiKeys", "key", "name"),
         ("passwords", "user", "username"),
+        ("signingKeys", super::SigningKey::NOUN, "issuer"),
     ];
     let of_list = |(list, word, name)| {
         elements(&spec[list]).iter().filter_map(move |entry| {

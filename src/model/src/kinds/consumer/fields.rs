@@ -42,11 +42,12 @@ pub(super) fn spec() -> Type {
             subject().list(ENTRIES_MAX),
             "The identities in the consumer's tokens.",
         ),
+        super::signing_key::field(ENTRIES_MAX),
         crate::managed::field().since(crate::limits::INGRESS_LEVEL),
     ])
 }
 
-fn expires_at() -> Field {
+pub(super) fn expires_at() -> Field {
     Field::new(
         "expiresAt",
         Type::text(64),

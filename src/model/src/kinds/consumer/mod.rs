@@ -3,10 +3,12 @@
 pub(crate) mod expiry;
 mod fields;
 mod parse;
+pub(crate) mod signing_key;
 pub(crate) mod spec;
 
 use serde_json::Value;
 
+use self::signing_key::SigningKey;
 use self::spec::ConsumerSpec;
 use super::columns::{Column, elements, names, off, or_dash};
 use super::{Declaration, KindInfo, Role};
@@ -34,6 +36,16 @@ pub(super) static KIND: KindInfo = KindInfo {
 
 /// Parses a `Consumer` spec with secrets in any of their forms, or returns up to 64 errors.
 pub fn parse_consumer(document: &Value) -> Result<Parsed<ConsumerSpec>, Vec<FieldError>> {
+    parse_consumer_settings(document).map(|parsed| parsed.map(|(spec, _)| spec))
+}
+
+/// A consumer, and the signing keys that [`ConsumerSpec`] lacks.
+type ConsumerSettings = (ConsumerSpec, Box<[SigningKey]>);
+
+/// Works like [`parse_consumer`], and also returns the signing keys.
+pub fn parse_consumer_settings(
+    document: &Value,
+) -> Result<Parsed<ConsumerSettings>, Vec<FieldError>> {
     cursor::parse(KIND.spec(), &document.into(), parse::consumer)
 }
 
@@ -42,6 +54,11 @@ fn credentials(spec: &Value) -> String {
     let users = names(&spec["passwords"], "/username").map(|users| format!("users {users}"));
     let count = elements(&spec["certificates"]).len();
     let certificates = (count > 0).then(|| format!("{count} certificates"));
-    let parts: Vec<String> = [keys, users, certificates].into_iter().flatten().collect();
+    let signing =
+        names(&spec["signingKeys"], "/issuer").map(|issuers| format!("signing keys {issuers}"));
+    let parts: Vec<String> = [keys, users, signing, certificates]
+        .into_iter()
+        .flatten()
+        .collect();
     or_dash((!parts.is_empty()).then(|| parts.join("; ") + off(spec)))
 }

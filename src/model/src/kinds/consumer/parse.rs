@@ -11,7 +11,9 @@ use crate::kinds::policy::parse::group;
 use crate::schema::Type;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
-use crate::spec::{ApiKey, CertificateName, ConsumerSpec, HashedSecret, Password, TokenSubject};
+use crate::spec::{
+    ApiKey, CertificateName, ConsumerSpec, HashedSecret, Password, SigningKey, TokenSubject,
+};
 
 /// The allowed lengths of an API key.
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 20..=256;
@@ -21,7 +23,10 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const COSTS: std::ops::RangeInclusive<u32> = 4..=14;
 
 /// Parses a `Consumer` spec.
-pub(crate) fn consumer(cursor: &Cursor<'_>, report: &mut Report) -> Option<ConsumerSpec> {
+pub(crate) fn consumer(
+    cursor: &Cursor<'_>,
+    report: &mut Report,
+) -> Option<super::ConsumerSettings> {
     let object = cursor.object(report)?;
     let enabled = object.boolean("enabled", report);
     let groups = object.each("groups", |field, report| field.read(group, report), report);
@@ -34,15 +39,28 @@ pub(crate) fn consumer(cursor: &Cursor<'_>, report: &mut Report) -> Option<Consu
         report,
     );
     let certificates = object.each("certificates", certificate, report);
-    let subjects = object.each("subjects", subject, report);
-    Some(ConsumerSpec {
+    let signing_keys = entries(
+        &object,
+        "signingKeys",
+        super::signing_key::parse,
+        |key| &key.issuer,
+        report,
+    );
+    let mut subjects: Vec<_> = object.each("subjects", subject, report);
+    subjects.extend(
+        signing_keys
+            .iter()
+            .map(|key| SigningKey::subject(&key.issuer)),
+    );
+    let spec = ConsumerSpec {
         enabled: enabled?,
         groups,
         api_keys,
         passwords,
         certificates,
-        subjects,
-    })
+        subjects: subjects.into(),
+    };
+    Some((spec, signing_keys))
 }
 
 /// Parses a list whose entries must have distinct names.

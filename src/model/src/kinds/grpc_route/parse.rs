@@ -27,7 +27,12 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
     let name = object
         .get("name")
         .and_then(|field| rule_name(&field, seen, report));
-    let matches = rule_matches(&object, grpc_match, seen, report);
+    let matches = rule_matches(
+        &object,
+        |field, report| grpc_match(field, report).map(crate::spec::MostlyOne::One),
+        seen,
+        report,
+    );
     let (mut filters, options) = if has_known_filters(&object, report) {
         filters::of_rule(&object, None, report)
     } else {

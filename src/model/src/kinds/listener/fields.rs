@@ -182,6 +182,12 @@ fn tls() -> Type {
             "The CAs that issue the certificates of clients, in PEM format.",
         ),
         Field::new(
+            "clientCRL",
+            Type::text(512 * 1024),
+            "The lists of revoked client certificates, in PEM format. A change also ends open connections.",
+        )
+        .since(crate::limits::CALLERS_LEVEL),
+        Field::new(
             "clientAuth",
             Type::choice(&CLIENT_AUTHS),
             "With `clientCA`. `Request` admits clients without a certificate. `InsecureFallback` \

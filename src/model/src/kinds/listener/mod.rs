@@ -2,6 +2,7 @@
 
 mod fields;
 mod parse;
+pub(crate) mod revocation;
 pub(crate) mod spec;
 
 use serde_json::Value;

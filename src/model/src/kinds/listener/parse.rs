@@ -7,11 +7,13 @@ use super::spec::{
 use crate::kinds::policy::networks::parse_network;
 use crate::kinds::service::parse::tls::{VERSIONS, check_bundle};
 use crate::path::EscapedSlashes;
+use crate::pem;
 use crate::redirect::HttpsRedirect;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::host::hostname_or_wildcard;
 use crate::schema::report::Report;
 use crate::spec::TlsVersion;
+use crate::spec::{CrlSource, RevocationLists};
 
 /// Each protocol, with its default handling and whether it uses TLS.
 pub(super) const PROTOCOLS: [(&str, (Option<StreamMode>, bool)); 4] = [
@@ -52,11 +54,12 @@ const OF_REQUESTS: [&str; 14] = [
     "bodyRateMin",
     "bodyRateWindow",
 ];
-const OF_HANDSHAKES: [&str; 6] = [
+const OF_HANDSHAKES: [&str; 7] = [
     "certificateRefs",
     "minVersion",
     "cipherSuites",
     "clientCA",
+    "clientCRL",
     "clientAuth",
     "sessionTickets",
 ];
@@ -224,6 +227,22 @@ fn protocol(
     Some((role, tls))
 }
 
+fn revocation_lists(
+    field: &Cursor<'_>,
+    role: &ListenerRole,
+    report: &mut Report,
+) -> Option<CrlSource> {
+    let text = field.string(report)?;
+    let authorities = pem::certificates(role.client_ca.as_ref()?.as_bytes()).ok()?;
+    for warning in field
+        .check(report, RevocationLists::read(text.as_bytes(), &authorities))?
+        .warnings()
+    {
+        report.warn(field.path(), &warning);
+    }
+    Some(CrlSource::Text(text.into()))
+}
+
 fn tls(object: &Object<'_>, role: &mut ListenerRole, report: &mut Report) -> Option<ListenerTls> {
     let mode = object.choice("mode", &MODES, report)?;
     role.stream = role.stream.map(|_| mode);
@@ -252,11 +271,13 @@ fn tls(object: &Object<'_>, role: &mut ListenerRole, report: &mut Report) -> Opt
     if role.client_ca.is_none() {
         refuse(
             object,
-            &["clientAuth"],
+            &["clientAuth", "clientCRL"],
             "needs `clientCA`, the CA that issues client certificates",
             report,
         );
     }
+    role.client_crl =
+        object.optional("clientCRL", |field| revocation_lists(field, role, report))?;
     let (requires_client, admits_unverified) =
         object.choice("clientAuth", &CLIENT_AUTHS, report)?;
     role.admits_unverified = admits_unverified;

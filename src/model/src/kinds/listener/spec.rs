@@ -47,6 +47,15 @@ impl StreamMode {
     }
 }
 
+/// The origin of a listener's revocation lists.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CrlSource {
+    /// The PEM text in a resource.
+    Text(std::sync::Arc<str>),
+    /// A file on the node, which is read again when it changes.
+    File(std::path::PathBuf),
+}
+
 /// The settings of a listener that the released configuration types lack.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListenerRole {
@@ -60,6 +69,8 @@ pub struct ListenerRole {
     pub certificates: Vec<Name>,
     /// The CAs of clients, as PEM text.
     pub client_ca: Option<String>,
+    /// The lists of revoked client certificates.
+    pub client_crl: Option<CrlSource>,
     /// Whether a client with an invalid certificate is admitted, without an identity.
     pub admits_unverified: bool,
     /// Whether the port is also bound for UDP, and serves HTTP/3.

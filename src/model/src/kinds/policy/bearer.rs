@@ -58,6 +58,10 @@ pub(super) fn published_scopes(methods: &Cursor<'_>, report: &mut Report) -> Opt
     if methods
         .peek("jwt")
         .is_none_or(|issuers| issuers.is_empty_list())
+        && methods
+            .peek("introspection")
+            .and_then(|provider| provider.peek("issuer"))
+            .is_none()
     {
         field.fail(report, "needs an issuer in `jwt`");
     }

@@ -1,7 +1,7 @@
 //! The fields of `cache` that decide which parts of a request matter.
 //!
 //! A part is either removed from the request, or the key has its value. A response can therefore not
-//! depend on anything that these fields hide.
+//! depend on anything that these fields hide. Only `unkeyedHeaders` relies on the user's word.
 
 use std::borrow::Cow;
 
@@ -64,6 +64,8 @@ pub struct KeySettings {
     pub sorts_query: bool,
     /// The headers that the backend does not get.
     pub ignored_headers: Vec<HeaderName>,
+    /// The headers from templates that the backend gets, although its responses are shared.
+    pub unkeyed_headers: Vec<HeaderName>,
     /// The headers whose values are in the key.
     pub keyed_headers: Vec<HeaderName>,
     /// The cookies whose values are in the key.
@@ -136,7 +138,7 @@ impl KeySettings {
     }
 }
 
-pub(super) fn fields() -> [Field; 4] {
+pub(super) fn fields() -> [Field; 5] {
     let names = |name, doc| Field::new(name, Type::text(256).list(64), doc).harmless();
     let cookies = [
         names("ignore", "The cookies to remove, such as `_ga*`."),
@@ -180,6 +182,13 @@ pub(super) fn fields() -> [Field; 4] {
              a template.",
         )
         .reach(Reach::PastGuards),
+        names(
+            "unkeyedHeaders",
+            "The headers from templates on which no response depends, such as `X-Real-IP` for a log. \
+             The backend gets them, and its responses are still shared.",
+        )
+        .reach(Reach::PastGuards)
+        .since(crate::limits::CALLERS_LEVEL),
         Field::new(
             "key",
             Type::object(key),
@@ -229,6 +238,7 @@ pub(super) fn parse(cache: &Object<'_>, report: &mut Report) -> Option<KeySettin
     let mut settings = KeySettings {
         sorts_query: sort.is_some_and(|it| it.boolean(report) == Some(true)),
         ignored_headers: cache.each("ignoreHeaders", read_header, report),
+        unkeyed_headers: cache.each("unkeyedHeaders", read_header, report),
         ..KeySettings::default()
     };
     if let Some(field) = cache.get("key") {
@@ -245,6 +255,16 @@ pub(super) fn parse(cache: &Object<'_>, report: &mut Report) -> Option<KeySettin
                 format!("has the header {name}, which `ignoreHeaders` removes; list it only once"),
             );
         }
+    }
+    if let Some(name) = settings
+        .unkeyed_headers
+        .iter()
+        .find(|name| settings.covers(name))
+    {
+        let message = format!(
+            "has the header {name}, which is also in `ignoreHeaders` or `key`; list it only once"
+        );
+        cache.get("unkeyedHeaders")?.fail(report, message);
     }
     Some(KeySettings {
         cookies: cookies?,

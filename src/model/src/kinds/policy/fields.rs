@@ -6,7 +6,7 @@ use super::jwt::SignatureAlgorithm;
 use super::parse::CODINGS;
 use super::parse::has_spaced_group;
 use super::parse::jwt::ENCODINGS;
-use super::{error_pages, modifiers};
+use super::{error_pages, modifiers, token_methods};
 use crate::Kind;
 use crate::kinds::route::fields::{backend, capitalise, cors, methods};
 
@@ -207,6 +207,8 @@ fn authentication() -> Type {
              policy",
         ))
         .confined(),
+        token_methods::consumer_field(),
+        token_methods::introspection_field(),
         super::login::field().confined(),
         super::allowed_hosts::field(),
         super::bearer::metadata_field(),
@@ -287,7 +289,7 @@ fn issuer() -> Type {
         Type::Json.list(ENTRIES_MAX),
         "The keys, as in RFC 7517.",
     );
-    Type::object([
+    let own = [
         Field::new(
             "issuer",
             LONG_TEXT,
@@ -301,12 +303,6 @@ fn issuer() -> Type {
         )
         .or(false)
         .since(MIGRATION_LEVEL),
-        Field::new(
-            "audiences",
-            LONG_TEXT.list(ENTRIES_MAX),
-            "The accepted audiences; `aud` must contain at least one of them. If omitted, any \
-             audience is accepted, and the write returns a warning.",
-        ),
         Field::new(
             "jwksUrl",
             LONG_TEXT,
@@ -347,51 +343,13 @@ fn issuer() -> Type {
             Type::choice(&algorithms).list(algorithms.len()),
             "The accepted algorithms. Defaults to all that match the keys.",
         ),
-        Field::new(
-            "leeway",
-            Type::duration("0s", "1h"),
-            "The clock skew that is allowed when checking `exp` and `nbf`.",
-        )
-        .or("60s"),
-        Field::new(
-            "header",
-            LONG_TEXT,
-            "The header that carries the token. In `Authorization`, the token must follow \
-             `Bearer`.",
-        )
-        .or("Authorization"),
-        Field::new(
-            "cookie",
-            LONG_TEXT,
-            "A cookie that carries the token if neither `header` nor `queryParam` does.",
-        ),
-        Field::new(
-            "queryParam",
-            LONG_TEXT,
-            "A query parameter that carries the token if `header` does not.",
-        )
-        .since(LOGIN_OPTIONS_LEVEL),
-        Field::new(
-            "claimHeaders",
-            Type::Text(0..=1024).map(ENTRIES_MAX),
-            "Headers that pass claims to the backend, such as `{X-User: sub}`. Values that the \
-             client sends in these headers are removed.",
-        )
-        .or(json!({})),
-        Field::new(
-            "groupsClaim",
-            LONG_TEXT,
-            "The claim that lists the caller's groups.",
-        )
-        .or("groups"),
-        Field::new(
-            "forward",
-            Type::Bool,
-            "Whether the token is forwarded to the backend. Other values in `queryParam` and \
-             `cookie` are always removed.",
-        )
-        .or(true),
-    ])
+        token_methods::leeway_field(),
+    ];
+    Type::object(
+        own.into_iter()
+            .chain(token_methods::claim_fields())
+            .chain(token_methods::place_fields()),
+    )
 }
 
 fn external_auth() -> Type {

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 
-use crate::spec::{Login, PolicyOptions, PolicySpec, QuotaSettings, Script};
+use crate::spec::{Login, PolicyOptions, PolicySpec, QuotaSettings, Script, TokenMethods};
 
 /// A section that can refuse a request. The variants are in the order of evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,6 +121,7 @@ impl<'p> Sections<'p> {
             Guard::Authentication => {
                 self.spec.authentication == other.spec.authentication
                     && self.login() == other.login()
+                    && self.tokens() == other.tokens()
             }
             Guard::ExternalAuth => self.spec.external_auth == other.spec.external_auth,
             Guard::Access => self.spec.access == other.spec.access,
@@ -139,6 +140,12 @@ impl<'p> Sections<'p> {
     /// Returns the section `authentication.oidc`.
     pub fn login(self) -> Option<&'p Login> {
         self.options?.login.as_ref()
+    }
+
+    /// Returns the sections `authentication.consumerJwt` and `authentication.introspection`.
+    pub fn tokens(self) -> &'p TokenMethods {
+        self.options
+            .map_or(TokenMethods::NONE, |options| &options.tokens)
     }
 
     /// Returns the section `script`.

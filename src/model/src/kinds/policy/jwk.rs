@@ -24,7 +24,7 @@ pub struct Jwk {
 }
 
 /// A public key in the form that aws-lc-rs expects.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyMaterial {
     /// Big-endian numbers without leading zeros.
     Rsa {

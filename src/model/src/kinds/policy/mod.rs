@@ -22,6 +22,7 @@ pub(crate) mod script;
 pub(crate) mod shared_secret;
 pub(crate) mod spec;
 pub(crate) mod telemetry;
+pub(crate) mod token_methods;
 
 use serde_json::{Map, Value};
 

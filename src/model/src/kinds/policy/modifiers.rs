@@ -13,6 +13,7 @@ use super::place::{self, Place};
 use super::quota::{self, QuotaSettings};
 use super::script::{self, Script};
 use super::telemetry::{self, Telemetry};
+use super::token_methods::{self, TokenMethods};
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
 use crate::kinds::route::parse::filters::modifier;
@@ -34,6 +35,8 @@ pub struct PolicyOptions {
     pub auth: ExternalAuthOptions,
     /// The field `authentication.oidc`.
     pub login: Option<Login>,
+    /// The fields `authentication.consumerJwt` and `authentication.introspection`.
+    pub tokens: TokenMethods,
     /// The section `script`.
     pub script: Option<Arc<Script>>,
     /// The section `cache`.
@@ -137,11 +140,12 @@ pub(super) fn parse(
         .peek("appliesTo")
         .and_then(|field| place::parse(&field, report));
     if let Some(methods) = policy.peek("authentication") {
-        // The parser of the older fields reports the errors of the headers.
+        // The parser of the older fields reports the errors of the headers and of the tokens.
         let headers = methods
             .peek("apiKey")
             .and_then(|method| bearer::key_headers(&method, &mut Report::default()));
         modifiers.key_headers = headers.unwrap_or_default();
+        modifiers.tokens = token_methods::parse(&methods, &mut Report::default()).0;
         modifiers.published_scopes = bearer::published_scopes(&methods, report);
     }
     let hosts = policy

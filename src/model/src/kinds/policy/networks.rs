@@ -58,6 +58,13 @@ impl Networks {
             .chain(v6.map(|bits| IpAddr::V6(bits.into())))
     }
 
+    /// Returns true if `text` is an address in one of the networks.
+    #[cold]
+    pub(crate) fn contains_text(&self, text: &[u8]) -> bool {
+        let address = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+        address.is_some_and(|address| self.contains(address))
+    }
+
     /// Returns true if any network contains `address`. IPv4-mapped IPv6 addresses count as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         match address.to_canonical() {

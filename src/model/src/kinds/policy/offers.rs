@@ -26,11 +26,17 @@ pub(super) fn check(policy: &Object<'_>, report: &mut Report) {
         ["script", "secrets", ""],
         ["requestHeaderModifier", "set", ""],
         ["requestHeaderModifier", "add", ""],
+        ["requestHeaderModifier", "setIfAbsent", ""],
     ];
     let issuers = at(["authentication", "jwt", ""]).and_then(|it| it.list(&mut Report::default()));
     let issuers = issuers
         .into_iter()
         .flatten()
+        .chain(
+            ["consumerJwt", "introspection"]
+                .into_iter()
+                .filter_map(|name| at(["authentication", name, ""])),
+        )
         .filter(|it| it.peek("forward").is_none_or(|it| is_set(&it)));
     for field in passing
         .into_iter()

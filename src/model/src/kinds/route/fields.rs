@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::go_syntax::respell_condition;
+pub(crate) use super::match_fields::headers;
+use super::match_fields::route_match;
 use super::parse::cors::ENTRY_BYTES_MAX;
 use super::parse::cors::is_of_application;
 use super::parse::edits::{edit_fields, query_fields};
 use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SCHEMES, TYPES};
-use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
+use super::parse::matches::METHODS;
 use super::parse::rewrite::inserts_groups;
 use super::session;
 use crate::kinds::policy;
@@ -22,11 +23,10 @@ use crate::schema::{Field, Reach, Type};
 use crate::{Kind, units};
 
 /// The maximum number of entries in most lists of a route, as in Gateway API.
-const ENTRIES_MAX: usize = 16;
-const PATH_BYTES_MAX: usize = 1024;
-const HEADER_NAME: Type = Type::Text(1..=256);
-const HEADER_VALUE: Type = Type::Text(1..=4096);
-const REGEX: (&str, &str) = ("Regex", "RegularExpression");
+pub(super) const ENTRIES_MAX: usize = 16;
+pub(super) const PATH_BYTES_MAX: usize = 1024;
+pub(super) const HEADER_NAME: Type = Type::Text(1..=256);
+pub(super) const HEADER_VALUE: Type = Type::Text(1..=4096);
 /// The largest 32-bit integer in Gateway API.
 const INT32_MAX: u32 = i32::MAX as u32;
 
@@ -244,81 +244,6 @@ impl RuleParts {
     }
 }
 
-pub(crate) fn method() -> Type {
-    Type::choice(&METHODS)
-}
-
-fn route_match() -> Type {
-    let path = Type::object([
-        Field::new(
-            "type",
-            Type::choice(&PATH_TYPES).aliases(&[("Prefix", "PathPrefix"), REGEX]),
-            "The way in which the path is compared.",
-        )
-        .harmless()
-        .or("PathPrefix"),
-        Field::new(
-            "value",
-            Type::text(PATH_BYTES_MAX),
-            "The path, prefix, template or expression. Defaults to `/`, except for an expression.",
-        )
-        .harmless(),
-    ])
-    .shorthand("value")
-    .respelled_by(respell_condition);
-    Type::object([
-        Field::new(
-            "path",
-            path,
-            "The condition on the path. Defaults to every path.",
-        )
-        .harmless(),
-        Field::new(
-            "method",
-            method(),
-            "The request's method. Defaults to all methods.",
-        )
-        .harmless(),
-        headers(),
-        Field::new(
-            "queryParams",
-            condition(Type::text(1024)).list(ENTRIES_MAX),
-            "The conditions on query parameters, which must all be met.",
-        )
-        .harmless(),
-    ])
-}
-
-/// Returns the field `headers` of a match.
-pub(crate) fn headers() -> Field {
-    Field::new(
-        "headers",
-        condition(HEADER_VALUE).list(ENTRIES_MAX),
-        "The conditions on headers, which must all be met.",
-    )
-    .harmless()
-}
-
-fn condition(value: Type) -> Type {
-    Type::object([
-        Field::new(
-            "type",
-            Type::choice(&VALUE_TYPES).aliases(&[REGEX]),
-            "The way in which the value is compared.",
-        )
-        .harmless()
-        .or("Exact"),
-        Field::required("name", HEADER_NAME, "The name of the header or parameter.").harmless(),
-        Field::required(
-            "value",
-            value,
-            "The value, or an expression that matches all of it.",
-        )
-        .harmless(),
-    ])
-    .respelled_by(respell_condition)
-}
-
 /// Returns the type of a header that the gateway sends.
 pub(crate) fn header() -> Type {
     Type::object([
@@ -358,6 +283,13 @@ pub(crate) fn modifier(more: impl IntoIterator<Item = Field>) -> Type {
             "The headers to add to existing values.",
         )
         .harmless(),
+        Field::new(
+            "setIfAbsent",
+            self::header().list(ENTRIES_MAX),
+            "The headers to set, unless the message has them.",
+        )
+        .harmless()
+        .since(crate::limits::CALLERS_LEVEL),
         Field::new(
             "remove",
             HEADER_NAME.list(ENTRIES_MAX),

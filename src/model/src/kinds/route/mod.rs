@@ -5,6 +5,7 @@ pub(crate) mod cors;
 pub(super) mod fields;
 pub(crate) mod go_syntax;
 pub(crate) mod literal_start;
+mod match_fields;
 pub(crate) mod mirror;
 pub(crate) mod options;
 pub(crate) mod parse;
@@ -12,6 +13,7 @@ pub(crate) mod pattern;
 pub(crate) mod session;
 pub(crate) mod spec;
 pub(crate) mod string_prefix;
+pub(crate) mod subject;
 pub(crate) mod variable;
 
 use itertools::Itertools as _;

@@ -40,6 +40,8 @@ pub struct RuleOptions {
     pub redirect_url: Option<UrlTemplate>,
     /// Whether requests that pass the policies get 404.
     pub is_not_found: bool,
+    /// The index in the document of each match. It is empty unless one has several `methods`.
+    pub written_indexes: Vec<u16>,
 }
 
 /// Changes of the query. Each name occurs once.

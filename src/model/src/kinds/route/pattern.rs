@@ -15,6 +15,7 @@ use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Hir, HirKind, Look};
 
 use super::string_prefix::StringPrefix;
+use crate::spec::Networks;
 
 /// The maximum length of an expression, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 1024;
@@ -55,6 +56,8 @@ enum Form {
         service: Option<Matcher>,
         method: Option<Matcher>,
     },
+    /// No expression: the value is an IP address in these networks.
+    Address(Networks),
 }
 
 /// One compiled expression.
@@ -128,6 +131,26 @@ impl Pattern {
         })
     }
 
+    /// Builds a pattern for the IP addresses in `networks`.
+    pub(super) fn of_networks(networks: Vec<ipnet::IpNet>) -> Pattern {
+        Pattern {
+            text: itertools::join(itertools::sorted(&networks), ", ").into(),
+            form: Form::Address(Networks::of(networks)),
+            literal: Box::default(),
+            lengths: (0, 0),
+            is_literal: false,
+        }
+    }
+
+    /// Returns the networks, if the pattern is for IP addresses.
+    #[doc(hidden)]
+    pub fn networks(&self) -> Option<&Networks> {
+        match &self.form {
+            Form::Address(networks) => Some(networks),
+            Form::Whole(_) | Form::Call { .. } => None,
+        }
+    }
+
     /// Builds a pattern for gRPC paths. The service and the method are matched separately and in
     /// full, so neither expression can cross a `/`.
     pub fn of_call(service: Option<&Pattern>, method: Option<&Pattern>) -> Pattern {
@@ -136,7 +159,7 @@ impl Pattern {
         };
         let regex = |part: Option<&Pattern>| match &part?.form {
             Form::Whole(matcher) => Some(matcher.clone()),
-            Form::Call { .. } => None,
+            Form::Call { .. } | Form::Address(_) => None,
         };
         let mut literal = [b"/".as_slice(), service.map_or(&[], Pattern::literal)].concat();
         if service.is_some_and(|service| service.is_literal) {
@@ -163,6 +186,7 @@ impl Pattern {
             return None;
         }
         let form = match &self.form {
+            Form::Address(_) => return None,
             Form::Whole(matcher) => Form::Whole(matcher.ignoring_case()),
             Form::Call { service, method } => Form::Call {
                 service: service.as_ref().map(Matcher::ignoring_case),
@@ -207,6 +231,7 @@ impl Pattern {
     pub fn matches(&self, value: &[u8]) -> bool {
         match &self.form {
             Form::Whole(regex) => regex.is_match(value),
+            Form::Address(networks) => networks.contains_text(value),
             Form::Call { service, method } => {
                 call_parts(value).is_some_and(|(service_name, method_name)| {
                     let accepts = |regex: &Option<Matcher>, name| {
@@ -223,7 +248,7 @@ impl Pattern {
         let regex = match &self.form {
             Form::Whole(Matcher::Regex(regex)) => regex,
             Form::Whole(Matcher::Prefix(_)) => return name.parse().ok().filter(|it| *it == 0),
-            Form::Call { .. } => return None,
+            Form::Call { .. } | Form::Address(_) => return None,
         };
         match name.parse() {
             Ok(index) => (index < regex.captures_len()).then_some(index),
@@ -254,6 +279,7 @@ impl Pattern {
 
     fn matchers(&self) -> impl Iterator<Item = &Matcher> {
         let both = match &self.form {
+            Form::Address(_) => [None, None],
             Form::Whole(matcher) => [Some(matcher), None],
             Form::Call { service, method } => [service.as_ref(), method.as_ref()],
         };

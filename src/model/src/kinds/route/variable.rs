@@ -81,6 +81,27 @@ pub struct HeaderTemplate {
     pub parts: Vec<TemplatePart>,
 }
 
+impl HeaderTemplate {
+    /// Represents an entry of `setIfAbsent`. No other template lacks a variable.
+    pub(super) fn of_default(header: crate::spec::HeaderValue) -> HeaderTemplate {
+        let text = String::from_utf8_lossy(header.value.as_bytes()).into_owned();
+        HeaderTemplate {
+            name: header.name,
+            is_added: true,
+            parts: vec![TemplatePart::Text(text)],
+        }
+    }
+
+    /// Returns the value of an entry of `setIfAbsent`, or `None` for a real template.
+    #[doc(hidden)]
+    pub fn default_value(&self) -> Option<&str> {
+        match &self.parts[..] {
+            [TemplatePart::Text(text)] => Some(text),
+            _ => None,
+        }
+    }
+}
+
 /// A part of a [`HeaderTemplate`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TemplatePart {

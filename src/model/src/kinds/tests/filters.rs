@@ -206,7 +206,7 @@ fn invalid_redirects_and_rewrites_are_reported() {
         (
             json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/a?b"}}),
             "/path/replaceFullPath",
-            "cannot change the query",
+            "cannot have a query; write the whole target in the redirect's `url`",
         ),
         (
             json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/{id}"}}),

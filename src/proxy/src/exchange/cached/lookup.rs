@@ -404,6 +404,13 @@ fn context_of(
                 append(&mut context, header.name.as_str().as_bytes());
                 append(&mut context, header.value.as_bytes());
             }
+            for template in &modifier.templates {
+                append(&mut context, template.name.as_ref());
+                append(
+                    &mut context,
+                    template.default_value().unwrap_or_default().as_bytes(),
+                );
+            }
         }
     }
     context

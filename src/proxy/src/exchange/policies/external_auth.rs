@@ -16,9 +16,11 @@ use raftgate_model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
 use raftgate_model::header_value;
 use raftgate_model::overrides::{describes_target, remove_where};
 use raftgate_model::spec::{ExternalAuth, Filter};
-use raftgate_table::policy::{AuthAnswer, AuthService, Hidden, hide};
+use raftgate_table::policy::{AuthAnswer, AuthService, Hidden, IntrospectionCall, hide};
+use raftgate_table::troubles::Event;
 use raftgate_table::{AttachedPolicy, Attachment, Matched};
-use raftgate_upstream::RequestBody;
+use raftgate_upstream::{RequestBody, introspect};
+use serde_json::{Map, Value};
 
 use super::service_call::{CallError, ServiceCall};
 use crate::connection::Downstream;
@@ -48,6 +50,15 @@ pub(crate) struct AuthServices<'a> {
 }
 
 impl AuthService for AuthServices<'_> {
+    async fn introspect(&self, call: &IntrospectionCall<'_>) -> Option<Map<String, Value>> {
+        let live = &self.connection.worker().live;
+        let report = |cause| {
+            live.troubles()
+                .note(Event::Introspection, call.policy, cause)
+        };
+        introspect(live, call).await.map_err(report).ok()
+    }
+
     async fn ask(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> AuthAnswer {
         let call = ServiceCall {
             connection: self.connection,

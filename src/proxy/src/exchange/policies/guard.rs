@@ -260,7 +260,10 @@ impl Exchange<'_> {
         let sessions = login::refusals::sessions_of(routed, chain).filter_map(|sessions| {
             Some(Grant::of_session(sessions, &sessions.open(&head.headers)?))
         });
-        let callers = passed.callers.iter().filter_map(Grant::of_caller);
+        let callers = passed
+            .callers
+            .iter()
+            .filter_map(|caller| Grant::of_caller(&routed.matched.snapshot, caller));
         self.connection
             .set_grants(callers.chain(sessions).collect());
     }

@@ -7,8 +7,10 @@ use http::{HeaderValue, Method, StatusCode, request};
 use itertools::Itertools as _;
 use raftgate_model::client_info::X_FORWARDED_PROTO;
 use raftgate_model::header_value;
+use raftgate_model::spec::Subject;
 use raftgate_model::spec::{AccessRule, Authentication, ClaimRule, is_below};
 use raftgate_table::decision::Facts;
+use raftgate_table::policy::client_address;
 use raftgate_table::policy::{Claims, Reason, Refusal};
 use raftgate_table::{AttachedPolicy, RequestView, Snapshot};
 use serde_json::json;
@@ -62,10 +64,17 @@ pub(crate) fn respond(
         Method::PATCH,
         Method::DELETE,
     ];
+    let mut headers = head.headers.clone();
+    Subject::describe(
+        &mut headers,
+        client_address(&head.headers, &admitted.options.trusted_proxies),
+        true,
+    );
     let document = tried.iter().find_map(|method| {
         let request = RequestView {
             path,
             method,
+            headers: &headers,
             ..request
         };
         let matched = Arc::clone(table)

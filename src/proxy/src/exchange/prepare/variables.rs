@@ -92,7 +92,7 @@ impl<'a> Variables<'a> {
     pub(crate) fn fill_templates(&self, filters: &mut Cow<'_, [Filter]>) {
         let has_templates = |filter: &Filter| {
             matches!(filter, Filter::RequestHeaderModifier(it) | Filter::ResponseHeaderModifier(it)
-                if !it.templates.is_empty())
+                if it.templates.iter().any(|template| template.default_value().is_none()))
         };
         if !filters.iter().any(has_templates) {
             return;
@@ -163,6 +163,15 @@ impl<'a> Variables<'a> {
 
     fn fill(&self, modifier: &mut HeaderModifier, recipient: Recipient) {
         for template in std::mem::take(&mut modifier.templates) {
+            if template.default_value().is_some() {
+                modifier.templates = modifier
+                    .templates
+                    .iter()
+                    .cloned()
+                    .chain([template])
+                    .collect();
+                continue;
+            }
             let value = self.value_of(&template, recipient);
             let name = template.name;
             match (value, template.is_added) {

@@ -66,7 +66,7 @@ impl ProxyError {
                 }
             }
             Reason::WrongPasswords(wait) => {
-                let detail = "too many failed password attempts from this address";
+                let detail = "too many wrong passwords or tokens from this address";
                 ProxyError {
                     help: vec![retry_after(*wait)],
                     ..denied(StatusCode::TOO_MANY_REQUESTS, detail)

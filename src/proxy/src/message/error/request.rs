@@ -1,12 +1,15 @@
 //! The errors for a request that is invalid, incomplete or addressed to nothing.
 
+use std::time::Duration;
+
 use http::header::{ALLOW, CONTENT_RANGE, SEC_WEBSOCKET_VERSION};
 use http::{HeaderValue, StatusCode};
 use raftgate_model::header_value;
 use raftgate_model::path::SlashRefusal;
 use raftgate_model::{MethodRefusal, Revision};
 use raftgate_observe::{CLIENT_LEFT, RequestOutcome, Side};
-use raftgate_upstream::BodyProgress;
+use raftgate_table::body::BodyRefusal;
+use raftgate_upstream::{BodyProgress, ClientBodyError};
 
 use super::ProxyError;
 use crate::message::framing_error::FramingError;
@@ -78,12 +81,40 @@ impl ProxyError {
 
     /// Returns 400 for a request body that is malformed, or whose client has left.
     pub(crate) fn body_broken(upload: Option<&BodyProgress>) -> ProxyError {
-        if !upload.is_some_and(BodyProgress::has_client_left) {
+        ProxyError::body_ended(upload.is_some_and(BodyProgress::has_client_left))
+    }
+
+    /// Works like [`ProxyError::body_broken`] for a body that no backend has read yet.
+    pub(crate) fn body_unread(error: &ClientBodyError) -> ProxyError {
+        ProxyError::body_ended(!error.is_malformed())
+    }
+
+    fn body_ended(has_client_left: bool) -> ProxyError {
+        if !has_client_left {
             return ProxyError::bad_request("the request body is truncated or malformed");
         }
         ProxyError {
             outcome: RequestOutcome::of(CLIENT_LEFT, Side::Client),
             ..ProxyError::bad_request("the client left before the end of its request body")
+        }
+    }
+
+    /// Returns 400, 413 or 415 for a body that a rule cannot match.
+    pub(crate) fn of_body(refusal: BodyRefusal) -> ProxyError {
+        ProxyError::of_client(refusal.status(), refusal.detail())
+    }
+
+    /// Returns 503 for a body that exceeds the budget for matching, or its client's share of it.
+    pub(crate) fn no_room_for_body() -> ProxyError {
+        let detail = "too many request bodies are being read; try again later";
+        ProxyError {
+            ends_connection: true,
+            help: vec![super::retry_after(Duration::from_secs(1))],
+            ..ProxyError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "proxy_internal_response",
+                detail,
+            )
         }
     }
 

@@ -17,6 +17,7 @@
 //! sessions LEVEL            Creates the secret of sessions, at this feature level.
 //! token NAME CLAIMS         Keeps a JWT that is signed with `{32 bytes}`.
 //! team YAML                 Creates a team's account with this scope.
+//! pass SECONDS              Lets time pass.
 //! memory BYTES              Sets `cache.memory`.
 //! lease ID SECONDS          Confirms the membership of an ephemeral node.
 //! metric LINE               Waits until the metrics have this line.
@@ -108,6 +109,16 @@ pub(super) fn services_fail_over_and_keep_their_credentials() {
 #[test]
 fn clients_of_apis_log_in_and_keep_their_sessions() {
     run(include_str!("api_clients.script"));
+}
+
+#[test]
+fn rules_match_addresses_methods_and_fields() {
+    run(include_str!("matches.script"));
+}
+
+#[test]
+fn consumers_sign_tokens_and_providers_confirm_them() {
+    run(include_str!("tokens.script"));
 }
 
 #[test]
@@ -262,6 +273,7 @@ impl Case<'_> {
                 self.gateway.purge(first, selector);
             }
             "trust" | "cleartext" => {}
+            "pass" => pass(first.parse::<u64>().unwrap() * 1000),
             "sessions" => enable_sessions(&mut self.gateway, first.parse().unwrap()),
             "token" => {
                 self.kept.insert(first.to_owned(), token(rest));

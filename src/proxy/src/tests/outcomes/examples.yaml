@@ -33,6 +33,8 @@ Policy.authentication:
   apiKey: [{}, {forward: true}, {headers: [Authorization, X-API-Key]}]
   basic: [{}]
   jwt: &provider "excused: it needs a provider, and is the same step as `apiKey`"
+  consumerJwt: &tokens "skipped: it is the same step as `apiKey`"
+  introspection: *tokens
   oidc: *provider
   resourceMetadata: *provider
   allowedHosts: *provider
@@ -48,6 +50,7 @@ Policy.cache:
   perCaller: [true]
   cookies: [{only: []}]
   query: [{only: [page]}, {ignore: [q], sort: true}]
+  unkeyedHeaders: "skipped: it shares responses on the user's word"
   ignoreHeaders: [[X-Set], [X-A]]
   key: [{headers: [X-API-Key]}, {headers: [X-API-Key], cookies: [c]}]
   ttlByStatus: [{"200": 1h}]
@@ -80,6 +83,9 @@ Route.rules:
 Route.rules.matches:
   path: generated
   method: [GET, POST]
+  methods: &later "skipped: `add_conditions` draws it"
+  addresses: *later
+  body: *later
   headers: [[{name: X-A, value: "1"}], [{type: RegularExpression, name: X-A, value: "[0-9]"}]]
   queryParams: [[{name: q, value: "1"}]]
 Route.rules.matches.path.type:

@@ -47,8 +47,20 @@ fn plain_rule(match_type: &str, path: &str) -> Value {
     json!({"matches": [{"path": {"type": match_type, "value": path}}], "backendRefs": [{"name": "s0"}]})
 }
 
+/// Adds the later conditions to a match. They have their own random numbers, so that a recorded seed keeps its
+/// other draws.
+fn add_conditions(found: &mut Value, mut random: Rng) {
+    match random.u8(..10) {
+        0 => found["addresses"] = json!([random.choice(["10.0.0.0/8", "192.0.2.0/24"])]),
+        1 => found["body"] = json!([{"field": "a", "value": random.choice(["1", "2"])}]),
+        2 if found["method"].is_null() => found["methods"] = json!(["GET", "POST"]),
+        _ => {}
+    }
+}
+
 pub(super) struct Generator {
     pub(super) random: Rng,
+    pub(super) has_later_conditions: bool,
     pub(super) backends: [SocketAddr; 2],
     /// The first backend behind a server for HTTP/2.
     pub(super) http2_backend: SocketAddr,
@@ -108,7 +120,13 @@ impl Generator {
                 8,
                 &[("matches", 100), ("filters", 60), ("backendRefs", 85)]
             )]),
-            "matches" => json!([self.object(path, 12, &[("path", 100)])]),
+            "matches" => {
+                let mut found = self.object(path, 12, &[("path", 100)]);
+                if self.has_later_conditions {
+                    add_conditions(&mut found, Rng::with_seed(!self.random.get_seed()));
+                }
+                json!([found])
+            }
             "filters" => (0..self.random.u8(1..3))
                 .map(|_| self.tagged(path))
                 .collect(),

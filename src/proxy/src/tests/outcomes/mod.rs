@@ -59,6 +59,8 @@ fn run(seed: u64, counts: &mut Counts) {
     );
     adapter.put_yaml(Kind::Route, "r", "{rules: [{backendRefs: [{name: s}]}]}");
     let mut generator = Generator {
+        // The recorded seeds in this range must keep their configurations.
+        has_later_conditions: !(100..1000).contains(&seed),
         http2_backend: adapter.address,
         random: Rng::with_seed(seed),
         backends: [s0.address, s1.address],

@@ -5,12 +5,14 @@ use std::io::Write as _;
 use fastrand::Rng;
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
+use raftgate_model::spec::Subject;
 use raftgate_table::RequestView;
 
 use crate::tests::gateway::{Backend, Gateway, field, status};
 use crate::tests::http3::is_relayed;
 
 pub(super) const STRANGER: &str = "stranger";
+const BODY: &str = r#"{"a":1}"#;
 const PATHS: [&str; 14] = [
     "/",
     "/a",
@@ -36,6 +38,8 @@ pub(super) struct Request {
     pub(super) path: &'static str,
     pub(super) query: Option<&'static str>,
     pub(super) headers: HeaderMap,
+    /// The same headers, and those that the gateway computes.
+    matched_headers: HeaderMap,
 }
 
 /// The end of a request, as its client sees it.
@@ -103,7 +107,7 @@ impl Request {
             let method = match random.u8(..12) {
                 0..3 => {
                     lines.extend([
-                        ("content-length", "6"),
+                        ("content-length", "7"),
                         (
                             "content-type",
                             if path.contains("Cart") {
@@ -141,6 +145,7 @@ impl Request {
                     path,
                     query,
                     headers: HeaderMap::new(),
+                    matched_headers: HeaderMap::new(),
                 };
                 let own = [
                     ("host", host),
@@ -155,6 +160,19 @@ impl Request {
                 {
                     request.headers.insert(name, value.parse().unwrap());
                 }
+                let mut headers = request.headers.clone();
+                Subject::describe(
+                    &mut headers,
+                    request.address().parse().ok(),
+                    method == Method::POST,
+                );
+                if method == Method::POST {
+                    headers.insert(
+                        Subject::name_of_field("/a").unwrap(),
+                        Subject::encode(Some("1")),
+                    );
+                }
+                request.matched_headers = headers;
                 all.push(request);
             }
         }
@@ -176,7 +194,7 @@ impl Request {
             path: self.path,
             query: self.query,
             method: &self.method,
-            headers: &self.headers,
+            headers: &self.matched_headers,
         }
     }
 
@@ -188,7 +206,7 @@ impl Request {
             .join("");
         let target = [self.path].into_iter().chain(self.query).join("?");
         let body = if self.method == Method::POST {
-            "abcdef"
+            BODY
         } else {
             ""
         };

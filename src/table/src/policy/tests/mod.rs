@@ -1,5 +1,6 @@
 //! Tests policy chains against requests, and the explanation of each step.
 
+mod introspection;
 mod namespaces;
 mod tokens;
 

@@ -7,7 +7,7 @@ use http::{HeaderMap, Method};
 use itertools::Itertools as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use raftgate_model::header_value;
-use raftgate_model::spec::PathMatch;
+use raftgate_model::spec::{PathMatch, Subject};
 
 use super::{Search, rewrites_path};
 use crate::decision::CALL_TYPE;
@@ -37,7 +37,9 @@ impl Search<'_> {
             let value = self
                 .solver
                 .value(&same.map(|other| &other.value).collect_vec())?;
-            headers.insert(&header.name, header_value(value).ok()?);
+            let computed =
+                Subject::is_computed(&header.name).then(|| Subject::encode(Some(&value)));
+            headers.insert(&header.name, computed.or_else(|| header_value(value).ok())?);
         }
         let mut query = Vec::new();
         let wanted = areas.iter().flat_map(|area| &area.conditions.query_params);

@@ -13,8 +13,9 @@ use raftgate_model::path::{
     EscapedSlashes, PathError, escaped_for_clients, is_whole_server, normalize,
 };
 use raftgate_model::redirect::HttpsRedirect;
-use raftgate_model::spec::FieldError;
+use raftgate_model::spec::{FieldError, Subject};
 use raftgate_model::{MethodRefusal, Name, Revision, head_size, hostname};
+use raftgate_table::body::{BodyRefusal, WantedFields};
 use raftgate_table::decision::Facts;
 use raftgate_table::policy::client_address;
 use raftgate_table::{OpenListener, RequestView, Snapshot};
@@ -47,6 +48,9 @@ pub(super) struct Question {
     pub(super) query: Option<String>,
     pub(super) method: Method,
     pub(super) headers: HeaderMap,
+    /// The same headers, and those that the gateway computes for the rules.
+    matched_headers: HeaderMap,
+    body: String,
     /// The address of the connection's other end.
     pub(super) source: IpAddr,
     /// The listener's trusted proxies.
@@ -77,6 +81,12 @@ impl Question {
             .parse()
             .map_err(|_| at("/method", format!("{method:?} is not a method")))?;
         let mut headers = headers(fields.get("headers"))?;
+        let body = fields
+            .get("body")
+            .map_or(Ok(""), |_| fields.string("body"))?;
+        if !body.is_empty() {
+            headers.insert(header::CONTENT_LENGTH, body.len().into());
+        }
         let url = fields.string("url")?;
         if url.contains('#') {
             return Err(at(
@@ -133,6 +143,8 @@ impl Question {
             oversize,
             query: uri.query().map(str::to_owned),
             method,
+            matched_headers: headers.clone(),
+            body: body.to_owned(),
             headers,
             source,
             trusted_proxies: listener.trusted_proxies.clone(),
@@ -163,6 +175,25 @@ impl Question {
         }
     }
 
+    /// Computes the headers for the conditions on the address and the body.
+    pub(super) fn examine(&mut self, table: &Snapshot) -> Result<(), BodyRefusal> {
+        let client = self.client();
+        Subject::describe(&mut self.matched_headers, client, !self.body.is_empty());
+        let limit = self.facts(table).body_bytes_max;
+        let Some(wanted) = WantedFields::of(table, self.listener.routes(), &self.view(), limit)
+        else {
+            return Ok(());
+        };
+        WantedFields::check_coding(&self.headers)?;
+        let body = self.body.as_bytes();
+        if body.len() as u64 > wanted.bytes_max()
+            && !WantedFields::is_multipart(&self.headers, body)
+        {
+            return Err(BodyRefusal::TooLarge);
+        }
+        wanted.read(&mut self.matched_headers, body)
+    }
+
     pub(super) fn client(&self) -> Option<IpAddr> {
         client_address(&self.headers, &self.trusted_proxies)
     }
@@ -174,7 +205,7 @@ impl Question {
             path: &self.path,
             query: self.query.as_deref(),
             method: &self.method,
-            headers: &self.headers,
+            headers: &self.matched_headers,
         }
     }
 }

@@ -154,6 +154,21 @@
 - object Consumer acme /status/conditions/0/message => secretKeyRef
 - object Consumer acme /status => no Zr8sLq
 ---
+# Consumers' tokens need no grant, and an introspection endpoint needs one for its host.
+- settings: {policies: {grants: [{namespaces: [shop], use: [Host/granted.example.com]}]}}
+- LabelledSecret keys: {acme: 0123456789abcdef0123456789abcdef}
+- Consumer acme: {signingKeys: [{issuer: a, secret: &secret {secretKeyRef: {name: keys, key: acme}}}]}
+- resource Consumer k8s_shop_acme => issuer:a
+- resource Consumer k8s_shop_acme => no 0123456789abcdef0123
+- RequestPolicy own: {authentication: {consumerJwt: {}}}
+- RequestPolicy opaque: {authentication: {introspection: {url: "https://id.example.com/check", clientId: a, clientSecret: *secret}}}
+- "object RequestPolicy opaque /status/conditions/0/message => use: [Host/id.example.com]"
+- resources Policy == k8s_shop_own
+- patch RequestPolicy opaque: {spec: {authentication: {introspection: {url: "https://granted.example.com/check"}}}}
+- resources Policy == k8s_shop_opaque k8s_shop_own
+- patch Consumer acme: {spec: {signingKeys: null}}
+- resource Consumer k8s_shop_acme => no issuer:a
+---
 # Scripts, issuers, external hosts and other namespaces' Services need grants.
 - settings: {policies: {grants: [{namespaces: [dev], use: [Scripts, Host/login.example.com, Host/pay.example.net]}]}}
 - RequestPolicy script: &script {script: {source: "function envoy_on_request(h) end", services: ["web:80"]}}

@@ -9,6 +9,7 @@ use http::{HeaderName, Uri};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+use crate::kinds::policy::token_methods::with_claims;
 use crate::kinds::route::parse::matches::header_name;
 use crate::kinds::service::parse::tls::{check_bundle, tls};
 use crate::schema::cursor::{Cursor, Object};
@@ -48,7 +49,6 @@ pub(crate) fn methods(authentication: &Object<'_>, report: &mut Report) -> Box<[
 
 fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
     let object = cursor.object(report)?;
-    let text = |field: &Cursor<'_>, report: &mut Report| field.string(report).map(Box::<str>::from);
     let issuer = issuer(&object, report);
     let secret = shared_secret(&object, report);
     let keys = issuer
@@ -58,27 +58,7 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         None => keys,
         Some(field) => with_tls(&field, keys, report),
     };
-    let audiences: Box<[Box<str>]> = object.each("audiences", text, report);
-    if let Some(field) = object.get("audiences").filter(Cursor::is_empty_list) {
-        field.fail(
-            report,
-            "must not be empty: list the `aud` values used in tokens for these services",
-        );
-    }
-    if object.get("audiences").is_none() {
-        let message = "there are no `audiences`, so tokens that were issued for other services \
-                       are also accepted (RFC 8725 3.9)";
-        report.warn(cursor.path(), message);
-    }
-    if let Some(field) = object
-        .get("audiences")
-        .filter(|_| audiences.iter().any(|it| &**it == "account"))
-    {
-        let message = "Keycloak puts the audience `account` into the tokens of all its clients, \
-                       so all of them are accepted; add an audience mapper there, and list its \
-                       value";
-        report.warn(field.path(), message);
-    }
+    let common = with_claims(&object, report);
     let has_secret = object.get("secret").is_some();
     let algorithms: Box<[SignatureAlgorithm]> = object.each(
         "algorithms",
@@ -86,30 +66,18 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         report,
     );
     let leeway = object.duration("leeway", report);
-    let header = object.read("header", header_name, report);
-    let cookie = object.optional("cookie", |field| text(field, report));
-    let query_param = object.optional("queryParam", |field| text(field, report));
-    let claim_headers = claim_headers(&object, report);
     if let Some(KeySource::Inline(text)) = &keys
         && let Some(field) = object.get("keys")
     {
         warn_of_unusable_keys(&field, text, &algorithms, report);
     }
-    let groups_claim = text(&object.require("groupsClaim", report)?, report);
-    let forward = object.boolean("forward", report);
     Some(JwtMethod {
         issuer: issuer?,
-        audiences,
         keys: keys?,
         secret: secret?,
         algorithms,
         leeway: leeway?,
-        header: header?,
-        cookie: cookie?,
-        query_param: query_param?,
-        claim_headers: claim_headers?,
-        groups_claim: ClaimPath(groups_claim?),
-        forward: forward?,
+        ..common?
     })
 }
 
@@ -166,7 +134,10 @@ fn algorithm(
 }
 
 /// Parses `secret` and `secretEncoding`. Returns `Some(None)` if both are absent.
-fn shared_secret(object: &Object<'_>, report: &mut Report) -> Option<Option<SharedSecret>> {
+pub(crate) fn shared_secret(
+    object: &Object<'_>,
+    report: &mut Report,
+) -> Option<Option<SharedSecret>> {
     let is_base64 = object.choice("secretEncoding", &ENCODINGS, report);
     if let (None, Some(field)) = (object.get("secret"), object.get("secretEncoding")) {
         field.fail(report, "has no effect without `secret`: remove it");

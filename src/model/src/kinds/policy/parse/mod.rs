@@ -1,6 +1,6 @@
 //! Parses policies and the references to them.
 
-pub(super) mod jwt;
+pub(crate) mod jwt;
 mod rate_limit;
 
 use std::sync::Arc;
@@ -186,7 +186,11 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
     let anonymous = object.boolean("anonymous", report);
     let exempt_addresses = networks(&object, "exemptAddresses", report);
     let exempt_preflights = object.boolean("exemptPreflights", report);
-    let jwt = jwt::methods(&object, report);
+    let (_, later) = super::token_methods::parse(cursor, report);
+    let jwt: Box<[_]> = jwt::methods(&object, report)
+        .into_iter()
+        .chain(later)
+        .collect();
     let is_bearer = |header: &HeaderName| *header == AUTHORIZATION;
     if api_key.as_ref().is_some_and(|method| {
         method
@@ -203,14 +207,22 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
              header for one of them, or write `headers: [Authorization]` in `apiKey`",
         );
     }
-    if ["apiKey", "basic", "jwt", "oidc", "certificate"]
-        .iter()
-        .all(|method| object.get(method).is_none())
+    if [
+        "apiKey",
+        "basic",
+        "jwt",
+        "consumerJwt",
+        "introspection",
+        "oidc",
+        "certificate",
+    ]
+    .iter()
+    .all(|method| object.get(method).is_none())
     {
         cursor.fail(
             report,
             "has no method, so every request would be refused: add `apiKey`, `basic`, `jwt`, \
-             `oidc` or `certificate`",
+             `consumerJwt`, `introspection`, `oidc` or `certificate`",
         );
     }
     Some(Authentication {

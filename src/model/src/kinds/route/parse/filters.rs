@@ -259,6 +259,10 @@ pub(crate) fn modifier(
         }
         values
     });
+    for entry in object.list("setIfAbsent", report) {
+        let header = header_value(&entry, false, &mut seen, report);
+        templates.extend(header.map(HeaderTemplate::of_default));
+    }
     let remove = object.each(
         "remove",
         |entry, report| modified_name(entry, !is_request, &mut seen, report),
@@ -401,7 +405,7 @@ fn redirect(
     let hostname = hostname(&object, report);
     let path = object
         .get("path")
-        .and_then(|field| path_modifier(&field, matches, report));
+        .and_then(|field| path_modifier(&field, true, matches, report));
     let port = object.get("port").and_then(|field| field.short(report));
     let status_code = status_code(&object.require("statusCode", report)?, report)?;
     if ["scheme", "hostname", "path", "port", "url"]
@@ -466,7 +470,7 @@ fn url_rewrite(
     let hostname = hostname(&object, report);
     let path = object
         .get("path")
-        .and_then(|field| path_modifier(&field, matches, report));
+        .and_then(|field| path_modifier(&field, false, matches, report));
     let replaces_prefix = matches!(path, Some(PathModifier::ReplacePrefixMatch(_)));
     let problem = (!replaces_prefix).then_some("needs a `path` of type ReplacePrefixMatch");
     let [send_prefix, restore_prefix] = rewrite::prefix_options(&object, problem, report);
@@ -484,6 +488,7 @@ fn hostname(object: &Object<'_>, report: &mut Report) -> Option<String> {
 
 fn path_modifier(
     cursor: &Cursor<'_>,
+    is_redirect: bool,
     matches: Option<&[RouteMatch]>,
     report: &mut Report,
 ) -> Option<PathModifier> {
@@ -498,6 +503,10 @@ fn path_modifier(
     let field = object.require(own, report)?;
     let text = field.string(report)?;
     if own == "replaceFullPath" {
+        if is_redirect && text.contains('?') {
+            let message = "cannot have a query; write the whole target in the redirect's `url`, instead of `path`";
+            return field.check(report, Err(message));
+        }
         let has_expression = matches
             .into_iter()
             .flatten()

@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use http::{HeaderName, Method};
+use itertools::Itertools as _;
 use smol_str::SmolStr;
 
 use super::lookalikes::{path_warning, value_warning};
+use crate::kinds::policy::networks::parse_network;
 use crate::path::{self, EscapedSlashes};
 use crate::schema::cursor::{Cursor, Object};
+use crate::schema::escaped;
 use crate::schema::report::{PATTERNS_MAX, Report};
 use crate::spec::{HeaderMatch, PathMatch, PathMatchType, QueryMatch, RouteMatch, ValueMatch};
+use crate::spec::{MostlyOne, Subject};
 use crate::spec::{PATTERN_BYTES_MAX, Pattern};
 use crate::template::{Segment, Template};
 
@@ -45,8 +49,11 @@ pub(crate) fn every_path() -> PathMatch {
     }
 }
 
-/// Parses one entry of a rule's `matches`.
-pub(crate) fn route_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteMatch> {
+/// Parses one entry of a rule's `matches`, which stands for one match with each of its `methods`.
+pub(crate) fn route_match(
+    cursor: &Cursor<'_>,
+    report: &mut Report,
+) -> Option<MostlyOne<RouteMatch>> {
     let object = cursor.object(report)?;
     let path = object
         .get("path")
@@ -61,17 +68,105 @@ pub(crate) fn route_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<Ro
         |query| &query.name,
         report,
     );
+    let address = object.optional("addresses", |field| address_match(field, report));
+    let fields = conditions(
+        object.list("body", report),
+        field_match,
+        |field| &field.name,
+        report,
+    );
+    let methods = object.optional("methods", |field| methods(field, method.is_some(), report));
+    let mut headers = headers?.into_vec();
+    headers.extend(address?.into_iter().chain(fields?));
     let method = match method {
         Some(None) => return None,
         Some(method) => method,
         None => None,
     };
-    Some(RouteMatch {
+    let found = RouteMatch {
         path: path?,
         method,
-        headers: headers?,
+        headers: headers.into(),
         query_params: query?,
+    };
+    let Some(methods) = methods? else {
+        return Some(MostlyOne::One(found));
+    };
+    let each = methods.into_iter().map(|method| RouteMatch {
+        method: Some(method),
+        ..found.clone()
+    });
+    Some(Vec::from_iter(each).into())
+}
+
+/// Returns the entries of a list that must have at least one.
+fn entries<'a>(list: &Cursor<'a>, report: &mut Report) -> Option<Vec<Cursor<'a>>> {
+    if list.is_empty_list() {
+        list.fail(
+            report,
+            "is empty, so no request would match; add an entry, or remove the field",
+        );
+    }
+    list.list(report).filter(|entries| !entries.is_empty())
+}
+
+fn methods(
+    list: &Cursor<'_>,
+    has_method: bool,
+    report: &mut Report,
+) -> Option<Vec<&'static Method>> {
+    if has_method {
+        list.fail(
+            report,
+            "cannot be combined with `method`: list that method here",
+        );
+    }
+    let all = entries(list, report)?
+        .into_iter()
+        .map(|entry| entry.choice(&METHODS, report));
+    let all: Option<Vec<_>> = all.collect_vec().into_iter().collect();
+    Some(all?.into_iter().unique().collect())
+}
+
+fn address_match(list: &Cursor<'_>, report: &mut Report) -> Option<HeaderMatch> {
+    let all = entries(list, report)?
+        .into_iter()
+        .map(|entry| entry.read(parse_network, report));
+    let networks = all.collect_vec().into_iter().collect::<Option<_>>()?;
+    Some(HeaderMatch {
+        name: Subject::ADDRESS,
+        value: ValueMatch::RegularExpression(Arc::new(Pattern::of_networks(networks))),
     })
+}
+
+fn field_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<HeaderMatch> {
+    let (field, value) = condition(cursor, "field", report)?;
+    let pointer = field.read(pointer, report)?;
+    if pointer.contains('.') && !field.string(report)?.starts_with('/') {
+        let message = "is the name of one top-level field; for a nested one, write a JSON pointer such as `/a/b`";
+        report.warn(field.path(), message);
+    }
+    Some(HeaderMatch {
+        name: Subject::name_of_field(&pointer)?,
+        value,
+    })
+}
+
+/// Converts a field's name to a JSON pointer (RFC 6901), or checks one.
+fn pointer(text: &str) -> Result<String, &'static str> {
+    if text.starts_with("$.") || text.starts_with("$[") {
+        Err("is a JSONPath; write a name such as `model`, or a JSON pointer such as `/params/name`")
+    } else if !text.starts_with('/') {
+        Ok(format!("/{}", escaped(text)))
+    } else if text
+        .split('~')
+        .skip(1)
+        .all(|rest| rest.starts_with(['0', '1']))
+    {
+        Ok(text.to_owned())
+    } else {
+        Err("is not a JSON pointer: write `~0` for `~`, and `~1` for a `/` within a name")
+    }
 }
 
 /// Parses the header conditions of a match.
@@ -257,24 +352,34 @@ fn conditions<T, N: PartialEq>(
 }
 
 fn header_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<HeaderMatch> {
-    let (name, value) = condition(cursor, report)?;
-    let name = name.read(header_name, report)?;
+    let (field, value) = condition(cursor, "name", report)?;
+    let name = field.read(header_name, report)?;
+    if Subject::is_computed(&name) {
+        field.fail(
+            report,
+            "is reserved for the gateway; use `addresses` or `body`",
+        );
+    }
     Some(HeaderMatch { name, value })
 }
 
 fn query_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<QueryMatch> {
-    let (name, value) = condition(cursor, report)?;
+    let (name, value) = condition(cursor, "name", report)?;
     Some(QueryMatch {
         name: name.string(report)?.to_owned(),
         value,
     })
 }
 
-/// Parses a header or query condition, and returns a cursor for its name along with its value.
-fn condition<'a>(cursor: &Cursor<'a>, report: &mut Report) -> Option<(Cursor<'a>, ValueMatch)> {
+/// Parses a condition, and returns a cursor for the field `subject` along with the expected value.
+fn condition<'a>(
+    cursor: &Cursor<'a>,
+    subject: &'static str,
+    report: &mut Report,
+) -> Option<(Cursor<'a>, ValueMatch)> {
     let object = cursor.object(report)?;
     let is_pattern = object.choice("type", &VALUE_TYPES, report);
-    let name = object.require("name", report);
+    let name = object.require(subject, report);
     let field = object.require("value", report);
     let value = match is_pattern? {
         false => {

@@ -38,6 +38,8 @@ pub(crate) struct SeenInRoute {
     /// The index of the current rule.
     index: u32,
     options: BTreeMap<u32, RuleOptions>,
+    /// The [`RuleOptions::written_indexes`] of the current rule.
+    written_indexes: Vec<u16>,
 }
 
 impl SeenInRoute {
@@ -191,6 +193,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
             field.fail(report, "needs `preservePath: true`");
         }
     }
+    options.written_indexes = std::mem::take(&mut seen.written_indexes);
     seen.keep(options);
     let retry = object.optional("retry", |field| retry::retry(field, report).map(Box::new))?;
     let limits = object.optional("limits", |field| limits(field, report).map(Box::new));
@@ -280,7 +283,7 @@ pub(crate) fn rule_name(
 /// Parses the matches of a rule. Returns `None` if any match is invalid.
 pub(crate) fn rule_matches(
     rule: &Object<'_>,
-    read: fn(&Cursor<'_>, &mut Report) -> Option<RouteMatch>,
+    read: fn(&Cursor<'_>, &mut Report) -> Option<MostlyOne<RouteMatch>>,
     seen: &mut SeenInRoute,
     report: &mut Report,
 ) -> Option<Vec<RouteMatch>> {
@@ -290,12 +293,26 @@ pub(crate) fn rule_matches(
         .map_or_else(|| Some(Vec::new()), |field| field.list(report))?;
     seen.match_count += fields.len().max(1);
     let mut all: Vec<RouteMatch> = Vec::with_capacity(fields.len());
-    for field in &fields {
-        if let Some(found) = read(field, report) {
-            if !(seen.is_lone_rule && fields.len() == 1) {
-                warn_of_duplicate(&found, field.path(), seen, report);
+    let mut is_complete = true;
+    seen.written_indexes.clear();
+    for (field, index) in fields.iter().zip(0..) {
+        let Some(found) = read(field, report) else {
+            is_complete = false;
+            continue;
+        };
+        if !(seen.is_lone_rule && fields.len() == 1) {
+            warn_of_duplicate(&found, field.path(), seen, report);
+        }
+        match found {
+            MostlyOne::One(one) => all.push(one),
+            MostlyOne::Several(several) => all.extend(several),
+        }
+        if all.len() > usize::from(index) + 1 {
+            // The matches before the first one with `methods` have their own indexes.
+            if seen.written_indexes.is_empty() {
+                seen.written_indexes.extend(0..index);
             }
-            all.push(found);
+            seen.written_indexes.resize(all.len(), index);
         }
     }
     if fields.is_empty() {
@@ -305,29 +322,28 @@ pub(crate) fn rule_matches(
             headers: Box::default(),
             query_params: Box::default(),
         };
-        warn_of_duplicate(&found, rule.path(), seen, report);
+        warn_of_duplicate(std::slice::from_ref(&found), rule.path(), seen, report);
         return Some(vec![found]);
     }
-    (all.len() == fields.len()).then_some(all)
+    is_complete.then_some(all)
 }
 
 /// Warns about a match that duplicates an earlier one. The earlier match always wins (Gateway API,
 /// a rule's `matches`), so the duplicate must be a mistake.
 fn warn_of_duplicate(
-    found: &RouteMatch,
+    found: &[RouteMatch],
     path: Pointer,
     seen: &mut SeenInRoute,
     report: &mut Report,
 ) {
-    let identity = matches::identity(found);
-    match seen.matches.get(&identity) {
-        Some(other) => report.warn(
+    let known = seen.matches.len();
+    let first = |one| *seen.matches.entry(matches::identity(one)).or_insert(path);
+    let other = found.iter().map(first).fold(path, |_, other| other);
+    if seen.matches.len() == known {
+        report.warn(
             path,
             &format!("matches exactly the same requests as {other}, so it is never used"),
-        ),
-        None => {
-            seen.matches.insert(identity, path);
-        }
+        );
     }
 }
 
