@@ -164,7 +164,7 @@ step_acme-providers() {
 step_keycloak() {
     after build
     needs browser keycloak
-    check env PROVIDER=keycloak PAUSE_SECONDS=65 tests/run middleware company
+    check env PROVIDER=keycloak PAUSE_SECONDS=65 tests/run middleware company callers
 }
 
 step_middleware() {

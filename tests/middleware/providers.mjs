@@ -41,6 +41,7 @@ export async function startKeycloak({ client, secret, consoleUrl }) {
   }
   return {
     issuer: `${base}/realms/company`,
+    call,
     userField: 'username',
     logoutButton: '#kc-logout',
     disable: (name) => call('PUT', `/company/users/${ids[name]}`, { enabled: false }),
@@ -79,4 +80,20 @@ export async function startOidcProvider({ client, secret, consoleUrl, plainUrl }
       state.handle = (request, response) => (request.url === path && ((state.handle = handle), action(response))) || handle(request, response);
     },
   };
+}
+
+// Starts a provider that issues tokens for the audience `gateway` to the client `job`, whose secret is "secret".
+export async function startMachineProvider({ clientId, clientSecret }) {
+  if (process.env.PROVIDER === 'keycloak') {
+    writeFileSync('site.pem', '');
+    const keycloak = await startKeycloak({ client: { clientId }, secret: clientSecret, consoleUrl: 'http://localhost/' });
+    const config = { 'included.client.audience': clientId, 'access.token.claim': 'true', 'introspection.token.claim': 'true' };
+    const protocolMappers = [{ name: 'audience', protocol: 'openid-connect', protocolMapper: 'oidc-audience-mapper', config }];
+    await keycloak.call('POST', '/company/clients', { clientId: 'job', secret: 'secret', serviceAccountsEnabled: true, protocolMappers });
+    return keycloak;
+  }
+  const machine = { redirect_uris: [], response_types: [], grant_types: ['client_credentials'] };
+  const clients = [{ ...machine, client_id: clientId, client_secret: clientSecret }, { ...machine, client_id: 'job', client_secret: 'secret', token_endpoint_auth_method: 'client_secret_post' }];
+  const resourceIndicators = { defaultResource: () => 'urn:gateway', getResourceServerInfo: () => ({ scope: '', audience: clientId }) };
+  return startProvider(clients, true, () => ({ features: { clientCredentials: { enabled: true }, introspection: { enabled: true }, revocation: { enabled: true }, resourceIndicators } }));
 }
