@@ -62,7 +62,8 @@ for (const [name, ports] of [['bob', [8443]], ['carol', [8444, 8445]]]) {
   assert.ok(await isServed(other));
 }
 
-assert.match(await (await fetch(`${admin(1)}/metrics`)).text(), /reason="revoked"} 3\n/);
+// Three first connections, and two that have resumed a session.
+assert.match(await (await fetch(`${admin(1)}/metrics`)).text(), /reason="revoked"} 5\n/);
 
 const reports = (pattern) => until(`status has ${pattern}`, () => pattern.test(command('status').text.replace(/\s+/g, ' ')));
 assert.doesNotMatch(command('status').text, /revocation list/);
