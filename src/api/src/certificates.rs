@@ -1,6 +1,7 @@
 //! The state of certificates.
 
 use raftgate_model::Revision;
+use raftgate_model::acme::DnsRecord;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -63,16 +64,17 @@ pub struct CertificateState {
     /// The `ACMEIssuer`, or null if the certificate is not renewed automatically.
     pub issuer: Option<String>,
     /// `Valid`, `Expired` or `NotYetValid` if there is a certificate to serve. Otherwise `Pending`
-    /// before the first result, `Failed` after a failure, `Skipped` if an order must fail or is not
+    /// before the first result, `WaitingForDns` until the host's records are right, `Failed` after a failure, `Skipped` if an order must fail or is not
     /// needed, or `Unusable` if this node cannot decrypt or read it.
     pub state: String,
     /// The expiry of the certificate that is served.
     #[schemars(extend("format" = "date-time"))]
     pub expires_at: Option<String>,
-    /// The earliest time of the next order. An order that is due may still
-    /// wait for `maxOrdersPerHour`.
+    /// The time of the next order, or of the next check of the DNS records.
     #[schemars(extend("format" = "date-time"))]
     pub next_attempt_at: Option<String>,
+    /// The event for which that attempt waits, as a phrase.
+    pub waits_for: Option<String>,
     /// The reason why the last attempt failed, or why the certificate cannot be used.
     pub message: Option<String>,
     /// A remark that is not a failure, such as the hosts that a wildcard replaces in the order.
@@ -93,7 +95,39 @@ pub struct Renewal {
 pub struct RenewalResult {
     /// The certificate's name.
     pub name: String,
-    /// The earliest time of the order. It is in the future if the CA has sent `Retry-After`.
+    /// The time of the order, or of the check of the DNS records that precedes it.
     #[schemars(extend("format" = "date-time"))]
     pub next_attempt_at: String,
+    /// The event for which that attempt waits, as a phrase.
+    pub waits_for: String,
+}
+
+/// The state of a route's host, which an application can show to the domain's owner.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Domain {
+    /// The host, in ASCII.
+    pub host: String,
+    /// `Served` with a valid certificate. Otherwise `WaitingForDns`, `Ordering`, `Failed`, or `Unmanaged` if no
+    /// issuer selects the host.
+    pub state: String,
+    /// The state and the next step, in sentences for the domain's owner.
+    pub message: String,
+    /// With `WaitingForDns`, the records that are in the DNS.
+    pub found: Vec<DnsRecord>,
+    /// With `WaitingForDns`, the records to set.
+    pub needed: Vec<DnsRecord>,
+    /// The expiry of the certificate that is served.
+    #[schemars(extend("format" = "date-time"))]
+    pub expires_at: Option<String>,
+    /// The time of the next check or order.
+    #[schemars(extend("format" = "date-time"))]
+    pub next_attempt_at: Option<String>,
+    /// The event for which that attempt waits, as a phrase for the operator.
+    pub waits_for: Option<String>,
+    /// The last error, for the operator. It may name internal servers.
+    pub cause: Option<String>,
+    /// With `wait=live`, whether every member serves the certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub live: Option<bool>,
 }

@@ -59,11 +59,15 @@ use std::time::Duration;
 /// | 48 | a policy's `telemetry`; a listener's `ignoreClientSampling` |
 /// | 49 | a service's `buffering` |
 /// | 50 | a match's `methods`, `addresses` and `body`; `signingKeys`, `consumerJwt` and `introspection`; `clientCRL`; `setIfAbsent`; a cache's `unkeyedHeaders` |
+/// | 51 | an issuer's `routes.pointsTo`, and over 10,000 `routes.maxCertificates`; the hostname `*` in a scope |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    51
+    52
 } else {
-    50
+    51
 };
+
+/// The feature level required for the domains of customers: `pointsTo`, and the hostname `*` in a scope.
+pub const DOMAINS_LEVEL: u32 = 51;
 
 /// The feature level required for matches by address and by body, for consumers' and opaque tokens, and for
 /// revocation lists.

@@ -298,6 +298,8 @@ families! {
     certificate_expiry: GaugeVec = "raftgate_certificate_expiry_seconds" ["certificate"];
     /// Expiry of each certificate that ACME should keep valid, as Unix time in seconds; 0 if there is none.
     acme_certificate_expiry: GaugeVec = "raftgate_acme_certificate_expiry_seconds" ["certificate"];
+    /// New hosts of routes whose DNS records have failed the check of `pointsTo`.
+    acme_waiting_for_dns: Gauge = "raftgate_acme_hosts_waiting_for_dns";
     /// Attempts of this node to obtain a certificate, by result: issued, refused or interrupted.
     acme_attempts: CounterVec = "raftgate_acme_attempts_total" ["result"];
     /// Resources that this node cannot serve; `/v1/table` gives the reasons.

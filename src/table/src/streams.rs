@@ -192,6 +192,12 @@ impl Snapshot {
         })
     }
 
+    /// Returns true if an HTTP route has exactly this host or wildcard.
+    #[doc(hidden)]
+    pub fn names_host(&self, pattern: &str) -> bool {
+        self.index.hosts().contains(pattern)
+    }
+
     /// Returns true if an HTTP route whose name passes `test` has exactly this host or wildcard.
     #[doc(hidden)]
     pub fn has_route_for(&self, pattern: &str, test: impl Fn(&Name) -> bool) -> bool {

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use raftgate_model::Name;
 use raftgate_model::access::{Access, AccountSpec, Role, Scope};
 use raftgate_model::spec::Files;
+use raftgate_model::{Kind, Name};
 
 use super::snapshot::Snapshot;
 
@@ -62,9 +62,9 @@ impl Teams {
 
     /// Returns true if a team may write a route for all or a part of `host`.
     pub(super) fn have_host(&self, host: &str) -> bool {
-        self.all
-            .iter()
-            .any(|team| team.is_editor && team.scope.overlaps_host(host))
+        self.all.iter().any(|team| {
+            team.is_editor && (team.scope.overlaps_host(host) || team.scope.takes_free_hosts())
+        })
     }
 
     /// Returns the teams that have a prefix of `name`.
@@ -77,6 +77,32 @@ impl Teams {
 }
 
 impl Snapshot {
+    /// Returns true if `host` is in use outside `scope`: by a route, a certificate, an issuer or another team.
+    #[doc(hidden)]
+    pub fn is_host_taken(&self, host: &str, scope: &Scope) -> bool {
+        let is_foreign = |name: &Name| !scope.owns(name.as_str());
+        let wildcards = host
+            .match_indices('.')
+            .map(|(start, _)| format!("*{}", &host[start..]));
+        let is_used = |pattern: String| {
+            self.has_route_for(&pattern, is_foreign)
+                || self
+                    .stream_claimants(Kind::TLS_ROUTE, &pattern)
+                    .any(|other| is_foreign(&other.route))
+                || self.resources_listing(&pattern).next().is_some()
+        };
+        let targets = self.acme_issuers().flat_map(|issuer| &issuer.points_to);
+        wildcards.chain([host.to_owned()]).any(is_used)
+            || targets
+                .flat_map(|target| &target.names)
+                .any(|name| name == host)
+            || self
+                .teams
+                .all
+                .iter()
+                .any(|team| team.is_editor && team.scope.overlaps_host(host))
+    }
+
     /// Returns the account or the namespace that owns the resources with this name.
     #[doc(hidden)]
     pub fn team_of(&self, name: &Name) -> Option<&Name> {

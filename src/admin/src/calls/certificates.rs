@@ -1,12 +1,12 @@
 //! The calls for the state and the renewal of certificates.
 
 use raftgate_api as api;
-use raftgate_api::openapi::Right;
+use raftgate_api::openapi::{Right, Values};
 use raftgate_model::Kind;
 
 use super::entry::{Entry, Group};
-use super::parameters::{CONSISTENCY, PREFIX};
-use crate::handlers::certificates;
+use super::parameters::{CONSISTENCY, PREFIX, path, query};
+use crate::handlers::{certificates, domains};
 
 pub(super) fn entries() -> Vec<Entry> {
     let group = Group {
@@ -23,6 +23,19 @@ pub(super) fn entries() -> Vec<Entry> {
             )
             .accepts(&[PREFIX, CONSISTENCY])
             .returns::<api::CertificateStates>(200, "The certificates."),
+        group
+            .get("/v1/domains/{host}", domains::get, "getDomain", "Get the state of a host's certificate and DNS records")
+            .accepts(&[
+                path("host", Values::Text, "An entry in a route's `hostnames`."),
+                query(
+                    "wait",
+                    Values::Choice(&["none", "live"]),
+                    "With `live`, waits within the call's time until every member serves the certificate; check `live`.",
+                ),
+                CONSISTENCY,
+            ])
+            .returns::<api::Domain>(200, "The state.")
+            .fails(&[404]),
         group
             .needing(Right::Write)
             .post(

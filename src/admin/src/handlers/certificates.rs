@@ -6,14 +6,13 @@ use axum::extract::Request;
 use http::StatusCode;
 use raftgate_api::{self as api, CertificateState, field_names};
 use raftgate_identity::secrets::Keyring;
-use raftgate_model::acme::{
-    Account, Budget, Order, Pause, RenewalRequest, Schedule, ordered_hosts,
-};
+use raftgate_model::acme::{Account, Pause, RenewalRequest, Schedule, ordered_hosts};
 use raftgate_model::kinds::columns::joined;
 use raftgate_model::{Kind, ResourceKey, State, Status, Stored as _, Timestamp, hostname};
-use raftgate_table::acme::{Issuer, Wanted, open_copies};
+use raftgate_table::acme::{Attempt, Issuer, Wait, Wanted, account_url};
 use raftgate_table::{Certificate, Snapshot};
 
+use super::domains::{is_visible, waiting_for_dns};
 use crate::Shared;
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::{Admitted, Call};
@@ -47,31 +46,44 @@ pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
 
 /// `POST /v1/renewals`
 pub(crate) async fn renew(Admitted(shared, call): Admitted, request: Request) -> Reply {
-    call.principal
-        .check_unscoped("renew certificates, because all teams share the CA's limits")?;
     let name = only_field(&shared, &call, request, field_names::<api::Renewal>()).await?;
     let name = hostname::to_ascii(&name).to_ascii_lowercase();
     let state = call.read(&shared).await?;
     let table = table_of(&shared, &call, &state).await?;
-    let all = offload(usize::MAX, move || Ok(table.wanted_certificates())).await?;
-    let is_named =
-        |it: &&Wanted| it.name.as_str() == name || it.name.as_str().ends_with(&format!(":{name}"));
-    let wanted = all.iter().find(is_named).ok_or_else(|| {
-        Problem::not_found(format!(
-            "{name:?} is neither a Certificate with `acme` nor a host that an ACMEIssuer's \
-             `routes` selects; see `raftgate get certificates`"
-        ))
-    })?;
-    let (issuer, id) = wanted.source.clone().map_err(Problem::conflict)?;
-    write_status(&shared, &call, vec![RenewalRequest {}.put(&id)]).await?;
-    let schedule = Schedule::read(state.status(), &id).unwrap_or_default();
-    let pauses = pauses(state.status());
-    let pause = issuer.pause(&pauses, &wanted.hosts, schedule.validity.is_some());
-    let earliest = pause.map_or_else(now, |it| it.until);
-    let body = api::RenewalResult {
-        name: wanted.name.to_string(),
-        next_attempt_at: time(schedule.retry_after.max(earliest)),
+    // A further check of the DNS records costs nothing at the CA.
+    if !(is_visible(&table, &call.principal, &name) && waiting_for_dns(&table, &name).is_some()) {
+        call.principal
+            .check_unscoped("renew certificates, because all teams share the CA's limits")?;
+    }
+    let predict = move || {
+        let all = table.wanted_certificates();
+        let is_named = |it: &Wanted| {
+            it.name.as_str() == name || it.name.as_str().ends_with(&format!(":{name}"))
+        };
+        let index = all.iter().position(is_named).ok_or_else(|| {
+            Problem::not_found(format!(
+                "{name:?} is neither a Certificate with `acme` nor a host that an ACMEIssuer's \
+                 `routes` selects; see `raftgate get certificates`"
+            ))
+        })?;
+        let (_, id) = all[index].source.clone().map_err(Problem::conflict)?;
+        let attempt = table.attempts(&all, Some(&id), now()).swap_remove(index);
+        let attempt =
+            attempt.ok_or_else(|| Problem::internal("the certificate has no next attempt"))?;
+        let body = api::RenewalResult {
+            name: all[index].name.to_string(),
+            next_attempt_at: time(attempt.at),
+            waits_for: if attempt.standing.is_unchecked() {
+                Wait::Dns
+            } else {
+                attempt.wait
+            }
+            .to_string(),
+        };
+        Ok((id, body))
     };
+    let (id, body) = offload(usize::MAX, predict).await?;
+    write_status(&shared, &call, vec![RenewalRequest {}.put(&id)]).await?;
     Ok(json_at(StatusCode::ACCEPTED, state.revision(), &body))
 }
 
@@ -140,31 +152,21 @@ fn pauses(status: &Status) -> Vec<Pause> {
 }
 
 fn account(table: &Snapshot, issuer: &Issuer, keyring: &Keyring) -> api::AcmeAccount {
-    let url = Account::read(table.status(), &issuer.account_id).and_then(|account| {
-        let key = Account::key(&issuer.account_id);
-        let plain = open_copies(keyring, &key, &account.credentials).ok()?;
-        let credentials: serde_json::Value = serde_json::from_slice(&plain).ok()?;
-        Some(credentials["id"].as_str()?.to_owned())
-    });
     let pauses = pauses(table.status());
     api::AcmeAccount {
         issuer: issuer.name.to_string(),
-        url,
+        url: account_url(table.status(), keyring, &issuer.account_id),
         paused_until: issuer.pause(&pauses, &[], true).map(|it| time(it.until)),
     }
 }
 
 fn states(state: &State, table: &Snapshot) -> Vec<CertificateState> {
-    let wanted = table.wanted_certificates().into_iter();
-    let mut wanted: BTreeMap<_, _> = wanted.map(|it| (it.name.clone(), it)).collect();
-    let schedules: Vec<Schedule> = Schedule::all(table.status()).map(|(_, it)| it).collect();
-    let servers = table.acme_issuers().map(|it| it.spec.server.as_str());
-    let orders = Limits {
-        budgets: servers
-            .map(|server| (server, Budget::of(server, &schedules, now())))
-            .collect(),
-        pauses: pauses(table.status()),
-    };
+    let wanted = table.wanted_certificates();
+    let attempts = table.attempts(&wanted, None, now());
+    let ordered = wanted.iter().zip(attempts);
+    let mut ordered = BTreeMap::from_iter(
+        ordered.map(|(own, attempt)| (&own.name, automatic(table, own, attempt))),
+    );
     let mut items = Vec::new();
     for resource in state.resources_after(Kind::Certificate, None) {
         let name = &resource.key.name;
@@ -173,13 +175,12 @@ fn states(state: &State, table: &Snapshot) -> Vec<CertificateState> {
             revision: Some(resource.revision),
             updated_at: Some(time(resource.updated_at)),
             default: spec["default"] == true,
-            ..match wanted.remove(name) {
-                Some(wanted) => automatic(table, &wanted, &orders),
-                None => manual(table, &resource.key),
-            }
+            ..ordered
+                .remove(name)
+                .unwrap_or_else(|| manual(table, &resource.key))
         });
     }
-    items.extend(wanted.values().map(|it| automatic(table, it, &orders)));
+    items.extend(ordered.into_values());
     items
 }
 
@@ -195,14 +196,11 @@ fn manual(table: &Snapshot, key: &ResourceKey) -> CertificateState {
     }
 }
 
-/// The limits that delay orders.
-struct Limits<'a> {
-    /// The recent orders by CA.
-    budgets: BTreeMap<&'a str, Budget>,
-    pauses: Vec<Pause>,
-}
-
-fn automatic(table: &Snapshot, wanted: &Wanted, limits: &Limits<'_>) -> CertificateState {
+pub(super) fn automatic(
+    table: &Snapshot,
+    wanted: &Wanted,
+    attempt: Option<Attempt>,
+) -> CertificateState {
     let certificate = table.certificate_of(wanted);
     let mut item = CertificateState {
         name: wanted.name.to_string(),
@@ -215,49 +213,26 @@ fn automatic(table: &Snapshot, wanted: &Wanted, limits: &Limits<'_>) -> Certific
     };
     let mut unusable = None;
     let mut delay = None;
-    if let Ok((issuer, id)) = &wanted.source {
-        let schedule = Schedule::read(table.status(), id).unwrap_or_default();
-        let schedule = schedule.plausible_at(now());
-        let is_requested = RenewalRequest::read(table.status(), id).is_some();
-        let mut due = schedule.due(issuer.revision.0, is_requested);
-        let is_renewal = certificate.is_some_and(|it| it.is_valid_at(now().seconds()));
-        let pause = issuer.pause(&limits.pauses, &wanted.hosts, is_renewal);
-        let limit = issuer.spec.orders_per_hour_max;
-        let is_over_budget = limits
-            .budgets
-            .get(issuer.spec.server.as_str())
-            .is_some_and(|it| {
-                !it.allows(
-                    limit,
-                    is_renewal,
-                    schedule.is_failing(),
-                    Timestamp::default(),
-                )
-            });
-        match pause.filter(|pause| pause.until > due) {
-            _ if Order::read(table.status(), id).is_some() => {}
-            Some(pause) => {
-                due = pause.until;
-                delay = Some(format!("waits for the end of a limit: {}", pause.message));
-            }
-            None if due <= now() && is_over_budget => {
-                delay = Some("waits for its share of the issuer's `maxOrdersPerHour`".to_owned());
-            }
-            None => {}
-        }
+    let mut waits_for_dns = false;
+    if let (Ok((_, id)), Some(Attempt { standing, at, wait })) = (&wanted.source, attempt) {
+        delay = matches!(wait, Wait::Pause(_) | Wait::Budget).then(|| format!("waits for {wait}"));
         unusable = table.issued_error(id).map(str::to_owned);
-        item.updated_at = schedule.validity.map(|(issued_at, _)| time(issued_at));
-        item.next_attempt_at = Some(time(if due == Timestamp::default() {
-            now()
-        } else {
-            due
-        }));
-        item.message = unusable.clone().or(schedule.message);
+        item.updated_at = standing
+            .schedule
+            .validity
+            .map(|(issued_at, _)| time(issued_at));
+        item.next_attempt_at = Some(time(at));
+        item.waits_for = Some(wait.to_string());
+        let fault = standing.dns_fault();
+        waits_for_dns = fault.is_some_and(|fault| !fault.is_own);
+        let of_dns = fault.map(|fault| fault.error.as_ref().unwrap_or(&fault.message).clone());
+        item.message = unusable.clone().or(of_dns).or(standing.schedule.message);
     }
     let state = match certificate {
         Some(certificate) => validity(certificate),
         None if wanted.is_skipped => "Skipped",
         None if unusable.is_some() => "Unusable",
+        None if waits_for_dns => "WaitingForDns",
         None if item.message.is_some() => "Failed",
         None => "Pending",
     };

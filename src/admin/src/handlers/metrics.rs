@@ -5,6 +5,8 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use http::header;
+use itertools::Itertools as _;
+use raftgate_base::clock;
 use raftgate_model::Timestamp;
 use raftgate_observe::Metrics;
 use raftgate_table::Snapshot;
@@ -19,6 +21,8 @@ use crate::protocol::body::offload;
 
 /// The maximum number of excluded endpoints, and of tokens, that get their own series.
 const SERIES_MAX: usize = 1_000;
+/// The maximum number of automatic certificates that get their own series.
+const CERTIFICATE_SERIES_MAX: usize = 20_000;
 
 /// `GET /metrics`: the Prometheus text format.
 pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
@@ -74,15 +78,43 @@ fn sample(shared: &Shared, table: &Snapshot, certificates: &[Wanted], metrics: &
     metrics
         .credentials_expiring
         .set(keys::expiring_credentials(shared, table).len() as i64);
-    for wanted in certificates.iter().filter(|it| !it.is_skipped) {
-        let expiry = table
-            .certificate_of(wanted)
-            .map_or(0, |certificate| certificate.chain_end());
-        let family = &metrics.acme_certificate_expiry;
-        family
-            .with_label_values(&[wanted.name.as_str()])
+    sample_certificates(table, certificates, metrics);
+}
+
+/// Gives a series to the certificates that expire first. A host that only waits for its customer or for its first
+/// order has none, so that it causes no alert.
+fn sample_certificates(table: &Snapshot, certificates: &[Wanted], metrics: &Metrics) {
+    let mut waiting = 0;
+    let expiries = certificates
+        .iter()
+        .filter(|wanted| !wanted.is_skipped)
+        .filter_map(|wanted| {
+            if let Some(certificate) = table.certificate_of(wanted) {
+                return Some((certificate.chain_end(), &wanted.name));
+            }
+            let source = wanted
+                .source
+                .as_ref()
+                .ok()
+                .filter(|(issuer, _)| issuer.points_to.is_some());
+            let standing =
+                source.map(|source| table.standing(table.status(), wanted, source, clock::now()));
+            let is_harmless = standing.is_some_and(|standing| {
+                let fault = standing.dns_fault();
+                waiting += i64::from(fault.is_some());
+                let is_first =
+                    standing.is_new && wanted.is_of_route() && standing.schedule.message.is_none();
+                fault.map_or(is_first, |fault| !fault.is_own)
+            });
+            (!is_harmless).then_some((0, &wanted.name))
+        });
+    for (expiry, name) in expiries.k_smallest(CERTIFICATE_SERIES_MAX) {
+        metrics
+            .acme_certificate_expiry
+            .with_label_values(&[name.as_str()])
             .set(expiry);
     }
+    metrics.acme_waiting_for_dns.set(waiting);
 }
 
 fn sample_cluster(shared: &Shared, metrics: &Metrics) {

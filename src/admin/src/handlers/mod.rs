@@ -9,6 +9,7 @@ pub(super) mod config_document;
 pub(super) mod config_reader;
 pub(super) mod config_upload;
 mod containers;
+pub(super) mod domains;
 pub(super) mod endpoints;
 pub(super) mod explain;
 pub(super) mod health;

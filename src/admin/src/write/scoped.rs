@@ -3,6 +3,7 @@
 
 use raftgate_checks::Written;
 use raftgate_model::access::{Scope, ScopeError};
+use raftgate_model::limits::TRANSACTION_OPERATIONS_MAX;
 use raftgate_model::{
     CommandBody, Operation, Outcome, Precondition, Refusal, ResourceKey, Revision, State,
     Transaction,
@@ -104,6 +105,7 @@ pub(crate) fn check_displaced(
     written: &[RouteOutline],
     removed: &[ResourceKey],
 ) -> Result<(), Problem> {
+    check_free_hosts(scope, table, written)?;
     let waiting = table.waiting_after(written, Others::StayBut(removed));
     if waiting.iter().all(|(key, _)| scope.owns(key.name.as_str())) {
         return Ok(());
@@ -112,6 +114,33 @@ pub(crate) fn check_displaced(
         "the write would deactivate a route outside `scope.prefixes`, because a Route and a \
          GRPCRoute cannot share a host; create the route under a new name, or on other listeners",
     ))
+}
+
+/// Checks that the hosts which only the scope's `*` allows belong to nobody else.
+fn check_free_hosts(
+    scope: &Scope,
+    table: &Snapshot,
+    written: &[RouteOutline],
+) -> Result<(), Problem> {
+    for route in written.iter().filter(|_| scope.takes_free_hosts()) {
+        let stored = table.rules_of(&route.key).and_then(<[_]>::first);
+        let is_added = |host: &&String| {
+            !scope.overlaps_host(host)
+                && !stored.is_some_and(|rule| rule.hostnames().any(|own| own == **host))
+        };
+        if let Some(host) = route
+            .hostnames
+            .iter()
+            .filter(is_added)
+            .find(|host| table.is_host_taken(host, scope))
+        {
+            return Err(Problem::forbidden(format!(
+                "{}: the host {host:?} is in use outside the scope, and `*` in `scope.hostnames` allows only free hosts",
+                route.key
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that a team's routes take nothing from another team, and returns `written`.
@@ -124,6 +153,11 @@ pub(crate) async fn check_routes(
     let Some(scope) = call.principal.scope.clone() else {
         return Ok(written);
     };
+    if scope.takes_free_hosts() && written.is_large() {
+        return Err(Problem::forbidden(format!(
+            "an account with `*` in `scope.hostnames` can write at most {TRANSACTION_OPERATIONS_MAX} routes in one call"
+        )));
+    }
     let table = shared.admin.live.load();
     let node = shared.admin.node_listeners();
     let removed = removed.to_vec();

@@ -376,8 +376,16 @@ codes! {
         detail "It covers {hosts}.";
     renewal_missed(certificate, part, hosts): Critical("CertificateNotRenewed"),
         "{part} {certificate:name} has expired" detail "It covers {hosts}.";
-    not_issued(certificate, hosts): Problem("CertificateNotRenewed"),
-        "{certificate:plain} has not been issued" detail "It is needed for {hosts}.";
+    not_issued(certificate, hosts, reason): Problem("CertificateNotRenewed"),
+        "{certificate:plain} has not been issued" detail "It is needed for {hosts}. {reason}";
+    more_not_issued(count, hosts): Problem("CertificateNotRenewed"), "{count} more hosts have no certificate"
+        detail "They are {hosts}." fix "`raftgate get certificates` has the reason for each.";
+    waiting_for_dns(count, hosts): Notice("CertificateNotRenewed"), "Hosts that wait for their DNS records: {count}"
+        detail "They are {hosts}." fix "`raftgate certificate status HOST` shows what to set.";
+    first_certificates(count, hosts): Notice("CertificateNotRenewed"),
+        "Hosts whose first certificate is being ordered: {count}" detail "They are {hosts}.";
+    dns_check_failing(issuer, cause): Problem("CertificateNotRenewed"),
+        "Issuer {issuer:name} cannot check the DNS records of new hosts" detail "It orders none of them: {cause}.";
     former_ca(certificate, server, issuer): Problem("CertificateNotRenewed"), "{certificate:plain} is from a former CA"
         detail "Clients may not trust {server}, and {issuer:plain} has not replaced it.";
     no_second_ca(issuer, certificate, reason): Problem("CertificateNotRenewed"),

@@ -1,4 +1,4 @@
-//! One attempt to obtain a certificate, or one query for its renewal window.
+//! One attempt to obtain a certificate, one check of its host, or one query for its renewal window.
 
 use std::rc::Rc;
 
@@ -14,7 +14,7 @@ use super::failure::{Effect, Failure, with_fresh_nonce};
 use super::http::Sender;
 use super::order::OpenOrder;
 use super::work::{Obtained, Task, Work};
-use super::{Context, account, dns, now, timing};
+use super::{Context, account, dns, now, precheck, timing};
 
 /// The milliseconds after its finalization in which an order may be unknown to a replica of the CA.
 const REPLICATION_MAX: u64 = 600_000;
@@ -39,6 +39,7 @@ impl Job {
         };
         match job.work.task {
             Task::CheckWindow => job.check_window().await,
+            Task::CheckDns => precheck::run(&job).await,
             Task::Resume | Task::Renew | Task::Obtain => job.obtain().await,
         }
     }

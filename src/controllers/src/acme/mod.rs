@@ -21,6 +21,7 @@
 //! | `lost` | finds the certificates whose key is lost |
 //! | `job` | one attempt, from a new order to a verified certificate |
 //! | `account` | creates and opens accounts |
+//! | `precheck` | checks a new host's DNS records before its order |
 //! | `order` | takes an order from its challenges to its certificate |
 //! | `dns` | publishes the records of DNS-01 |
 //! | `http` | connects `instant-acme` to our HTTP client |
@@ -35,6 +36,7 @@ mod lost;
 mod order;
 mod plan;
 mod planner;
+mod precheck;
 #[cfg(test)]
 mod simulation;
 mod timing;
@@ -52,7 +54,7 @@ use raftgate_config::Settings;
 use raftgate_identity::secrets::SecretLocation;
 use raftgate_model::acme::SealedCopies;
 use raftgate_model::spec::{Secret, ServiceTls};
-use raftgate_model::{Kind, Status};
+use raftgate_model::{Kind, Status, Timestamp};
 use raftgate_observe::Metrics;
 use raftgate_raft::Node;
 use raftgate_raft::controller::{self, Controller, Leadership, WriteError};
@@ -95,6 +97,7 @@ impl Controller for AcmeController {
             metrics: self.metrics.clone(),
             settings: self.settings.clone(),
             turns: RefCell::default(),
+            identities: RefCell::default(),
         };
         Planner::new(Rc::new(context), self.node.clone())
             .run()
@@ -110,6 +113,8 @@ struct Context {
     settings: Settings,
     /// The permits for the accounts and DNS records that jobs are changing.
     turns: RefCell<BTreeMap<String, Arc<Semaphore>>>,
+    /// The names of each CA in CAA records, with the time at which they were read.
+    identities: RefCell<BTreeMap<String, (Timestamp, Vec<String>)>>,
 }
 
 impl Context {

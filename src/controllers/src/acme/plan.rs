@@ -7,7 +7,7 @@ use std::mem::replace;
 
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{
-    Budget, HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule,
+    Budget, DnsCheck, HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule,
 };
 use raftgate_model::{Status, Timestamp};
 use raftgate_table::Snapshot;
@@ -20,6 +20,10 @@ use super::work::{Changes, Task, Work};
 const JOBS_MAX: usize = 6;
 /// The number of jobs at one CA from which new hosts wait, so that renewals find a slot.
 const NEW_JOBS_MAX: usize = 4;
+/// The maximum number of hosts whose DNS records are checked at one time.
+const CHECKS_MAX: usize = 128;
+/// The milliseconds after which a host that has passed its check and then waited is checked again.
+const CHECK_LIFETIME: u64 = 300_000;
 /// The milliseconds for which an order that awaits validation keeps others away from its hosts.
 const VALIDATION_MAX: u64 = 600_000;
 
@@ -37,6 +41,8 @@ pub(super) struct Plan {
 pub(super) struct Arrivals {
     /// The time at which this leader first saw each wanted certificate, by ID.
     wanted: BTreeMap<String, Timestamp>,
+    /// The time at which this leader last began to check each waiting host's DNS records, by ID.
+    checked: BTreeMap<String, Timestamp>,
     last_pass: Timestamp,
     /// The time of the first pass since the clock last jumped.
     steady_since: Timestamp,
@@ -72,7 +78,16 @@ impl<'a> Pass<'a> {
     }
 
     pub(super) fn plan(&self, arrivals: &mut Arrivals) -> Plan {
-        let candidates = self.candidates();
+        // A clock that has jumped back must not delay a check.
+        arrivals.checked.retain(|_, at| *at <= self.now);
+        let candidates = self.candidates(&arrivals.checked);
+        let checks = candidates
+            .iter()
+            .filter(|(_, work)| work.task == Task::CheckDns || work.check.is_some());
+        let checks = BTreeSet::from_iter(checks.map(|(_, work)| work.id.as_str()));
+        arrivals
+            .checked
+            .retain(|id, _| checks.contains(id.as_str()));
         let arrival = |(_, work): &(Timestamp, Work)| {
             let known = arrivals.wanted.get(&work.id).copied();
             (work.id.clone(), known.unwrap_or(self.now))
@@ -86,18 +101,41 @@ impl<'a> Pass<'a> {
             arrivals.steady_since = self.now;
         }
         let mut changes = self.obsolete(arrivals);
+        let unneeded = self
+            .status
+            .under(DnsCheck::PREFIX)
+            .filter(|(id, _)| !checks.contains(id));
+        changes.extend(unneeded.map(|(id, _)| DnsCheck::remove(id)));
         let mut busy = self.busy_hosts(&candidates);
         let (mut due, later): (Vec<_>, Vec<_>) =
             candidates.into_iter().partition(|(at, _)| *at <= self.now);
-        due.sort_by_key(|(at, work)| (work.task, work.schedule.is_failing(), *at));
+        due.sort_by_key(|(at, work)| (work.task, work.is_failing, *at));
 
         let mut budgets = BTreeMap::new();
         let mut slots = BTreeMap::<String, usize>::new();
-        for work in self.running {
+        let (checking, at_ca): (Vec<&Work>, Vec<_>) = self
+            .running
+            .iter()
+            .partition(|work| work.task == Task::CheckDns);
+        for work in at_ca {
             *slots.entry(work.issuer.spec.server.clone()).or_default() += 1;
         }
+        let mut checking = checking.len();
+        let mut wake_at = later
+            .into_iter()
+            .map(|(at, _)| at)
+            .min()
+            .unwrap_or(Timestamp(u64::MAX));
         let mut started = Vec::new();
         for (_, mut work) in due {
+            if work.task == Task::CheckDns {
+                if checking < CHECKS_MAX && !self.is_running(&work.id) {
+                    checking += 1;
+                    arrivals.checked.insert(work.id.clone(), self.now);
+                    started.push(work);
+                }
+                continue;
+            }
             let spec = &work.issuer.spec;
             let used = slots.entry(spec.server.clone()).or_default();
             let slots_max = if work.is_renewal {
@@ -112,27 +150,40 @@ impl<'a> Pass<'a> {
                 let budget = budgets
                     .entry(spec.server.clone())
                     .or_insert_with(|| Budget::of(&spec.server, self.schedules.values(), self.now));
-                let is_failing = work.schedule.is_failing();
                 let since = arrivals.wanted.get(&work.id).copied().unwrap_or(self.now);
-                if work.names().any(|name| busy.contains(name))
-                    || !budget.allows(spec.orders_per_hour_max, work.is_renewal, is_failing, since)
-                {
+                let earliest = budget.earliest(
+                    spec.orders_per_hour_max,
+                    work.is_renewal,
+                    work.is_failing,
+                    since,
+                );
+                if earliest > self.now {
+                    wake_at = wake_at.min(earliest);
                     continue;
                 }
-                budget.add(is_failing, self.now);
+                if work.names().any(|name| busy.contains(name)) {
+                    continue;
+                }
+                budget.add(work.is_renewal, work.is_failing, self.now);
+                if work
+                    .check
+                    .as_ref()
+                    .is_some_and(|check| check.since.0.abs_diff(self.now.0) > CHECK_LIFETIME)
+                {
+                    work.task = Task::CheckDns;
+                }
             }
             *used += 1;
-            if work.task != Task::CheckWindow {
+            if !work.task.is_check() {
                 busy.extend(work.names().map(str::to_owned));
                 changes.extend(work.begin(self.status, self.now));
             }
             started.push(work);
         }
-        let wake_at = later.into_iter().map(|(at, _)| at).min();
         Plan {
             changes,
             work: started,
-            wake_at: wake_at.unwrap_or(Timestamp(u64::MAX)),
+            wake_at,
         }
     }
 
@@ -141,15 +192,14 @@ impl<'a> Pass<'a> {
     }
 
     /// Returns the next work on each wanted certificate, with the time at which it is due.
-    fn candidates(&self) -> Vec<(Timestamp, Work)> {
+    fn candidates(&self, checked: &BTreeMap<String, Timestamp>) -> Vec<(Timestamp, Work)> {
         let mut candidates = Vec::new();
         for wanted in self.table.wanted_certificates_at(self.now) {
             let Ok(source) = wanted.source.clone() else {
                 continue;
             };
             let served = self.table.certificate_of_at(&wanted, self.now);
-            let is_renewal = served.is_some_and(|it| it.is_valid_at(self.now.seconds()));
-            let (at, work) = self.next_work(source, &wanted, is_renewal);
+            let (at, work) = self.next_work(source, &wanted, checked);
             let is_in_trouble =
                 work.schedule.message.is_some() || work.pause(&self.pauses).is_some();
             let nears_expiry = served.is_some_and(|it| {
@@ -161,7 +211,7 @@ impl<'a> Pass<'a> {
                 && nears_expiry
                 && let Some(Ok(source)) = self.table.fallback_source(&wanted)
             {
-                candidates.push(self.next_work(source, &wanted, is_renewal));
+                candidates.push(self.next_work(source, &wanted, checked));
             }
         }
         // Two issuers of one CA may want the same certificate. Only the first one orders it.
@@ -170,23 +220,30 @@ impl<'a> Pass<'a> {
         candidates
     }
 
-    fn next_work(&self, source: Source, wanted: &Wanted, is_renewal: bool) -> (Timestamp, Work) {
+    fn next_work(
+        &self,
+        source: Source,
+        wanted: &Wanted,
+        checked: &BTreeMap<String, Timestamp>,
+    ) -> (Timestamp, Work) {
+        let standing = self.table.standing(self.status, wanted, &source, self.now);
         let (issuer, id) = source;
-        let schedule = self.schedules.get(id.as_str()).cloned().unwrap_or_default();
-        let is_requested = self.status.get(&RenewalRequest::key(&id)).is_some();
-        let mut at = schedule.due(issuer.revision.0, is_requested);
+        let mut at = standing.due(&issuer, checked.get(&id).copied());
         let mut work = Work {
-            task: match self.status.get(&Order::key(&id)) {
-                Some(_) => Task::Resume,
-                None if is_renewal => Task::Renew,
-                None => Task::Obtain,
+            task: match standing {
+                _ if standing.has_order => Task::Resume,
+                _ if standing.is_unchecked() => Task::CheckDns,
+                _ if standing.is_renewal => Task::Renew,
+                _ => Task::Obtain,
             },
             issuer,
             id,
             hosts: wanted.hosts.clone(),
-            schedule,
-            is_renewal,
-            is_requested,
+            is_failing: standing.is_failing(),
+            schedule: standing.schedule,
+            is_renewal: standing.is_renewal,
+            is_requested: standing.is_requested,
+            check: standing.check,
             has_reservation: false,
         };
         let pause_end = work.pause(&self.pauses).map(|pause| pause.until);
@@ -221,7 +278,7 @@ impl<'a> Pass<'a> {
             .running
             .iter()
             .copied()
-            .filter(|it| it.task != Task::CheckWindow);
+            .filter(|work| !work.task.is_check());
         let names = waiting.chain(running).flat_map(Work::names);
         names.map(str::to_owned).collect()
     }

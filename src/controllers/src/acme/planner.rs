@@ -71,6 +71,10 @@ impl Planner {
                 Ok(()) = keys_added.changed() => {}
                 () = tokio::time::sleep(sleep) => {}
             }
+            while let Some(ended) = self.jobs.try_join_next_with_id() {
+                self.running
+                    .remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+            }
         }
     }
 

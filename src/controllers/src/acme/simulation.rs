@@ -9,7 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use raftgate_identity::secrets::{Keyring, SecretLocation};
 use raftgate_model::Stored as _;
-use raftgate_model::acme::{HOUR, Issued, Order, Pause, Progress};
+use raftgate_model::acme::{DnsCheck, DnsFault, HOUR, Issued, Order, Pause, Progress};
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::spec::canonical;
 use raftgate_model::{
@@ -54,6 +54,8 @@ struct World {
     cas: BTreeMap<String, Ca>,
     /// The hosts whose orders succeed, each with the time from which it must be served.
     hosts: BTreeMap<String, Timestamp>,
+    /// The times and hosts of all checks of DNS records.
+    checks: Vec<(Timestamp, String)>,
 }
 
 /// Returns a chain and its key.
@@ -82,6 +84,7 @@ impl World {
                 .map(|it| (it.to_owned(), Ca::default()))
                 .into(),
             hosts: BTreeMap::new(),
+            checks: Vec::new(),
         };
         world.apply(CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX));
         for name in ["first", "second"] {
@@ -93,6 +96,9 @@ impl World {
             });
             if name == "first" {
                 (spec["routes"], spec["fallback"]) = (json!({}), json!("second"));
+                if seed % 2 == 1 {
+                    spec["routes"]["pointsTo"] = json!(["edge.example"]);
+                }
             }
             world.set(Kind::AcmeIssuer, name, Some(spec));
         }
@@ -312,6 +318,27 @@ impl World {
         }))
     }
 
+    /// Acts as the check of a host, which fails if the host starts with `bad` and has not been repaired.
+    fn check(&mut self, work: &Work) {
+        let host = &work.hosts[0];
+        self.checks.push((self.now, host.clone()));
+        let fault =
+            (host.starts_with("bad") && !self.hosts.contains_key(host)).then(DnsFault::default);
+        let earlier = work
+            .check
+            .as_ref()
+            .filter(|check| check.fault.is_some() && fault.is_some());
+        let since = earlier.map_or(self.now, |check| check.since);
+        self.write(vec![
+            DnsCheck {
+                since,
+                issuer_revision: work.issuer.revision.0,
+                fault,
+            }
+            .put(&work.id),
+        ]);
+    }
+
     /// Runs one pass and its jobs, and returns the time of the next one.
     fn pass(&mut self) -> Timestamp {
         let pass = Pass::new(&self.table, self.state.status(), &[], self.now);
@@ -326,6 +353,10 @@ impl World {
             if work.task == Task::CheckWindow {
                 work.schedule.check_at = None;
                 self.write(vec![work.schedule.put(&work.id)]);
+                continue;
+            }
+            if work.task == Task::CheckDns {
+                self.check(&work);
                 continue;
             }
             let changes = match self.attempt(&mut work) {
@@ -388,4 +419,43 @@ fn working_hosts_stay_valid_within_the_limits_of_the_ca() {
         hosts += world.hosts.len();
     }
     assert!(hosts > 0, "no host was checked");
+}
+
+#[test]
+fn a_wrong_host_is_checked_at_the_stated_times_and_never_ordered() {
+    let mut world = World::new(1);
+    world.set(
+        Kind::Route,
+        "r",
+        Some(json!({"hostnames": ["bad.example"]})),
+    );
+    let mut stated = START;
+    while world.now < START.plus_millis(48 * HOUR) {
+        assert_eq!(world.now, stated);
+        world.pass();
+        assert_eq!(world.checks.last().unwrap().0, world.now);
+        stated = world
+            .table
+            .attempts(&world.table.wanted_certificates(), None, world.now)[0]
+            .as_ref()
+            .unwrap()
+            .at;
+        world.now = world.pass();
+    }
+    assert_eq!(world.checks.len(), 180 + 23 * 12 + 24);
+    assert!(world.cas["first"].orders.is_empty());
+
+    world.hosts.insert("bad.example".to_owned(), world.now);
+    world.pass();
+    // A host that has waited since its check is checked again.
+    world.now = world.now.plus_millis(HOUR);
+    let before = world.checks.len();
+    world.pass();
+    assert_eq!(
+        (world.checks.len(), world.cas["first"].orders.len()),
+        (before + 1, 0)
+    );
+    world.pass();
+    assert_eq!(world.cas["first"].orders.len(), 1);
+    assert_eq!(DnsCheck::all(world.state.status()).count(), 0);
 }

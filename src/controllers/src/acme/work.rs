@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftgate_identity::secrets::Keyring;
 use raftgate_model::Stored as _;
 use raftgate_model::acme::{
-    HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, predecessor_id,
+    DnsCheck, HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, predecessor_id,
 };
 use raftgate_model::spec::Chain;
 use raftgate_model::{Status, Timestamp};
@@ -28,6 +28,7 @@ pub(super) enum Task {
     Resume,
     Renew,
     Obtain,
+    CheckDns,
     CheckWindow,
 }
 
@@ -35,6 +36,11 @@ impl Task {
     /// Returns true if the task places a new order.
     pub(super) fn is_order(self) -> bool {
         matches!(self, Task::Renew | Task::Obtain)
+    }
+
+    /// Returns true if the task only queries, and is not an attempt to obtain a certificate.
+    pub(super) fn is_check(self) -> bool {
+        matches!(self, Task::CheckDns | Task::CheckWindow)
     }
 }
 
@@ -50,6 +56,10 @@ pub(super) struct Work {
     pub(super) is_renewal: bool,
     /// Whether a client has asked for a new certificate.
     pub(super) is_requested: bool,
+    /// Whether the order gets only the budget of failing certificates.
+    pub(super) is_failing: bool,
+    /// The last result for the host's DNS records, if they must be checked.
+    pub(super) check: Option<DnsCheck>,
     /// Whether `schedule.orders` ends with an order that has not been sent to the CA yet.
     pub(super) has_reservation: bool,
 }
@@ -90,7 +100,9 @@ impl Work {
         timing::begin(schedule, issuer.revision.0, self.is_requested, now);
         self.has_reservation = self.task.is_order();
         schedule.orders.extend(self.has_reservation.then_some(now));
-        vec![schedule.put(&self.id), RenewalRequest::remove(&self.id)]
+        let mut changes = vec![schedule.put(&self.id), RenewalRequest::remove(&self.id)];
+        changes.extend(self.check.take().map(|_| DnsCheck::remove(&self.id)));
+        changes
     }
 
     /// Returns the documents that record a new certificate.

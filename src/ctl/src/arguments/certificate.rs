@@ -1,14 +1,28 @@
 //! Arguments of the `certificate` commands.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
+
+use super::Output;
 
 /// Commands under `certificate`.
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
     /// Obtain and renew certificates for the hosts of routes, from an ACME CA
     Auto(AutoArguments),
+    /// Show whether a route's host is served, or what its owner has to set in the DNS
+    Status {
+        /// An entry in a route's hostnames
+        host: String,
+        /// Wait up to this long until all nodes serve its certificate, and fail if they do not
+        #[arg(long, value_name = "DURATION", value_parser = super::deploy::waiting_time)]
+        wait: Option<Duration>,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
     /// Order an automatic certificate now
     Renew {
         /// The name of a Certificate with `acme`, or the host of a route
@@ -53,6 +67,9 @@ pub struct AutoArguments {
     /// Host or wildcard that gets certificates; may be repeated. A new issuer covers every host
     #[arg(long = "host", value_name = "HOST")]
     pub hosts: Vec<String>,
+    /// Public name or address of the cluster; may be repeated. A new host is ordered only once it leads there
+    #[arg(long, value_name = "NAME_OR_ADDRESS")]
+    pub points_to: Vec<String>,
     /// Root certificate of a private CA's own HTTPS server
     #[arg(long, value_name = "FILE")]
     pub root: Option<PathBuf>,

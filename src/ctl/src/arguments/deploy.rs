@@ -224,7 +224,7 @@ fn probe_path(text: &str) -> Result<String, &'static str> {
         .ok_or("expected a path such as /healthz")
 }
 
-fn waiting_time(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn waiting_time(text: &str) -> Result<Duration, &'static str> {
     let time = units::duration(text).filter(|time| time.as_secs() <= 3600);
     time.ok_or("expected a duration of up to 1h, such as 30s")
 }

@@ -23,16 +23,24 @@ use crate::output::print::{out, warning};
 pub(crate) async fn run(client: &Client, command: &CertificateCommand) -> anyhow::Result<()> {
     match command {
         CertificateCommand::Auto(arguments) => auto(client, arguments).await,
+        CertificateCommand::Status { host, wait, output } => {
+            super::domain::status(client, host, *wait, *output).await
+        }
         CertificateCommand::Renew { name } => {
             let body = Renewal { name: name.clone() };
             let result: RenewalResult = client.ask("/v1/renewals", &body).await?;
             let RenewalResult {
                 name,
                 next_attempt_at,
+                waits_for,
             } = result;
+            let reason = if waits_for.is_empty() {
+                waits_for
+            } else {
+                format!(", and waits for {waits_for}")
+            };
             out(format!(
-                "certificate {name} is due at {next_attempt_at}; see `raftgate get certificate \
-                 {name}`"
+                "certificate {name} is due at {next_attempt_at}{reason}; see `raftgate get certificate {name}`"
             ));
             Ok(())
         }
@@ -83,6 +91,9 @@ async fn auto(client: &Client, arguments: &AutoArguments) -> anyhow::Result<()> 
     if !arguments.hosts.is_empty() {
         spec["routes"]["hostnames"] = json!(arguments.hosts);
     }
+    if !arguments.points_to.is_empty() {
+        spec["routes"]["pointsTo"] = json!(arguments.points_to);
+    }
     if let Some(email) = &arguments.email {
         spec["email"] = json!(email);
     }
@@ -101,6 +112,7 @@ async fn auto(client: &Client, arguments: &AutoArguments) -> anyhow::Result<()> 
         ("/server", "CA"),
         ("/email", "--email"),
         ("/hostnames", "--host"),
+        ("/pointsTo", "--points-to"),
         ("/tls", "--root"),
     ];
     print_written(&in_flags(outcome, &flags)?, false)?;

@@ -7,7 +7,7 @@ use crate::client::Client;
 use crate::configure::stored::find_at;
 use crate::output::print::{WARN, out, styled, table};
 
-const HEADINGS: [&str; 7] = [
+const HEADINGS: [&str; 8] = [
     "NAME",
     "REVISION",
     "UPDATED",
@@ -15,6 +15,7 @@ const HEADINGS: [&str; 7] = [
     "EXPIRES",
     "STATE",
     "NEXT ATTEMPT",
+    "WAITS FOR",
 ];
 
 /// Prints all certificates, or the one with this name or route's host. Returns false if there is
@@ -74,5 +75,9 @@ fn row(item: &CertificateState) -> Vec<String> {
         seconds(&item.expires_at),
         item.state.clone(),
         seconds(&item.next_attempt_at),
+        item.waits_for
+            .as_deref()
+            .and_then(|event| event.split(':').next())
+            .map_or_else(dash, str::to_owned),
     ]
 }

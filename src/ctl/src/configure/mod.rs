@@ -5,6 +5,7 @@ pub(crate) mod certificate;
 pub(crate) mod certificate_states;
 pub(crate) mod consumer;
 pub(crate) mod delete;
+pub(crate) mod domain;
 pub(crate) mod endpoint;
 pub(crate) mod get;
 pub(crate) mod ports;

@@ -18,12 +18,14 @@ use crate::output::print::{STRONG, or_dash, out, styled, table};
 pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Result<()> {
     let kind = kind(typed).map_err(|error| anyhow!("unknown kind {typed:?}: {error}"))?;
     let mut rules = Vec::new();
+    let mut hosts = Vec::new();
     let (parameter, services) = match kind {
         Kind::Service => ("service", vec![name.to_owned()]),
         _ if kind.is_route() => {
             let path: RoutePath = client
                 .get(&format!("/v1/{}/{}/path", kind.plural(), segment(name)))
                 .await?;
+            hosts = path.hostnames;
             rules.extend(path.rules.iter().map(|it| it.name.clone()));
             let backends = path
                 .rules
@@ -85,6 +87,7 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
                 .is_some_and(|it| resources.contains(it))
         })
         .for_each(print_problem);
+    crate::configure::domain::print_hosts(client, &hosts).await?;
     section(
         &FIGURE_HEADINGS,
         [figure_cells(Some(&traffic.recent)).into()],

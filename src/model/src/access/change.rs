@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Access, AccessRefusal, Account, AccountDocument, AccountOptions, Token};
 use crate::limits::{
-    ACCESS_EVENTS_MAX, ACCESS_LEVEL, ACCOUNTS_MAX, SHARES_LEVEL, TOKENS_PER_ACCOUNT_MAX,
+    ACCESS_EVENTS_MAX, ACCESS_LEVEL, ACCOUNTS_MAX, DOMAINS_LEVEL, SHARES_LEVEL,
+    TOKENS_PER_ACCOUNT_MAX,
 };
 use crate::{Command, Digest, Name, Timestamp};
 
@@ -37,13 +38,21 @@ pub enum AccessChange {
 impl AccessChange {
     /// Returns the feature level that the change requires.
     pub(crate) fn feature_level(&self) -> u32 {
-        match self {
-            AccessChange::Put { document, .. }
-                if AccountDocument::read(document)
-                    .is_some_and(|it| it.options != AccountOptions::default()) =>
+        let document = match self {
+            AccessChange::Put { document, .. } => AccountDocument::read(document),
+            _ => None,
+        };
+        match document {
+            Some(own)
+                if own
+                    .spec
+                    .scope
+                    .as_ref()
+                    .is_some_and(super::Scope::takes_free_hosts) =>
             {
-                SHARES_LEVEL
+                DOMAINS_LEVEL
             }
+            Some(own) if own.options != AccountOptions::default() => SHARES_LEVEL,
             _ => ACCESS_LEVEL,
         }
     }

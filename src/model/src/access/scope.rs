@@ -23,6 +23,8 @@ use crate::{Kind, Name, ResourceKey, check_prefix, hostname};
 const ENTRIES_MAX: usize = 64;
 /// The entry of `use` that allows scripts.
 pub(crate) const SCRIPTS: &str = "Scripts";
+/// The entry of `hostnames` that allows the hosts that nobody else has.
+const FREE_HOSTS: &str = "*";
 
 /// The names, hosts and addresses that belong to an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +35,7 @@ pub struct Scope {
     pub prefixes: Vec<String>,
     /// The hosts that its routes may match, such as `shop.example.com` or `*.shop.example.com`.
     /// An entry with a path, such as `api.example.com/shop`, allows only the paths below it.
+    /// `*` allows a `Route` for any single host that nobody else has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostnames: Vec<String>,
     /// The networks that contain its endpoints, such as `10.4.2.0/24`.
@@ -121,11 +124,11 @@ impl Scope {
     #[doc(hidden)]
     pub fn overlaps_host(&self, entry: &str) -> bool {
         let (host, path) = host_and_path(entry);
-        self.hostnames.iter().any(|own| {
-            let (own_host, own_path) = host_and_path(own);
-            hostname::intersect(host, own_host)
-                && (is_below(path, own_path) || is_below(own_path, path))
-        })
+        entry != FREE_HOSTS
+            && self.named_hosts().any(|(own_host, own_path)| {
+                hostname::intersect(host, own_host)
+                    && (is_below(path, own_path) || is_below(own_path, path))
+            })
     }
 
     /// Checks that the account may read the resource.
@@ -200,11 +203,24 @@ impl Scope {
         })
     }
 
+    /// Returns true if the account may add routes for hosts that it does not name. The configuration then decides
+    /// whether such a host is free.
+    #[doc(hidden)]
+    pub fn takes_free_hosts(&self) -> bool {
+        self.hostnames.iter().any(|entry| entry == FREE_HOSTS)
+    }
+
+    fn named_hosts(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.hostnames
+            .iter()
+            .filter(|entry| *entry != FREE_HOSTS)
+            .map(|entry| host_and_path(entry))
+    }
+
     /// Returns the paths that the account has on a host, which may be a wildcard. The empty path
     /// stands for the whole host.
     fn paths_of(&self, host: &str) -> impl Iterator<Item = &str> {
-        self.hostnames.iter().filter_map(move |entry| {
-            let (own, path) = host_and_path(entry);
+        self.named_hosts().filter_map(move |(own, path)| {
             let is_subdomain = own.strip_prefix('*').is_some_and(|end| host.ends_with(end));
             (own == host || is_subdomain).then_some(path)
         })
@@ -351,7 +367,12 @@ impl Scope {
         })?;
         let is_shared = |host: &&String| !self.paths_of(host).any(str::is_empty);
         for host in route.hostnames.iter().filter(is_shared) {
-            require(self.paths_of(host).next().is_some(), || {
+            let is_named = self.paths_of(host).next().is_some();
+            if !is_named && self.takes_free_hosts() && kind == Kind::Route && !host.starts_with('*')
+            {
+                continue;
+            }
+            require(is_named, || {
                 format!("/hostnames: {host:?} is not in `scope.hostnames` {hostnames:?}")
             })?;
             require(kind != Kind::TLS_ROUTE, || {
@@ -428,6 +449,9 @@ fn is_below(path: &str, own: &str) -> bool {
 }
 
 fn host_entry(text: &str) -> Result<String, String> {
+    if text == FREE_HOSTS {
+        return Ok(text.to_owned());
+    }
     if text.contains("://") {
         return Err("must have no scheme, as in \"api.example.com/shop\"".to_owned());
     }

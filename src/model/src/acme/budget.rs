@@ -1,5 +1,7 @@
 //! The limits on orders: the issuer's `maxOrdersPerHour`, and the pauses that a CA demands.
 
+use std::borrow::Borrow;
+
 use serde::{Deserialize, Serialize};
 
 use super::{HOUR, RETRY_AFTER_MAX, Schedule, Stored, is_beyond};
@@ -12,58 +14,82 @@ use crate::{Digest, Timestamp};
 /// | renewal | the limit | |
 /// | renewal that has failed | 90 % | 70 % |
 /// | new host | 80 % | 50 %, counted from the host's arrival |
-/// | new host that has failed | 80 % | 50 % |
+/// | new host that has failed | 80 % | 50 %, and their repeated orders stay below 10 % |
 #[derive(Debug, Default)]
 pub struct Budget {
-    count: usize,
-    /// The sorted times of the orders of failing certificates.
+    /// The sorted times of all orders, of those of failing certificates, and of the repeated ones of new hosts.
+    all: Vec<Timestamp>,
     failed: Vec<Timestamp>,
+    repeated: Vec<Timestamp>,
 }
 
 impl Budget {
     /// Counts the recent orders at `server`.
-    pub fn of<'a>(
+    pub fn of(
         server: &str,
-        schedules: impl IntoIterator<Item = &'a Schedule>,
+        schedules: impl IntoIterator<Item: Borrow<Schedule>>,
         now: Timestamp,
     ) -> Budget {
         let mut budget = Budget::default();
-        for schedule in schedules.into_iter().filter(|it| it.server == server) {
-            let recent = schedule.orders.iter();
-            for &at in recent.filter(|at| at.plus_millis(HOUR) > now) {
-                budget.count += 1;
-                budget.failed.extend(schedule.is_failing().then_some(at));
+        for schedule in schedules {
+            let schedule = schedule.borrow();
+            let is_recent =
+                |at: &Timestamp| schedule.server == server && at.plus_millis(HOUR) > now;
+            let recent = schedule.orders.iter().copied().filter(is_recent);
+            budget.all.extend(recent.clone());
+            if !schedule.is_failing() {
+                continue;
+            }
+            budget.failed.extend(recent.clone());
+            if schedule.validity.is_none_or(|(_, end)| end < now) {
+                let attempts = schedule.refusals + schedule.interruptions as usize;
+                let has_first = attempts <= recent.clone().count();
+                budget.repeated.extend(recent.skip(usize::from(has_first)));
             }
         }
-        budget.failed.sort_unstable();
+        for times in [&mut budget.all, &mut budget.failed, &mut budget.repeated] {
+            times.sort_unstable();
+        }
         budget
     }
 
-    /// Counts an order that is placed `now`.
-    pub fn add(&mut self, is_failing: bool, now: Timestamp) {
-        self.count += 1;
-        self.failed.extend(is_failing.then_some(now));
+    /// Counts an order that is placed `at` that time.
+    pub fn add(&mut self, is_renewal: bool, is_failing: bool, at: Timestamp) {
+        let lists = [
+            Some(&mut self.all),
+            is_failing.then_some(&mut self.failed),
+            (is_failing && !is_renewal).then_some(&mut self.repeated),
+        ];
+        for times in lists.into_iter().flatten() {
+            times.insert(times.partition_point(|other| *other <= at), at);
+        }
     }
 
-    /// Returns true if an order may be placed for a certificate that is wanted `since` that time.
+    /// Returns the earliest time of an order for a certificate that is wanted `since` that time.
     ///
     /// Hosts that arrive together often fail together, so their failures do not count against a
     /// host that arrives later.
-    pub fn allows(
+    pub fn earliest(
         &self,
         limit: usize,
         is_renewal: bool,
         is_failing: bool,
         since: Timestamp,
-    ) -> bool {
-        let share = |tenths: usize| (limit * tenths).div_ceil(10);
-        let failed = self.failed.len();
-        let failed_since = failed - self.failed.partition_point(|at| *at < since);
+    ) -> Timestamp {
+        let below = |times: &[Timestamp], tenths: usize| {
+            let oldest = times
+                .iter()
+                .nth_back((limit * tenths).div_ceil(10).saturating_sub(1));
+            oldest.map(|at| at.plus_millis(HOUR)).unwrap_or_default()
+        };
+        let failed_since = &self.failed[self.failed.partition_point(|at| *at < since)..];
         match (is_renewal, is_failing) {
-            (true, false) => self.count < limit,
-            (true, true) => self.count < share(9) && failed < share(7),
-            (false, false) => self.count < share(8) && failed_since < share(5),
-            (false, true) => self.count < share(8) && failed < share(5),
+            (true, false) => below(&self.all, 10),
+            (true, true) => below(&self.all, 9).max(below(&self.failed, 7)),
+            (false, false) => below(&self.all, 8).max(below(failed_since, 5)),
+            (false, true) => below(&self.all, 8)
+                .max(below(&self.failed, 5))
+                .max(below(&self.repeated, 1)),
         }
     }
 }
@@ -111,16 +137,37 @@ mod tests {
     fn failing_hosts_leave_room_for_new_hosts_and_renewals() {
         let mut budget = Budget::default();
         let mut fill = |is_renewal, is_failing, since, fails| {
-            let before = budget.count;
-            while budget.allows(100, is_renewal, is_failing, Timestamp(since)) {
-                budget.add(fails, Timestamp(since));
+            let before = budget.all.len();
+            while budget.earliest(100, is_renewal, is_failing, Timestamp(since)) <= Timestamp(since)
+            {
+                budget.add(true, fails, Timestamp(since));
             }
-            budget.count - before
+            budget.all.len() - before
         };
         assert_eq!(fill(false, false, 1, true), 50, "hosts that fail together");
         assert_eq!(fill(false, true, 2, true), 0, "their retries");
         assert_eq!(fill(true, true, 3, true), 20, "failing renewals");
         assert_eq!(fill(false, false, 4, false), 10, "later hosts");
         assert_eq!(fill(true, false, 5, false), 20, "renewals");
+    }
+
+    #[test]
+    fn hosts_that_have_failed_get_a_tenth() {
+        let failed = |orders: &[u64], refusals| Schedule {
+            orders: orders.iter().copied().map(Timestamp).collect(),
+            refusals,
+            ..Schedule::default()
+        };
+        let earliest = |schedules: &[Schedule], is_failing| {
+            Budget::of("", schedules, Timestamp(9))
+                .earliest(100, false, is_failing, Timestamp(0))
+                .0
+        };
+        let mut schedules = vec![failed(&[1], 1); 30];
+        schedules.extend(vec![failed(&[1, 5], 2); 9]);
+        assert_eq!(earliest(&schedules, true), 0, "first orders do not count");
+        schedules.push(failed(&[3], 4));
+        assert_eq!(earliest(&schedules, true), 3 + HOUR);
+        assert_eq!(earliest(&schedules, false), 0);
     }
 }

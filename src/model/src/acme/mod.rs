@@ -4,11 +4,13 @@
 //! resource that is deleted and recreated therefore finds its certificate again.
 
 mod budget;
+mod dns_check;
 mod names;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::budget::{Budget, Pause};
+pub use self::dns_check::{DnsCheck, DnsFault, DnsRecord};
 pub use self::names::{ordered_hosts, unissuable};
 pub use super::kinds::acme_issuer::providers::api_url;
 pub use super::kinds::acme_issuer::settings::*;

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use imbl::OrdMap;
 use raftgate_identity::secrets::{Keyring, OpenError, SecretLocation};
 use raftgate_model::Stored as _;
-use raftgate_model::acme::{Challenge, Issued, Order, SealedCopies};
+use raftgate_model::acme::{Account, Challenge, Issued, Order, SealedCopies};
 use raftgate_model::spec::Chain;
 use raftgate_model::{Kind, Name, Revision, Status, Timestamp};
 use thiserror::Error;
@@ -184,4 +184,16 @@ pub fn open_copies(
         .min_by_key(Result::is_err)
         .ok_or(CopiesError::Missing)?;
     Ok(best?)
+}
+
+/// Returns the URL of the account with this ID, once the CA has created it.
+pub fn account_url(status: &Status, keyring: &Keyring, id: &str) -> Option<String> {
+    let plain = open_copies(
+        keyring,
+        &Account::key(id),
+        &Account::read(status, id)?.credentials,
+    )
+    .ok()?;
+    let credentials: serde_json::Value = serde_json::from_slice(&plain).ok()?;
+    Some(credentials["id"].as_str()?.to_owned())
 }

@@ -1,6 +1,6 @@
 //! A compiled `ACMEIssuer`.
 
-use raftgate_model::acme::{DnsSettings, IssuerSettings, KeyType, Pause, unissuable};
+use raftgate_model::acme::{DnsSettings, IssuerSettings, KeyType, Pause, PointsTo, unissuable};
 use raftgate_model::spec::AcmeIssuerSpec;
 use raftgate_model::{Digest, Name, Revision};
 
@@ -19,6 +19,8 @@ pub struct Issuer {
     pub fallback: Option<Name>,
     /// The settings for DNS-01.
     pub dns: Option<DnsSettings>,
+    /// The place to which the new hosts of routes must lead.
+    pub points_to: Option<PointsTo>,
     /// The ID of the account, which all issuers with the same CA and binding share.
     pub account_id: String,
 }
@@ -35,6 +37,7 @@ impl Issuer {
             key_type: settings.key_type,
             fallback: settings.fallback,
             dns: settings.dns,
+            points_to: settings.points_to,
         }
     }
 

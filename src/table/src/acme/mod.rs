@@ -7,6 +7,7 @@
 mod coverage;
 mod issued;
 mod issuer;
+mod standing;
 mod wanted;
 
 use std::sync::Arc;
@@ -19,8 +20,9 @@ use raftgate_model::spec::{AcmeRequest, ChallengeKind};
 use raftgate_model::{Name, Revision, Status};
 
 use self::issued::{Candidate, IssuedCertificates};
-pub use self::issued::{CopiesError, open_copies, secret_location};
+pub use self::issued::{CopiesError, account_url, open_copies, secret_location};
 pub use self::issuer::Issuer;
+pub use self::standing::{Attempt, Standing, Wait};
 pub use self::wanted::{Source, Wanted};
 
 use super::snapshot::Snapshot;

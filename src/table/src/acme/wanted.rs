@@ -31,6 +31,13 @@ pub struct Wanted {
     pub is_skipped: bool,
 }
 
+impl Wanted {
+    /// Returns true if the host of a route needs the certificate, and no resource requests it.
+    pub fn is_of_route(&self) -> bool {
+        self.name.as_str().contains(':')
+    }
+}
+
 fn now() -> Timestamp {
     Timestamp::of(SystemTime::now())
 }
@@ -145,6 +152,20 @@ impl Snapshot {
             },
             is_skipped: false,
         }
+    }
+
+    /// Returns the certificate that the host of a route gets unless `maxCertificates` is reached. This takes
+    /// constant time.
+    #[doc(hidden)]
+    pub fn wanted_for_host(&self, host: &str) -> Option<Wanted> {
+        let issuer = self
+            .issuer_for_host(host)
+            .filter(|_| self.index.hosts().contains(host))?;
+        Some(self.wanted(
+            &Name::generated(&issuer.name, host),
+            &issuer.name,
+            &[host.to_owned()],
+        ))
     }
 
     /// Returns the issuer that may order a certificate for `host` if a route has it.

@@ -5,6 +5,7 @@
 //! needed, and no query is sent unless a client is waiting for it.
 
 pub(crate) mod audit;
+mod certificate_problems;
 mod cluster_problems;
 mod expiry;
 mod feature_level;

@@ -1,4 +1,4 @@
-//! Finds the problems of routes, services, registries and certificates.
+//! Finds the problems of routes, services and registries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,24 +6,20 @@ use itertools::Itertools as _;
 use raftgate_checks::judge::harm::Harm;
 use raftgate_checks::{Cause, Fact, Finding, codes};
 use raftgate_controllers::members::Reports;
-use raftgate_model::kinds::columns::joined;
 use raftgate_model::schema::walk::references_in;
 use raftgate_model::trial::{Class, Ended, Running, Symptom, TrialId};
 use raftgate_model::{Kind, Name, NodeId, ResourceKey, Revision, State, Stored as _, Timestamp};
 use raftgate_observe::{Counts, FAILING_SHARE, Range};
-use raftgate_table::{Certificate, Snapshot};
+use raftgate_table::Snapshot;
 
-use super::expiry::{CERTIFICATE_WARNING_DAYS, DAY_MILLIS, expiry_phrase, is_near};
 use super::report::{Exclusions, NodeReport, endpoint_count};
 use crate::Shared;
 use crate::access::Principal;
-use crate::handlers::certificates::fallback_note;
 use crate::protocol::render::node_list;
 use crate::protocol::render::{now, time};
 
 /// The number of 5xx responses below which a route does not count as failing.
 const ERRORS_MIN: u64 = 5;
-const RENEWAL_WARNING_DAYS: u64 = 7;
 /// The number of a registry's problems that its alert shows.
 const REGISTRY_PROBLEMS_MAX: usize = 5;
 
@@ -299,80 +295,5 @@ pub(super) fn of_registries(shared: &Shared) -> impl Iterator<Item = Finding> {
         (!status.problems.is_empty()).then(|| {
             codes::registry_failing((Kind::Discovery, &status.name), Fact::unscoped(detail))
         })
-    })
-}
-
-/// Returns the certificates that expire soon, and the automatic ones that are missing.
-pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Finding> {
-    let wanted = table.wanted_certificates();
-    let automatic: BTreeSet<&Name> = wanted.iter().map(|it| &it.name).collect();
-    let stored = state.resources_after(Kind::Certificate, None);
-    let manual = stored.map(|it| &it.key.name);
-    let manual = manual.filter(|name| !automatic.contains(name));
-    let manual = manual.filter_map(|name| {
-        let certificate = table.certificate(name)?;
-        let days = CERTIFICATE_WARNING_DAYS;
-        expiring(name, certificate, days, false)
-    });
-    let not_renewed = wanted
-        .iter()
-        .filter(|it| !it.is_skipped)
-        .filter_map(|wanted| {
-            let name = &wanted.name;
-            let Some(certificate) = table.certificate_of(wanted) else {
-                return Some(codes::not_issued(
-                    (Kind::Certificate, name),
-                    joined(&wanted.hosts),
-                ));
-            };
-            // A short-lived certificate is always close to its expiry.
-            let lifetime = (certificate.not_after).abs_diff(certificate.not_before) * 1000;
-            let days = RENEWAL_WARNING_DAYS.min(lifetime / 5 / DAY_MILLIS);
-            expiring(name, certificate, days, true).or_else(|| {
-                let server = table.former_ca_of(wanted)?;
-                Some(codes::former_ca(
-                    (Kind::Certificate, name),
-                    server,
-                    (Kind::AcmeIssuer, &wanted.issuer_name),
-                ))
-            })
-        });
-    let of_fallbacks = wanted
-        .iter()
-        .filter(|it| it.source.is_ok())
-        .filter_map(|wanted| {
-            Some(codes::no_second_ca(
-                (Kind::AcmeIssuer, &wanted.issuer_name),
-                (Kind::Certificate, &wanted.name),
-                fallback_note(table, wanted)?,
-            ))
-        });
-    let of_fallbacks = of_fallbacks.unique_by(|finding| finding.resource.clone());
-    manual.chain(not_renewed).chain(of_fallbacks).collect()
-}
-
-fn expiring(
-    name: &Name,
-    certificate: &Certificate,
-    days: u64,
-    is_automatic: bool,
-) -> Option<Finding> {
-    let expiry = Timestamp::of_seconds(certificate.chain_end());
-    is_near(expiry, days).then(|| {
-        let subject = if certificate.chain_end() < certificate.not_after {
-            "An issuer in the chain of certificate"
-        } else {
-            "Certificate"
-        };
-        let key = (Kind::Certificate, name);
-        let hosts = joined(&certificate.hosts);
-        match (is_automatic, expiry < now()) {
-            (false, false) => {
-                codes::certificate_expiring(key, subject, expiry_phrase(expiry), hosts)
-            }
-            (false, true) => codes::certificate_expired(key, subject, hosts),
-            (true, false) => codes::renewal_overdue(key, subject, expiry_phrase(expiry), hosts),
-            (true, true) => codes::renewal_missed(key, subject, hosts),
-        }
     })
 }

@@ -259,7 +259,9 @@ fn problems(
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(crate::handlers::containers::exposed(state, &table));
     problems.extend(crate::handlers::containers::unused(state, &table));
-    problems.extend(resource_problems::of_certificates(state, &table));
+    problems.extend(super::certificate_problems::of_certificates(
+        state, &table, client,
+    ));
     problems
 }
 

@@ -4,8 +4,9 @@ use super::parse::{CHALLENGES, KEY_TYPES};
 use super::providers::{cloudflare_fields, route53_fields};
 use crate::Kind;
 use crate::kinds::{discovery, service};
-use crate::limits::PROVIDERS_LEVEL;
+use crate::limits::{DOMAINS_LEVEL, PROVIDERS_LEVEL};
 use crate::schema::{Field, Protection, Type};
+use crate::spec::Document;
 
 pub(super) const TEXT: Type = Type::Text(1..=512);
 pub(super) const SEALED: Type = Type::Secret(Protection::Sealed);
@@ -85,6 +86,7 @@ pub(super) fn spec() -> Type {
 }
 
 fn routes() -> Type {
+    let is_large = |count: &Document<'_>| matches!(count, Document::Number(count) if count.as_u64() > Some(10_000));
     Type::object([
         Field::new(
             "hostnames",
@@ -94,10 +96,25 @@ fn routes() -> Type {
         ),
         Field::new(
             "maxCertificates",
-            Type::Integer(1..=10_000),
+            Type::Integer(1..=100_000),
             "The maximum number of certificates. Hosts that already have one go first.",
         )
-        .or(1_000),
+        .or(1_000)
+        .since_if((is_large, "maxCertificates"), DOMAINS_LEVEL),
+        Field::new(
+            "pointsTo",
+            TEXT.list(32),
+            "The cluster's public names or addresses. If set, a new host is ordered only once its DNS records lead \
+             there and allow the CA.",
+        )
+        .since(DOMAINS_LEVEL),
+        Field::new(
+            "resolvers",
+            TEXT.list(8),
+            "The IP addresses of the DNS servers that `pointsTo` queries, each with an optional port. Defaults to \
+             the servers in `/etc/resolv.conf`.",
+        )
+        .since(DOMAINS_LEVEL),
     ])
 }
 

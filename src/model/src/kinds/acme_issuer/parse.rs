@@ -1,16 +1,18 @@
 //! Parses `ACMEIssuer` specs.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use http::Uri;
-use itertools::Itertools as _;
+use itertools::{Either, Itertools as _};
 
 use super::providers::{cloudflare, route53};
-use super::settings::{DnsSettings, IssuerSettings, KeyType, RecordWriter};
+use super::settings::{DnsSettings, IssuerSettings, KeyType, PointsTo, RecordWriter};
 use super::spec::{
     AccountBinding, AcmeIssuerSpec, ChallengeKind, DnsProvider, DnsSolver, RouteCertificates,
     Webhook,
 };
+use crate::hostname;
 use crate::kinds::discovery::parse::{dns_key, dns_server, text};
 use crate::kinds::service::parse::tls::tls;
 use crate::schema::cursor::{Cursor, Object};
@@ -56,6 +58,7 @@ pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<IssuerS
     let key_type = object.choice("keyType", &KEY_TYPES, report);
     let fallback = object.optional("fallback", |field| field.name(report));
     let dns = dns?;
+    let (routes, points_to) = routes?.unzip();
     let spec = AcmeIssuerSpec {
         server: server?,
         email: email?,
@@ -64,7 +67,7 @@ pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<IssuerS
         binding: binding?,
         challenges: challenges?,
         dns: dns.as_ref().and_then(solver),
-        routes: routes?,
+        routes,
         orders_per_hour_max: orders_per_hour_max? as usize,
     };
     Some(IssuerSettings {
@@ -72,6 +75,7 @@ pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<IssuerS
         key_type: key_type?,
         fallback: fallback?,
         dns,
+        points_to: points_to.flatten(),
     })
 }
 
@@ -179,9 +183,7 @@ fn dns(cursor: &Cursor<'_>, report: &mut Report) -> Option<DnsSettings> {
         }
     };
     let follows_aliases = object.boolean("followAliases", report);
-    let resolver =
-        |field: &Cursor<'_>, report: &mut Report| field.read(|it| dns_server(it, 53), report);
-    let resolvers = object.each("resolvers", resolver, report);
+    let resolvers = resolvers(&object, report);
     let propagation_timeout = object.duration("propagationTimeout", report);
     Some(DnsSettings {
         writer: writer?,
@@ -232,11 +234,66 @@ fn webhook(cursor: &Cursor<'_>, report: &mut Report) -> Option<Webhook> {
     })
 }
 
-fn routes(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteCertificates> {
+fn resolvers(object: &Object<'_>, report: &mut Report) -> Vec<SocketAddr> {
+    let resolver =
+        |field: &Cursor<'_>, report: &mut Report| field.read(|text| dns_server(text, 53), report);
+    object.each("resolvers", resolver, report)
+}
+
+fn routes(
+    cursor: &Cursor<'_>,
+    report: &mut Report,
+) -> Option<(RouteCertificates, Option<PointsTo>)> {
     let object = cursor.object(report)?;
     let host = |field: &Cursor<'_>, report: &mut Report| field.read(hostname_or_wildcard, report);
-    Some(RouteCertificates {
-        hostnames: object.each("hostnames", host, report),
-        certificates_max: object.integer("maxCertificates", report)? as usize,
+    let hostnames = object.each("hostnames", host, report);
+    let points_to = points_to(&object, report);
+    let certificates_max = object.integer("maxCertificates", report)? as usize;
+    Some((
+        RouteCertificates {
+            hostnames,
+            certificates_max,
+        },
+        points_to,
+    ))
+}
+
+fn points_to(object: &Object<'_>, report: &mut Report) -> Option<PointsTo> {
+    let Some(field) = object.get("pointsTo") else {
+        object.get("resolvers")?.fail(
+            report,
+            "needs `pointsTo`, because no DNS records are checked without it",
+        );
+        return None;
+    };
+    if field.list(report)?.is_empty() {
+        field.fail(
+            report,
+            "must not be empty; remove it to order without a check",
+        );
+    }
+    let targets: Vec<_> = object.each(
+        "pointsTo",
+        |field, report| field.read(target, report),
+        report,
+    );
+    let (names, addresses) = targets.into_iter().partition_map(|target| target);
+    Some(PointsTo {
+        names,
+        addresses,
+        resolvers: resolvers(object, report),
     })
+}
+
+fn target(text: &str) -> Result<Either<String, IpAddr>, &'static str> {
+    let text = text.trim();
+    if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Ok(Either::Right(address.to_canonical()));
+    }
+    let name = hostname::to_ascii(hostname::without_dot(text)).to_ascii_lowercase();
+    let name = hostname_or_wildcard(&name)
+        .ok()
+        .filter(|name| !name.starts_with('*'));
+    name.map(Either::Left)
+        .ok_or("must be one name or IP address without a port, such as \"edge.example.com\"")
 }

@@ -1,7 +1,7 @@
 //! The whole spec of an `ACMEIssuer`. [`AcmeIssuerSpec`] is a released type, so the fields from
 //! feature level 20 are here.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::spec::{AcmeIssuerSpec, DnsProvider};
@@ -19,6 +19,19 @@ pub struct IssuerSettings {
     pub fallback: Option<Name>,
     /// The settings for DNS-01.
     pub dns: Option<DnsSettings>,
+    /// The place to which the new hosts of routes must lead.
+    pub points_to: Option<PointsTo>,
+}
+
+/// The cluster's public names and addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PointsTo {
+    /// The names. Customers are advised to use the first.
+    pub names: Vec<String>,
+    /// The addresses, in addition to those of the names.
+    pub addresses: Vec<IpAddr>,
+    /// The servers that are queried. If empty, the system's are used.
+    pub resolvers: Vec<SocketAddr>,
 }
 
 /// The algorithm and size of a key.

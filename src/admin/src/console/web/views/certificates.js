@@ -21,7 +21,7 @@ const PAGE_SIZE = 100;
 
 /** @param {Certificate} certificate */
 function stateCell({ state, message, note }) {
-  const tone = state === 'Pending' || state === 'Skipped' ? 'neutral' : state === 'Valid' ? 'good' : 'bad';
+  const tone = ['Pending', 'Skipped', 'WaitingForDns'].includes(state) ? 'neutral' : state === 'Valid' ? 'good' : 'bad';
   return [h('span.row', mark(tone), state), h('span.small', [message, note].filter(Boolean).join('; '))];
 }
 
