@@ -21,6 +21,7 @@
 //! - `-- scale 1000000`: the time to apply a configuration with the given number of routes on all
 //!   nodes, to send it again with one change, to read it, to restart a node from disk, and to send
 //!   the configuration to a learner as a snapshot. Then the time to add one route, with and without guards.
+//! - `-- domains 10000 100000`: the start, the memory, a write and a handshake with this many automatic certificates.
 //! - `-- soak 10`: a ten-minute run at 70 % of the maximum request rate while routes change.
 //! - `-- endpoints`: the effect of a failing backend on clients, compared with HAProxy.
 //! - `-- tls`: the latency of writes with and without TLS between the nodes.
@@ -40,6 +41,7 @@
 #![expect(clippy::unwrap_used, reason = "a benchmark should stop on any error")]
 
 mod changes;
+mod domains;
 mod endpoints;
 mod failover;
 mod nodes;
@@ -300,6 +302,9 @@ async fn main() {
     if std::env::args().any(|argument| argument == "soak") {
         let minutes = given.first().map_or(10, |minutes| *minutes as u64);
         return soak::measure(minutes).await;
+    }
+    if std::env::args().any(|argument| argument == "domains") {
+        return domains::measure(&sizes).await;
     }
     if std::env::args().any(|argument| argument == "scale") {
         return scale::measure(&sizes).await;

@@ -14,9 +14,9 @@ use super::certificates::{TestCertificate, raise};
 use super::*;
 use crate::Cluster as _;
 
-const CA: &str = "https://ca.example/dir";
+pub(super) const CA: &str = "https://ca.example/dir";
 
-fn issuer(fields: Value) -> Value {
+pub(super) fn issuer(fields: Value) -> Value {
     let mut spec = json!({"server": CA, "agreeToTerms": true});
     spec.as_object_mut()
         .unwrap()
@@ -30,7 +30,7 @@ fn until(year: i32, host: &str) -> Value {
 }
 
 /// Stores a certificate as the leader does after an order.
-async fn issue(api: &Api, keyring: &Keyring, server: &str, host: &str, year: i32) {
+pub(super) async fn issue(api: &Api, keyring: &Keyring, server: &str, host: &str, year: i32) {
     let spec = until(year, host);
     let hosts = vec![host.to_owned()];
     let id = certificate_id(server, &hosts);
@@ -46,12 +46,17 @@ async fn issue(api: &Api, keyring: &Keyring, server: &str, host: &str, year: i32
         ],
         issued_at: Timestamp(year as u64),
     };
+    store(api, vec![issued.put(&id)]).await;
+}
+
+/// Writes status documents as the leader.
+pub(super) async fn store(api: &Api, documents: Vec<(String, Option<bytes::Bytes>)>) {
     let command = Command {
         proposed_at: Timestamp(1),
         actor: "raftgate".to_owned(),
         body: CommandBody::ChangeStatus(StatusChanges {
             term: Some(1),
-            documents: vec![issued.put(&id)],
+            documents,
         }),
     };
     api.cluster

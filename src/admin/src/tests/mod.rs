@@ -10,6 +10,7 @@ mod conformance;
 mod console;
 mod departures;
 mod discoveries;
+mod domains;
 mod guards;
 mod invalid_input;
 mod judge;

@@ -152,6 +152,7 @@ async fn every_described_response_of_every_call_occurs() {
         "GET /v1/revisions/0..7",
         "GET /v1/backup",
         "GET /v1/certificate-states",
+        "GET /v1/domains/grpc.example",
         "GET /v1/registries",
         "GET /v1/status",
         "GET /v1/traffic",
