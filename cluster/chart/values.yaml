@@ -82,6 +82,8 @@ service:
   type: LoadBalancer
   loadBalancerClass: ""
   annotations: {}
+  # Further ports, for listeners in `config`, such as {name: dns, port: 53, targetPort: 5353, protocol: UDP}.
+  extraPorts: []
 
 certificates:
   # A Job creates the certificates and the tokens, and a CronJob renews the certificates.

@@ -338,6 +338,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} streams bodies that it should buffer ({{ $labels.reason }})"
           remedy: docs/reference/service.md#buffering
+      - alert: RaftgateFlowLimitReached
+        expr: sum by (instance, route) (increase(raftgate_streams_total{kind="UDPRoute", result=~"displaced|limited"}[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} displaces or refuses flows of UDP route {{ $labels.route }}"
+          remedy: docs/reference/stream-routes.md#limits-on-flows
       - alert: RaftgateExportFailing
         expr: raftgate_exports_failing > 0
         for: 5m

@@ -94,6 +94,9 @@ spec:
   {{- if .top.Values.http3 }}
   - {name: http3, port: 443, protocol: UDP, targetPort: {{ .udp -}} }
   {{- end }}
+  {{- range .values.extraPorts }}
+  - {{ toJson . }}
+  {{- end }}
 {{- end -}}
 
 {{/* The fields of every pod. The argument is the chart's context, and the values with the pod's placement. */}}

@@ -7,7 +7,7 @@ This file refuses such a change.
 {{- $changing := list }}
 {{- range $services }}
 {{- with lookup "v1" "Service" $.Release.Namespace . }}
-{{- if eq (contains `"UDP"` (toJson .spec.ports)) (not $.Values.http3) }}
+{{- if eq (contains `"name":"http3"` (toJson .spec.ports)) (not $.Values.http3) }}
 {{- $changing = append $changing .metadata.name }}
 {{- end }}
 {{- end }}

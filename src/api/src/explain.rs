@@ -18,7 +18,7 @@ pub struct ExplainRequest {
     #[schemars(example = &"GET")]
     pub method: Option<String>,
     /// The URL, or only its path and query if `headers` has a `Host`. `tcp://HOST:PORT` and
-    /// `tls://NAME:PORT` describe a connection.
+    /// `tls://NAME:PORT` describe a connection, and `udp://HOST:PORT` a flow.
     #[schemars(example = &"http://shop.example.com/orders?page=2")]
     pub url: String,
     /// The request's headers, by name.
@@ -134,7 +134,7 @@ pub struct ExplainedRequest {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Candidate {
-    /// The route's kind: `Route`, `GRPCRoute`, `TCPRoute` or `TLSRoute`.
+    /// The route's kind: `Route`, `GRPCRoute`, `TCPRoute`, `TLSRoute` or `UDPRoute`.
     pub kind: String,
     /// The route's name.
     pub route: String,

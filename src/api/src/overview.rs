@@ -215,7 +215,7 @@ pub struct TrafficSlot {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RouteTraffic {
-    /// The route's kind: `Route`, `GRPCRoute`, `TCPRoute` or `TLSRoute`. The last two count new
+    /// The route's kind: `Route`, `GRPCRoute`, `TCPRoute`, `TLSRoute` or `UDPRoute`. The last three count new
     /// connections: a refused one as 4xx, and one that reaches no backend as 5xx.
     pub kind: String,
     /// The route's name, or `*` for the routes that are not counted by name.

@@ -97,3 +97,17 @@ pub fn move_down(
 fn client_share(end: RawFd) -> RawFd {
     end - end / 4
 }
+
+/// Returns the maximum number of UDP flows. Each needs a descriptor and a local port, of which they must leave
+/// enough for requests and for DNS lookups.
+pub fn flows_max() -> usize {
+    let range =
+        std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let ports = match Vec::from_iter(range.split_whitespace().flat_map(str::parse::<usize>))[..] {
+        [first, last] => last.saturating_sub(first),
+        _ => 16_384,
+    };
+    usize::try_from(END.load(Ordering::Relaxed) / 4)
+        .unwrap_or(0)
+        .min(ports - ports / 4)
+}

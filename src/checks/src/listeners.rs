@@ -67,10 +67,12 @@ fn reservations(change: &Change, found: &mut Findings) -> Option<()> {
 fn ports(change: &Change, found: &mut Findings) -> Option<()> {
     let written = written(change)?;
     let all = change.after()?.listener_resources().iter();
-    let mut open: BTreeMap<u16, Vec<(&str, &ListenerSpec)>> = BTreeMap::new();
+    let mut open: BTreeMap<(u16, bool), Vec<(&str, &ListenerSpec)>> = BTreeMap::new();
     for (name, listener) in all.sorted_by_key(|(_, listener)| listener.created_revision) {
         let spec = &listener.spec;
-        let sharing = open.entry(spec.bind_port).or_default();
+        let sharing = open
+            .entry((spec.bind_port, spec.role.is_udp()))
+            .or_default();
         match sharing
             .iter()
             .find(|(_, other)| ListenerResources::disagreement(spec, other).is_some())

@@ -1,12 +1,13 @@
-//! Checks that TCP and TLS routes get connections, and do not close all of them.
+//! Checks that TCP, TLS and UDP routes get connections or flows, and do not close all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use raftgate_model::hostname::intersect;
-use raftgate_model::spec::{ListenerRole, StreamMode};
+use raftgate_model::spec::{ALL_LISTENERS, ListenerRole};
 use raftgate_model::{Kind, Name, ResourceKey};
 use raftgate_table::policy::{Section, section_for_requests};
-use raftgate_table::{AttachedPolicy, CompiledRule, NodeListeners, Snapshot};
+use raftgate_table::{AttachedPolicy, Attachment, CompiledRule, NodeListeners, Snapshot};
 
 use crate::change::{Change, Check};
 use crate::findings::Findings;
@@ -24,8 +25,7 @@ struct Route<'a> {
 
 /// Returns true if a listener has the protocol for routes of this kind.
 pub(crate) fn suits(role: &ListenerRole, kind: Kind) -> bool {
-    role.stream
-        .is_some_and(|mode| (mode == StreamMode::Tcp) == (kind == Kind::TCP_ROUTE))
+    role.stream.is_some_and(|mode| mode.route_kind() == kind)
 }
 
 fn routes(change: &Change, found: &mut Findings) -> Option<()> {
@@ -38,10 +38,7 @@ fn routes(change: &Change, found: &mut Findings) -> Option<()> {
             .map(|route| &route.key)
             .filter(|key| key.kind.is_stream_route()),
     );
-    let guarded = written
-        .services()
-        .filter(|(_, spec, _)| !spec.policies.is_empty());
-    let services = BTreeSet::from_iter(guarded.map(|(key, ..)| &key.name));
+    let services = BTreeSet::from_iter(written.services().map(|(key, ..)| &key.name));
     let policies = written.names(Kind::Policy);
     let may_close =
         services.len() + policies.len() > 0 && change.live.stream_routes().next().is_some();
@@ -75,6 +72,13 @@ fn routes(change: &Change, found: &mut Findings) -> Option<()> {
                 .iter()
                 .any(|backend| services.contains(&backend.name));
         found.add(route.closed(|policy| is_new || policies.contains(policy.as_str())));
+        if is_new {
+            found.add(route.wrong_service());
+            found.add(route.own_listener(node));
+        }
+        found.add(
+            route.covered(|policy| routes.contains(key) || policies.contains(policy.as_str())),
+        );
     }
     Some(())
 }
@@ -121,6 +125,91 @@ impl Route<'_> {
             .find_map(closes)
     }
 
+    /// Returns a finding if only one of the route and a service is for UDP.
+    fn wrong_service(&self) -> Option<Finding> {
+        let names = self
+            .rule
+            .rule
+            .backend_refs
+            .iter()
+            .map(|backend| &backend.name);
+        let is_udp = |name| {
+            self.table
+                .service_options(name)
+                .is_some_and(|options| options.is_udp)
+        };
+        let mut existing = names.filter(|name| self.table.service(name).is_some());
+        let wrong = existing.find(|name| is_udp(name) != (self.key.kind == Kind::UDP_ROUTE))?;
+        Some(codes::wrong_transport(self.key, (Kind::Service, wrong)))
+    }
+
+    /// Returns a finding if an endpoint of a UDP route is evidently a UDP listener. The proxy notices other addresses.
+    fn own_listener(&self, node: &NodeListeners) -> Option<Finding> {
+        let backends = self
+            .rule
+            .rule
+            .backend_refs
+            .iter()
+            .filter(|_| self.key.kind == Kind::UDP_ROUTE);
+        let endpoints = backends
+            .filter_map(|backend| self.table.service(&backend.name))
+            .flat_map(|own| own.endpoints());
+        endpoints
+            .filter_map(|endpoint| endpoint.address.parse().ok())
+            .find_map(|address: SocketAddr| {
+                let is_reached = |own: SocketAddr| {
+                    own == address
+                        || (own.ip().is_unspecified()
+                            && address.ip().is_loopback()
+                            && own.port() == address.port())
+                };
+                let listener = node
+                    .open
+                    .iter()
+                    .find(|own| own.role.is_udp() && is_reached(own.address))?;
+                Some(codes::udp_loop(
+                    self.key,
+                    address.to_string(),
+                    (Kind::LISTENER, listener.name()),
+                ))
+            })
+    }
+
+    /// Returns a finding for each policy for all listeners that `counts`, and that limits a UDP route without being
+    /// named by it. Such a policy may have been written for HTTP.
+    fn covered(&self, counts: impl Fn(&Name) -> bool) -> Vec<Finding> {
+        let Route {
+            key, rule, table, ..
+        } = *self;
+        if key.kind != Kind::UDP_ROUTE {
+            return Vec::new();
+        }
+        let unnamed = table
+            .policy_chains(rule, "")
+            .into_iter()
+            .flatten()
+            .filter(|policy| {
+                let is_limit = policy.spec().is_some_and(|spec| {
+                    (spec.addresses.is_some()
+                        || spec.rate_limit.is_some()
+                        || spec.respond.is_some())
+                        && spec.listeners.iter().any(|name| name == ALL_LISTENERS)
+                });
+                let has_hosts = table
+                    .place_of(&policy.name)
+                    .is_some_and(|place| !place.hostnames.is_empty());
+                is_limit
+                    && !has_hosts
+                    && matches!(policy.from, Attachment::Listener)
+                    && counts(&policy.name)
+            });
+        let names = BTreeSet::from_iter(unnamed.map(|policy| policy.name));
+        names
+            .iter()
+            .map(|name| codes::flows_covered(key, (Kind::Policy, name)))
+            .collect()
+    }
+
     /// Returns a finding if the route has no suitable listener, or if an older one has its claim.
     fn unreached(&self) -> Option<Finding> {
         let Route { key, rule, .. } = *self;
@@ -128,6 +217,7 @@ impl Route<'_> {
         let named = Vec::from_iter(rule.listeners().iter().map(AsRef::as_ref));
         let (protocol, claims) = match key.kind {
             Kind::TCP_ROUTE => ("TCP", named.clone()),
+            Kind::UDP_ROUTE => ("UDP", named.clone()),
             _ => ("TLS", rule.hostnames().collect()),
         };
         if let Some(name) = named

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use raftgate_model::spec::StreamMode;
 use rustix::io::Errno;
 
 use super::{ConfigError, ListenerConfig, NodeConfig};
@@ -85,7 +84,10 @@ pub(super) fn check_address_conflicts(config: &NodeConfig) -> Result<(), ConfigE
         }
     }
     for (index, listener) in config.listeners.iter().enumerate() {
-        if let Some(other) = seen.get(&listener.address) {
+        if let Some(other) = seen
+            .get(&listener.address)
+            .filter(|_| !listener.role.is_udp())
+        {
             let message = format!("{} is already used by `{other}`", listener.address);
             return Err(ConfigError::key(
                 format!("listener[{index}].address"),
@@ -105,7 +107,9 @@ pub(super) fn check_address_conflicts(config: &NodeConfig) -> Result<(), ConfigE
 
 /// Returns true if two listeners share a socket.
 fn shares_socket(listener: &ListenerConfig, other: &ListenerConfig) -> bool {
-    listener.address == other.address && listener.address.port() != 0
+    let is_one_protocol =
+        listener.role.is_udp() == other.role.is_udp() || listener.role.http3 || other.role.http3;
+    listener.address == other.address && listener.address.port() != 0 && is_one_protocol
 }
 
 fn check_shared_address(
@@ -121,6 +125,10 @@ fn check_shared_address(
     let (key, message) = match disagreement(listener, other) {
         None => return Ok(()),
         Some("hostname") => ("address", format!("{used} with the same `hostname`")),
+        Some("protocol") if listener.role.is_udp() || other.role.is_udp() => (
+            "address",
+            format!("{used}, and a UDP listener can share it with neither another one nor `http3`"),
+        ),
         Some("protocol") => (
             "address",
             format!("{used}, and a TCP listener cannot share it"),
@@ -165,7 +173,13 @@ fn handshake(listener: &ListenerConfig) -> impl PartialEq {
 pub fn disagreement(one: &ListenerConfig, other: &ListenerConfig) -> Option<&'static str> {
     let streams = [one.role.stream, other.role.stream];
     let of_connections = [
-        ("protocol", !streams.contains(&Some(StreamMode::Tcp))),
+        (
+            "protocol",
+            !streams
+                .into_iter()
+                .flatten()
+                .any(|mode| mode.route_kind().claims_listeners()),
+        ),
         (
             "hostname",
             one.hostname != other.hostname || streams[0].is_some() != streams[1].is_some(),

@@ -1,6 +1,8 @@
 //! The keys of a `[[listener]]` that say what it serves: `protocol`, `routes` and `tls.mode`.
 
-use raftgate_model::spec::{CrlSource, ListenerRole, STREAM_IDLE_TIMEOUT, StreamMode};
+use raftgate_model::spec::{
+    CrlSource, FLOWS_PER_ADDRESS_MAX, ListenerRole, STREAM_IDLE_TIMEOUT, StreamMode,
+};
 
 use super::ConfigError;
 use super::file::ListenerFile;
@@ -28,6 +30,7 @@ pub(super) fn resolve(index: usize, file: &mut ListenerFile) -> Checked<Listener
         ("https", (None, true)),
         ("tls", (Some(StreamMode::Terminate), true)),
         ("tcp", (Some(StreamMode::Tcp), false)),
+        ("udp", (Some(StreamMode::Udp), false)),
     ];
     let has_tls = file
         .tls
@@ -63,6 +66,10 @@ pub(super) fn resolve(index: usize, file: &mut ListenerFile) -> Checked<Listener
         }
         file.stream_idle_timeout
             .get_or_insert(Span(STREAM_IDLE_TIMEOUT));
+        if mode == StreamMode::Udp {
+            file.connections_per_address_max
+                .get_or_insert(FLOWS_PER_ADDRESS_MAX.into());
+        }
     }
     let routes = [("all", false), ("named", true)];
     Ok(ListenerRole {
@@ -83,10 +90,21 @@ pub(super) fn resolve(index: usize, file: &mut ListenerFile) -> Checked<Listener
 
 /// Returns a key that has no effect on whole connections.
 fn stray_key(file: &ListenerFile, mode: StreamMode) -> Option<&'static str> {
+    let is_udp = mode == StreamMode::Udp;
     let keys = [
+        ("proxy_protocol", is_udp && file.proxy_protocol),
+        ("drain_timeout", is_udp && file.drain_timeout.is_some()),
+        (
+            "header_read_timeout",
+            is_udp && file.header_read_timeout.is_some(),
+        ),
+        (
+            "stream_idle_timeout",
+            is_udp && file.stream_idle_timeout.is_some(),
+        ),
         (
             "hostname",
-            file.hostname.is_some() && mode == StreamMode::Tcp,
+            file.hostname.is_some() && mode.route_kind().claims_listeners(),
         ),
         ("redirect_to_https", file.redirect_to_https.is_some()),
         ("http2", file.http2.is_some()),

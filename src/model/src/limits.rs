@@ -60,11 +60,15 @@ use std::time::Duration;
 /// | 49 | a service's `buffering` |
 /// | 50 | a match's `methods`, `addresses` and `body`; `signingKeys`, `consumerJwt` and `introspection`; `clientCRL`; `setIfAbsent`; a cache's `unkeyedHeaders` |
 /// | 51 | an issuer's `routes.pointsTo`, and over 10,000 `routes.maxCertificates`; the hostname `*` in a scope |
+/// | 52 | `UDPRoute`, and the protocol UDP of listeners and services |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    52
+    53
 } else {
-    51
+    52
 };
+
+/// The feature level required for `UDPRoute`, and for the protocol UDP.
+pub const UDP_LEVEL: u32 = 52;
 
 /// The feature level required for the domains of customers: `pointsTo`, and the hostname `*` in a scope.
 pub const DOMAINS_LEVEL: u32 = 51;

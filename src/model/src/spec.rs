@@ -82,7 +82,7 @@ pub use super::kinds::service::tls::{Authorities, ServiceTls, TlsVersion};
 pub use super::kinds::service::{
     REGISTRATION, parse_registration, parse_service, parse_service_settings,
 };
-pub use super::kinds::stream_route::parse_stream_route;
+pub use super::kinds::stream_route::{parse_stream_route, parse_stream_settings};
 pub use super::schema::document::{Document, Fields, canonical};
 pub use super::schema::duration::{format_duration, parse_duration};
 pub use super::schema::host::hostname_or_wildcard;

@@ -138,13 +138,15 @@ families! {
     /// field, host, length, length_and_coding, coding, chunk, trailers, plain_http (HTTP on a TLS
     /// port), library (rejected by the HTTP library) or body_size (body too large).
     requests_refused: CounterVec = "raftgate_requests_refused_total" ["reason"];
-    /// Ended connections of TCP and TLS listeners. `result` is closed (normally), no_route,
-    /// refused (by a policy), no_backend, limited, connect_failed, broken, endpoint_down, idle or drained.
+    /// Ended connections and flows of TCP, TLS and UDP listeners. `result` is closed (normally), no_route,
+    /// refused (by a policy), no_backend, limited, connect_failed, broken, endpoint_down, idle, drained or displaced.
     streams: CounterVec = "raftgate_streams_total" ["kind", "route", "service", "result"];
-    /// Open connections of TCP and TLS routes.
+    /// Open connections and flows of TCP, TLS and UDP routes.
     streams_active: Gauge = "raftgate_streams_active";
-    /// Bytes that TCP and TLS routes have passed on. `direction` is to_backend or to_client.
+    /// Bytes that TCP, TLS and UDP routes have passed on. `direction` is to_backend or to_client.
     stream_bytes: CounterVec = "raftgate_stream_bytes_total" ["kind", "route", "direction"];
+    /// Datagrams that UDP routes have dropped. `reason` is no_flow, overflow, too_large or unreachable.
+    datagrams_dropped: CounterVec = "raftgate_datagrams_dropped_total" ["reason"];
     /// 1 for each `Listener` resource that this node does not serve. `state` is PortUnavailable,
     /// NotAllowed or Conflicted. Any listener with `http3` can also be UdpUnavailable or UdpBlocked.
     listener_failed: GaugeVec = "raftgate_listener_failed" ["listener", "state"];

@@ -14,7 +14,7 @@
 //! | `quic` | accepts QUIC connections: UDP sockets, handshakes | the limits of QUIC |
 //! | `framing` | rejects ambiguous HTTP/1.1 requests before hyper reads them (RFC 9112) | the checks for malformed requests |
 //! | `connection` | runs hyper (HTTP/1.1), h2 (HTTP/2) or HTTP/3 with deadlines, and tunnels | timeouts, flood protection |
-//! | `stream` | passes on the connections of TCP and TLS routes | their policies, log and metrics |
+//! | `stream` | passes on the connections of TCP and TLS routes, and the flows of UDP routes | their policies, log and metrics |
 //! | `exchange` | the phases of one request; read `exchange::run` | a step in the life of a request |
 //! | `cache` | the rules and the store of the response cache | what is stored, and for how long |
 //! | `message` | headers, paths, redirects, CORS, gRPC status, error responses | a filter |
@@ -42,6 +42,8 @@ pub use self::worker::succession::Succession;
 pub use self::worker::workers::{Inbox, Proxy, ProxyHandle, ProxyOptions, StartError};
 pub use exchange::policies::login::members::Members;
 pub use framing::{FramingChecker as Follower, FramingError as Flaw, Refusal};
-pub use listener::{BindError, BoundListener, ListenerOptions, bind, bind_ipv6_only, inherit};
+pub use listener::{
+    BindError, BoundListener, ListenerOptions, bind, bind_ipv6_only, bind_udp, inherit,
+};
 pub use publisher::Publisher;
 pub use tls::{Tls, TlsError};

@@ -75,6 +75,22 @@ impl Bound {
     }
 }
 
+/// A TCP or a UDP port. One of each can have the same number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Port {
+    pub(super) number: u16,
+    pub(super) is_udp: bool,
+}
+
+impl Port {
+    pub(super) fn of(listener: &ListenerConfig) -> Port {
+        Port {
+            number: listener.address.port(),
+            is_udp: listener.role.is_udp(),
+        }
+    }
+}
+
 /// The configured listeners that share one address. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Group {
@@ -100,22 +116,23 @@ impl Group {
     /// Groups listeners by address. Each listener with port 0 forms its own group.
     pub(super) fn all(listeners: &[ListenerConfig]) -> Vec<Group> {
         let mut groups: Vec<Group> = Vec::new();
-        let has_ipv4 = |port| {
-            listeners
-                .iter()
-                .any(|other| other.address == SocketAddr::from(([0; 4], port)))
-        };
-        let is_ipv6_only = |address: SocketAddr| {
-            address.is_ipv6() && address.port() != 0 && has_ipv4(address.port())
+        let is_ipv6_only = |own: &ListenerConfig| {
+            let four = SocketAddr::from(([0; 4], own.address.port()));
+            let has_ipv4 = |other: &ListenerConfig| {
+                other.address == four && other.role.is_udp() == own.role.is_udp()
+            };
+            own.address.is_ipv6() && four.port() != 0 && listeners.iter().any(has_ipv4)
         };
         for (index, listener) in listeners.iter().enumerate() {
             let is_shared = |group: &&mut Group| {
-                listener.address.port() != 0 && group.address() == listener.address
+                listener.address.port() != 0
+                    && group.address() == listener.address
+                    && group.port() == Port::of(listener)
             };
             match groups.iter_mut().find(is_shared) {
                 Some(group) => group.add(index, listener.clone()),
                 None => groups.push(Group {
-                    is_ipv6_only: is_ipv6_only(listener.address),
+                    is_ipv6_only: is_ipv6_only(listener),
                     ..Group::of(index, listener.clone())
                 }),
             }
@@ -146,12 +163,18 @@ impl Group {
         self.listeners[0].address
     }
 
+    pub(super) fn port(&self) -> Port {
+        Port::of(&self.listeners[0])
+    }
+
     /// Returns true if this group corresponds to `site`, even if its options differ. Listeners with
     /// port 0 are matched by name.
     pub(super) fn is_of(&self, site: &Site) -> bool {
         let own = &self.listeners[0];
         let existing = &site.listeners[0];
-        own.address == existing.address && (own.address.port() != 0 || own.name == existing.name)
+        own.address == existing.address
+            && self.port().is_udp == site.is_udp()
+            && (own.address.port() != 0 || own.name == existing.name)
     }
 
     /// Returns the first listener's options, which apply to connections, and the options of the
@@ -204,12 +227,17 @@ impl Group {
         let gains_ipv4 = address.ip() == Ipv6Addr::UNSPECIFIED
             && !self.is_ipv6_only
             && inherited.has(([0; 4], address.port()).into());
-        let bound =
-            match inherited.take(address, |former| former.listeners.get(&first.name).copied()) {
+        let former = |former: &Addresses| former.listeners.get(&options.0.name).copied();
+        let bound = if self.port().is_udp {
+            let sockets = inherited.take_udp(address, former).unwrap_or_default();
+            proxy::bind_udp(first, address, self.is_ipv6_only, workers, sockets)
+        } else {
+            match inherited.take(address, former) {
                 Some(sockets) if !gains_ipv4 => proxy::inherit(first, address, workers, sockets),
                 _ if self.is_ipv6_only => proxy::bind_ipv6_only(first, address, workers),
                 _ => proxy::bind(first, address, workers),
-            };
+            }
+        };
         let bound = bound.map_err(
             |BindError {
                  address, source, ..
@@ -253,6 +281,24 @@ pub(super) struct Site {
 }
 
 impl Site {
+    pub(super) fn is_udp(&self) -> bool {
+        self.listeners[0].role.is_udp()
+    }
+
+    /// Returns true if `bound` has this site's sockets.
+    pub(super) fn has(&self, bound: &BoundListener) -> bool {
+        self.address == bound.address() && self.is_udp() == bound.is_udp()
+    }
+
+    /// Closes the port, and returns once it is free.
+    pub(super) async fn close(&self, proxy: &mut ProxyHandle) {
+        if self.is_udp() {
+            proxy.close_udp(self.address).await
+        } else {
+            proxy.close(self.address).await
+        }
+    }
+
     /// Makes new connections use this site's options.
     pub(super) fn apply(&self, proxy: &mut ProxyHandle) {
         proxy.set_with_roles(self.address, &self.options.0, &self.options.1, &self.roles);

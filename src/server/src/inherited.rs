@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
+
+use rustix::net::{SocketType, sockopt};
 
 use super::addresses::Addresses;
 
@@ -11,6 +13,7 @@ use super::addresses::Addresses;
 #[derive(Debug, Default)]
 pub(super) struct Inherited {
     sockets: BTreeMap<SocketAddr, Vec<TcpListener>>,
+    udp: BTreeMap<SocketAddr, Vec<UdpSocket>>,
     addresses: Option<Addresses>,
 }
 
@@ -19,17 +22,26 @@ impl Inherited {
         descriptors: impl Iterator<Item = OwnedFd>,
         addresses: Addresses,
     ) -> io::Result<Inherited> {
-        let mut sockets = BTreeMap::<_, Vec<_>>::new();
-        for socket in descriptors.map(TcpListener::from) {
-            sockets
-                .entry(socket.local_addr()?)
-                .or_default()
-                .push(socket);
-        }
-        Ok(Inherited {
-            sockets,
+        let mut all = Inherited {
             addresses: Some(addresses),
-        })
+            ..Inherited::default()
+        };
+        for descriptor in descriptors {
+            if sockopt::socket_type(&descriptor)? == SocketType::DGRAM {
+                let socket = UdpSocket::from(descriptor);
+                all.udp
+                    .entry(socket.local_addr()?)
+                    .or_default()
+                    .push(socket);
+            } else {
+                let socket = TcpListener::from(descriptor);
+                all.sockets
+                    .entry(socket.local_addr()?)
+                    .or_default()
+                    .push(socket);
+            }
+        }
+        Ok(all)
     }
 
     pub(super) fn has(&self, address: SocketAddr) -> bool {
@@ -39,7 +51,11 @@ impl Inherited {
     /// Adds the fix to an error that the old process's socket on `port` causes.
     pub(super) fn explain(&self, port: u16, error: io::Error) -> io::Error {
         if error.kind() == io::ErrorKind::AddrInUse
-            && self.sockets.keys().any(|own| own.port() == port)
+            && self
+                .sockets
+                .keys()
+                .chain(self.udp.keys())
+                .any(|own| own.port() == port)
         {
             return io::Error::new(
                 error.kind(),
@@ -52,12 +68,29 @@ impl Inherited {
     /// Removes the sockets for `address`. Port 0 stands for the port of the `former` address.
     pub(super) fn take(
         &mut self,
-        mut address: SocketAddr,
+        address: SocketAddr,
         former: impl FnOnce(&Addresses) -> Option<SocketAddr>,
     ) -> Option<Vec<TcpListener>> {
+        self.sockets.remove(&self.actual(address, former)?)
+    }
+
+    /// Works like [`Inherited::take`] for a UDP listener.
+    pub(super) fn take_udp(
+        &mut self,
+        address: SocketAddr,
+        former: impl FnOnce(&Addresses) -> Option<SocketAddr>,
+    ) -> Option<Vec<UdpSocket>> {
+        self.udp.remove(&self.actual(address, former)?)
+    }
+
+    fn actual(
+        &self,
+        mut address: SocketAddr,
+        former: impl FnOnce(&Addresses) -> Option<SocketAddr>,
+    ) -> Option<SocketAddr> {
         if address.port() == 0 {
             address.set_port(former(self.addresses.as_ref()?)?.port());
         }
-        self.sockets.remove(&address)
+        Some(address)
     }
 }

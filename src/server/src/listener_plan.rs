@@ -9,15 +9,15 @@ use raftgate_config::{ListenerConfig, ListenerResources as Section, TLS_OF_HTTP3
 use raftgate_model::Name;
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_model::spec::ListenerSpec;
-use raftgate_table::{ListenerFailure, Snapshot, closed_listener};
+use raftgate_table::{ListenerFailure, OpenListener, Snapshot, closed_listener};
 
-use super::addresses::Group;
+use super::addresses::{Group, Port};
 
 /// The parts of a node that limit its resources.
 pub(super) struct Limits<'a> {
     pub(super) section: &'a Section,
     /// The listeners of the file, each with its actual port.
-    pub(super) own: Vec<(&'a str, u16)>,
+    pub(super) own: Vec<(&'a OpenListener, u16)>,
     /// The admin port and the peer port.
     pub(super) reserved: [(&'static str, u16); 2],
 }
@@ -25,7 +25,7 @@ pub(super) struct Limits<'a> {
 /// The listeners to open by port, and the reasons for the others.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    pub(super) groups: BTreeMap<u16, Group>,
+    pub(super) groups: BTreeMap<Port, Group>,
     pub(super) failures: BTreeMap<Name, ListenerFailure>,
     /// The port that clients use for the oldest HTTPS listener.
     pub(super) https_port: Option<u16>,
@@ -44,7 +44,8 @@ impl Plan {
     pub(super) fn of(table: &Snapshot, limits: &Limits<'_>) -> Plan {
         let resources = table.listener_resources();
         let mut all: Vec<_> = resources.iter().collect();
-        all.sort_by_key(|(_, it)| it.created_revision);
+        // UDP listeners come last, because they must not take the port of HTTP/3.
+        all.sort_by_key(|(_, resource)| (resource.spec.role.is_udp(), resource.created_revision));
         let mut plan = Plan::default();
         for (name, resource) in all.iter().copied() {
             let spec = &resource.spec;
@@ -74,7 +75,10 @@ impl Plan {
 
     /// Adds a listener without routes for the host of `spec`, unless another listener has that host.
     fn close_host(&mut self, name: &Name, spec: &ListenerSpec) {
-        let group = self.groups.get(&spec.bind_port);
+        let group = self.groups.get(&Port {
+            number: spec.bind_port,
+            is_udp: false,
+        });
         let Some(mut closed) = group.and_then(|group| group.listeners.first().cloned()) else {
             return;
         };
@@ -90,7 +94,22 @@ impl Plan {
 
     fn add(&mut self, listener: ListenerConfig) -> Result<(), ListenerFailure> {
         let port = listener.address.port();
-        let group = match self.groups.entry(port) {
+        let of_tcp = self
+            .groups
+            .get(&Port {
+                number: port,
+                is_udp: false,
+            })
+            .filter(|_| listener.role.is_udp());
+        if let Some(other) =
+            of_tcp.and_then(|group| group.listeners.iter().find(|other| other.role.http3))
+        {
+            return Err(failure(
+                "Conflicted",
+                format!("listener {} has UDP port {port} for `http3`", other.name),
+            ));
+        }
+        let group = match self.groups.entry(Port::of(&listener)) {
             Entry::Vacant(entry) => {
                 entry.insert(Group::of(0, listener));
                 return Ok(());
@@ -121,21 +140,28 @@ impl Plan {
 impl Limits<'_> {
     fn check(&self, name: &Name, spec: &ListenerSpec) -> Result<(), ListenerFailure> {
         let port = spec.bind_port;
-        if let Some((key, _)) = self.reserved.iter().find(|(_, it)| *it == port) {
+        if let Some((key, _)) = self
+            .reserved
+            .iter()
+            .find(|(_, own)| *own == port && !spec.role.is_udp())
+        {
             return Err(failure(
                 "NotAllowed",
                 format!("port {port} is that of `{key}`"),
             ));
         }
+        let is_udp = spec.role.is_udp();
+        let has_port =
+            |own: &OpenListener, at| at == port && (own.role.is_udp() == is_udp || own.role.http3);
         let reason = match self
             .own
             .iter()
-            .find(|(own, at)| *own == name.as_str() || *at == port)
+            .find(|(own, at)| own.name() == name.as_str() || has_port(own, *at))
         {
-            Some((own, _)) if *own == name.as_str() => {
+            Some((own, _)) if own.name() == name.as_str() => {
                 "the node's file has a listener with this name".to_owned()
             }
-            Some((own, _)) => format!("listener {own} of the node's file has port {port}"),
+            Some((own, _)) => format!("listener {} of the node's file has port {port}", own.name()),
             None if self.section.allows(port) => return Ok(()),
             None => {
                 return Err(failure(

@@ -14,7 +14,7 @@ use raftgate_table::{ListenerFailure, ListenerResources, NodeListeners, Snapshot
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::addresses::{Group, Site, by_name};
+use super::addresses::{Group, Port, Site, by_name};
 use super::inherited::Inherited;
 use super::listener_plan::{Limits, Plan, aim, failure};
 use super::{Server, ServerError, explain};
@@ -26,7 +26,7 @@ const RETRY_MAX: Duration = Duration::from_secs(25);
 /// The ports that resources have opened.
 #[derive(Debug, Default)]
 pub(super) struct Resources {
-    pub(super) sites: BTreeMap<u16, Site>,
+    pub(super) sites: BTreeMap<Port, Site>,
     /// The sockets of the old process, until the first table has been followed.
     pub(super) inherited: Inherited,
     /// The resources of the latest attempt.
@@ -55,8 +55,8 @@ impl Resources {
         listeners: &[ListenerConfig],
     ) {
         for listener in listeners {
-            if let Some(site) = self.sites.remove(&listener.address.port()) {
-                proxy.close(site.address).await;
+            if let Some(site) = self.sites.remove(&Port::of(listener)) {
+                site.close(proxy).await;
             }
         }
     }
@@ -70,12 +70,13 @@ impl Resources {
         room: usize,
     ) -> Result<(), String> {
         let address = group.address();
+        let port = group.port();
         let describe = |error| match error {
             ServerError::Bind { source, .. } => format!("cannot bind {address}: {source}"),
             ServerError::Tls { source, .. } => source.to_string(),
             other => other.to_string(),
         };
-        let site = match self.sites.get(&address.port()) {
+        let site = match self.sites.get(&port) {
             Some(old) if old.listeners == group.listeners => {
                 return Ok(());
             }
@@ -99,7 +100,7 @@ impl Resources {
                 site
             }
         };
-        self.sites.insert(address.port(), site);
+        self.sites.insert(port, site);
         Ok(())
     }
 }
@@ -142,7 +143,7 @@ impl Server {
         let own = self
             .sites
             .iter()
-            .flat_map(|site| site.roles.iter().map(|it| (it.name(), site.address.port())));
+            .flat_map(|site| site.roles.iter().map(|own| (own, site.address.port())));
         let reserved = [
             ("admin.address", self.addresses.admin.port()),
             ("cluster.peer_address", self.addresses.peer.port()),
@@ -174,7 +175,7 @@ impl Server {
         self.resources.https_port = https_port;
         let file = Group::all(&self.config.listeners);
         self.aim_file(&mut proxy, &file);
-        let is_gone = |port: &u16, site: &mut Site| {
+        let is_gone = |port: &Port, site: &mut Site| {
             groups
                 .get(port)
                 .is_none_or(|it| it.address() != site.address)
@@ -183,7 +184,7 @@ impl Server {
         // A shutdown can cancel this function while it waits, and must then find the proxy.
         let proxy = self.proxy.insert(proxy);
         for (_, site) in gone {
-            proxy.close(site.address).await;
+            site.close(proxy).await;
             info!(address = %site.address, "port closed");
         }
         for group in groups.values_mut() {

@@ -156,26 +156,16 @@ impl Server {
                 added.into_iter().for_each(|bound| proxy.listen(bound));
                 changed.iter().for_each(|site| site.apply(proxy));
                 for site in gone {
-                    proxy.close(site.address).await;
+                    site.close(proxy).await;
                 }
             }
             None => {
                 self.listeners
-                    .retain(|bound| !gone.iter().any(|site| site.address == bound.address()));
-                for Site {
-                    address,
-                    options: (first, sharing),
-                    roles,
-                    ..
-                } in changed
-                {
-                    let bound = self
-                        .listeners
-                        .iter_mut()
-                        .find(|bound| bound.address() == address);
-                    if let Some(bound) = bound {
-                        bound.set(first, sharing);
-                        bound.set_roles(roles);
+                    .retain(|bound| !gone.iter().any(|site| site.has(bound)));
+                for site in changed {
+                    if let Some(bound) = self.listeners.iter_mut().find(|bound| site.has(bound)) {
+                        bound.set(site.options.0, site.options.1);
+                        bound.set_roles(site.roles);
                     }
                 }
                 self.listeners.extend(added);

@@ -43,7 +43,11 @@ fn sweep(state: &State, table: &Snapshot, metrics: &Metrics) {
     let is_route =
         |name: &str| generated.contains(name) || Kind::routes().any(|kind| exists(kind, name));
     metrics.free_routes(Instant::now(), is_route);
-    metrics.free_streams(|name| exists(Kind::TCP_ROUTE, name) || exists(Kind::TLS_ROUTE, name));
+    metrics.free_streams(|name| {
+        Kind::ALL
+            .into_iter()
+            .any(|kind| kind.is_stream_route() && exists(kind, name))
+    });
     metrics.free_scripts(|name| exists(Kind::Policy, name));
     metrics.free_consumers(|name| exists(Kind::Consumer, name));
 }

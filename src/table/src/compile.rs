@@ -16,7 +16,7 @@ use raftgate_model::spec::{
     Document, Expiries, FieldError, Filter, HeaderModifier, Parsed, PolicyOptions, PolicyRef,
     RouteSettings, Rule, ServiceOptions, SigningKey, expiries, parse_consumer_settings,
     parse_issuer_settings, parse_listener, parse_policy_settings, parse_service_settings,
-    parse_stream_route,
+    parse_stream_settings,
 };
 use raftgate_model::trial::TrialId;
 use raftgate_model::{Kind, Name, Resource, Revision, managed};
@@ -237,9 +237,9 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             }
             Err(errors) => unreadable::replace(resource, &errors),
         },
-        kind if kind.is_stream_route() => match parse_stream_route(kind, &(&document).into()) {
+        kind if kind.is_stream_route() => match parse_stream_settings(kind, &(&document).into()) {
             Ok(parsed) => (
-                Compiled::Stream(Arc::new(compile_route(resource, parsed.spec.into()))),
+                Compiled::Stream(Arc::new(compile_route(resource, parsed.spec))),
                 None,
             ),
             Err(errors) => unreadable::replace(resource, &errors),

@@ -1,6 +1,6 @@
-//! Finds the TCP or TLS route of a connection.
+//! Finds the TCP or TLS route of a connection, and the UDP route of a flow.
 //!
-//! A `TCPRoute` claims listeners, and a `TLSRoute` claims host patterns. The most specific pattern
+//! A `TCPRoute` or `UDPRoute` claims listeners, and a `TLSRoute` claims host patterns. The most specific pattern
 //! wins, and then the oldest route.
 
 use std::ops::ControlFlow;
@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use raftgate_model::hostname::specificity;
-use raftgate_model::spec::StreamMode;
 use raftgate_model::{Kind, Name, ResourceKey, Revision};
 
 use super::index::key::{ANY_HOST, HostPattern, suffixes};
@@ -31,7 +30,7 @@ fn claims(
     let kind = route.key.kind;
     route.rules.iter().flat_map(move |rule| {
         let texts: Vec<String> = match kind {
-            Kind::TCP_ROUTE => rule
+            Kind::TCP_ROUTE | Kind::UDP_ROUTE => rule
                 .scope
                 .listeners
                 .iter()
@@ -105,10 +104,9 @@ impl Snapshot {
         listener: &OpenListener,
         host: &str,
     ) -> Option<(&Arc<CompiledRule>, String)> {
-        if listener.role.stream? == StreamMode::Tcp {
-            let oldest = self
-                .stream_claimants(Kind::TCP_ROUTE, listener.name())
-                .next();
+        let kind = listener.role.stream?.route_kind();
+        if kind.claims_listeners() {
+            let oldest = self.stream_claimants(kind, listener.name()).next();
             return oldest.map(|rule| (rule, ANY_HOST.to_owned()));
         }
         let wildcards = suffixes(host).map(|(_, suffix)| format!("*.{suffix}"));

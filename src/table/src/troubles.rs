@@ -26,6 +26,8 @@ pub enum Event {
     ShareUsedUp,
     /// The introspection endpoint of a policy, whose name replaces the service's, has failed.
     Introspection,
+    /// A UDP listener, whose name replaces the service's, has displaced or refused a flow.
+    FlowLimit,
     /// A request is open only because its client is slow.
     SlowClient,
     /// A response was late while that was the case.
@@ -36,7 +38,11 @@ impl Event {
     fn lifetime(self) -> Duration {
         Duration::from_secs(match self {
             Event::SlowClient => 3,
-            Event::Fallback | Event::Unbuffered | Event::ShareUsedUp | Event::Introspection => 60,
+            Event::Fallback
+            | Event::Unbuffered
+            | Event::ShareUsedUp
+            | Event::Introspection
+            | Event::FlowLimit => 60,
             Event::QueuedBehindSlowClient => 600,
         })
     }

@@ -39,7 +39,7 @@ impl Claims<'_> {
             checked.map_err(|error| Problem::forbidden(format!("{key}: {error}")))?;
         }
         let claims = match key.kind {
-            Kind::TCP_ROUTE => &route.listeners,
+            Kind::TCP_ROUTE | Kind::UDP_ROUTE => &route.listeners,
             Kind::TLS_ROUTE => &route.hostnames,
             _ => return Ok(()),
         };

@@ -81,7 +81,7 @@ codes! {
     missing_capture(route, policy, capture, path, parameter): Warning,
         "{route}: {policy:lower} counts by capture:{capture}, but the path {path} is not a \
          PathTemplate with {parameter}, so requests for that path are counted by address";
-    requests_to_tcp(route, service): Warning, "{route}: its requests get 500, because {service} has `protocol: tcp`";
+    requests_to_tcp(route, service): Warning, "{route}: its requests get 500, because {service} has `protocol` tcp or udp";
     redirect_bypassed(route, listener, redirect): Warning,
         "{route}: serves plain HTTP at listener {listener}, because a route with `hostnames` wins \
          over the redirect in {redirect}"
@@ -108,6 +108,13 @@ codes! {
         "{route}: gets no connection from listener \"{listener}\", which lacks `protocol: {protocol}`";
     no_tls_listener(route): Warning,
         "{route}: gets no connection on this node, because no listener has `protocol: TLS` and `routes: All`";
+    wrong_transport(route, service): Warning,
+        "{route}: cannot use {service}, because a UDPRoute needs `protocol: udp`, and no other route can have it";
+    udp_loop(route, address, listener): Warning,
+        "{route}: its datagrams to {address} are dropped, because that is the gateway's own {listener}";
+    flows_covered(route, policy): Warning,
+        "{route}: {policy} applies to its flows too, whose senders can be forged, because it has `listeners: [\"*\"]`"
+        fix "name it in the route's `policies` if that is intended, or else list its listeners";
     stream_shadowed(route, claim, winner): Warning,
         "{route}: gets no connection for \"{claim}\", because {winner} is older";
     stream_without_hosts(route, listener): Warning,
@@ -268,6 +275,9 @@ codes! {
         "a `value` is sent literally" fix "replace ${variable} with {replacement}";
     unserved_hosts(policy, hosts): Hint,
         "{policy} guards nothing, because no route serves {hosts}" fix "correct `appliesTo.hostnames`";
+    udp_open_to_all(route): Hint,
+        "{route} accepts all addresses, so a forged sender can direct its responses at somebody else"
+        fix "if it is not meant to be public, attach a policy with `addresses.allow`";
     place_closes_stream(policy, route): Hint,
         "{policy} applies to every connection of {route}, because a connection has no path"
         fix "if it is meant for HTTP, attach it only to HTTP listeners, routes or services";
@@ -460,6 +470,9 @@ codes! {
         detail "Its tokens get 503: {cause}";
     revocation_list_outdated(cause): Problem("RevocationListOutdated"), "A revocation list needs to be replaced"
         detail "{cause}";
+    flow_limit(listener, limit): Problem("FlowLimitReached"),
+        "Listener {listener:name} has displaced or refused UDP flows in the last minute" detail "It has reached {limit}."
+        fix "Raise that limit, or end flows sooner with the route's `responses` or `idleTimeout`.";
     buffering_skipped(service, cause): Problem("BufferingSkipped"),
         "Bodies of service {service:name} were streamed instead of buffered in the last minute" detail "{cause}."
         fix "Give the node's `[buffers]` more room, or a writable `dir` with more space.";

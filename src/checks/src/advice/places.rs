@@ -2,9 +2,9 @@
 
 use http::{HeaderMap, Method};
 use itertools::iproduct;
+use raftgate_model::ResourceKey;
 use raftgate_model::hostname::intersect;
 use raftgate_model::spec::{Filter, Place, Sections};
-use raftgate_model::{Kind, ResourceKey};
 use raftgate_table::decision::Facts;
 use raftgate_table::{AttachedPolicy, CompiledRule, RequestView};
 
@@ -53,7 +53,7 @@ pub(super) fn unserved_hosts(
         || site
             .table
             .stream_routes()
-            .any(|(route, rule)| route.kind != Kind::TCP_ROUTE && shares_host(place, rule));
+            .any(|(route, rule)| !route.kind.claims_listeners() && shares_host(place, rule));
     (!is_served).then(|| codes::unserved_hosts(key, place.hostnames.join(", ")))
 }
 
@@ -65,7 +65,7 @@ pub(super) fn closed_stream(
     let place = guarded_place(policy).filter(|place| !place.paths.is_empty())?;
     let (route, _) = site.table.stream_routes().find(|(route, rule)| {
         let has_host = place.hostnames.is_empty()
-            || (route.kind != Kind::TCP_ROUTE && shares_host(place, rule));
+            || (!route.kind.claims_listeners() && shares_host(place, rule));
         let listeners = rule.listeners().iter().map(AsRef::as_ref).chain([""]);
         has_host
             && listeners

@@ -69,6 +69,7 @@ pub(super) fn about(site: &Site<'_>, key: &ResourceKey) -> Vec<Finding> {
             .chain(fallback_lacks_identity(site, key))
             .collect(),
         Kind::Discovery => Vec::from_iter(every_service(site, key)),
+        Kind::UDP_ROUTE => Vec::from_iter(open_to_all(site, key)),
         _ => {
             let rules = site.table.rules_of(key).unwrap_or_default().iter();
             of_route(
@@ -78,6 +79,32 @@ pub(super) fn about(site: &Site<'_>, key: &ResourceKey) -> Vec<Finding> {
             )
         }
     }
+}
+
+fn open_to_all(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {
+    let (_, rule) = site.table.stream_routes().find(|(own, _)| *own == key)?;
+    let strangers = ["198.51.100.77", "2001:db8:7::77"].map(str::parse::<std::net::IpAddr>);
+    let has_list = |policy: &raftgate_table::AttachedPolicy| {
+        let rules = policy.spec().and_then(|spec| spec.addresses.as_ref());
+        let has_hosts = site
+            .table
+            .place_of(&policy.name)
+            .is_some_and(|place| !place.hostnames.is_empty());
+        !has_hosts
+            && rules.is_some_and(|rules| {
+                !strangers
+                    .iter()
+                    .flatten()
+                    .any(|address| rules.allows(*address))
+            })
+    };
+    let mut chains = rule
+        .listeners()
+        .iter()
+        .flat_map(|listener| site.table.policy_chains(rule, listener));
+    chains
+        .any(|chain| !chain.iter().any(has_list))
+        .then(|| codes::udp_open_to_all(key))
 }
 
 pub(super) fn of_route<'r>(

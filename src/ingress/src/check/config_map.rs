@@ -76,7 +76,7 @@ fn judge_key(key: &str, value: &str) -> (Finding, Option<Entry>) {
     let value = value.trim();
     let Some(entry) = entry(key) else {
         let advice = match key.parse::<u16>() {
-            Ok(_) => "write a TCPRoute for this port; UDP is not supported",
+            Ok(_) => "write a TCPRoute or a UDPRoute for this port",
             Err(_) => "is not read, and the check does not know what it would need",
         };
         return (Finding::differs(format!("`{key}`: {advice}")), None);

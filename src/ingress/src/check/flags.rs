@@ -61,7 +61,7 @@ pub(super) fn judge<'f>(flags: &'f BTreeMap<&str, &str>) -> impl Iterator<Item =
                 .to_owned(),
             "disable-catch-all" => "list the allowed hosts in `ingress.hostnames`".to_owned(),
             "tcp-services-configmap" => "write a TCPRoute for each of its entries".to_owned(),
-            "udp-services-configmap" => "UDP is not supported".to_owned(),
+            "udp-services-configmap" => "write a UDPRoute for each of its entries".to_owned(),
             "watch-ingress-without-class" => "make the IngressClass the default".to_owned(),
             "watch-namespace" | "watch-namespace-selector" => {
                 "list the namespaces in `discovery.namespaces`".to_owned()

@@ -10,6 +10,9 @@ use serde_json::Value;
 
 use crate::server::{Id, Object, ObjectKind, Store};
 
+/// The end of a port's name or number that selects a UDP port.
+pub(crate) const UDP_SUFFIX: &str = ":udp";
+
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ServiceSpec {
@@ -60,15 +63,18 @@ pub(super) struct Found {
 }
 
 impl ServiceSpec {
-    /// Returns the TCP port with this name or number, or the only one.
+    /// Returns the TCP port with this name or number, or the only one. With the suffix `:udp`, it is a UDP port.
     pub(crate) fn port(&self, wanted: Option<&str>) -> Result<&Port, String> {
         if self.r#type == "ExternalName" {
             return Err("the Service has the type ExternalName, which is not supported".to_owned());
         }
+        let of_udp = wanted.and_then(|wanted| wanted.strip_suffix(UDP_SUFFIX));
+        let protocol = if of_udp.is_some() { "UDP" } else { "TCP" };
+        let wanted = of_udp.or(wanted);
         let ports = self
             .ports
             .iter()
-            .filter(|it| it.protocol.as_deref().is_none_or(|it| it == "TCP"));
+            .filter(|port| port.protocol.as_deref().unwrap_or("TCP") == protocol);
         let Some(wanted) = wanted else {
             return ports.exactly_one().map_err(|_| {
                 "the Service does not have exactly one TCP port; write NAMESPACE/NAME:PORT"
@@ -81,7 +87,7 @@ impl ServiceSpec {
         let valid = || ports.filter_map(|it| it.port).join(", ");
         found.ok_or_else(|| {
             format!(
-                "the Service has no TCP port {wanted}; valid values are {}",
+                "the Service has no {protocol} port {wanted}; valid values are {}",
                 valid()
             )
         })

@@ -16,7 +16,7 @@ use raftgate_raft::RegistryStatus;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-pub(crate) use self::instances::{Port, ServiceSpec, Slice, service_addresses};
+pub(crate) use self::instances::{Port, ServiceSpec, Slice, UDP_SUFFIX, service_addresses};
 
 use crate::server::{Change, DELETION_DELAY, ObjectKind, Store};
 

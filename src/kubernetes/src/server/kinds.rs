@@ -20,6 +20,7 @@ pub(crate) enum ObjectKind {
     GRPCRoute,
     TLSRoute,
     TCPRoute,
+    UDPRoute,
     BackendTLSPolicy,
     RequestPolicy,
     BackendPolicy,
@@ -38,7 +39,7 @@ pub(crate) enum ObjectKind {
 
 impl ObjectKind {
     /// The kinds that only the Gateway API controller reads.
-    pub(crate) const OF_GATEWAYS: [ObjectKind; 12] = [
+    pub(crate) const OF_GATEWAYS: [ObjectKind; 13] = [
         Self::GatewayClass,
         Self::Gateway,
         Self::ListenerSet,
@@ -46,6 +47,7 @@ impl ObjectKind {
         Self::GRPCRoute,
         Self::TLSRoute,
         Self::TCPRoute,
+        Self::UDPRoute,
         Self::BackendTLSPolicy,
         Self::ReferenceGrant,
         Self::Namespace,
@@ -104,7 +106,7 @@ impl ObjectKind {
         match self {
             Self::ReferenceGrant => &["v1", "v1beta1"],
             Self::TLSRoute => &["v1", "v1alpha3", "v1alpha2"],
-            Self::TCPRoute => &["v1", "v1alpha2"],
+            Self::TCPRoute | Self::UDPRoute => &["v1", "v1alpha2"],
             Self::BackendTLSPolicy => &["v1", "v1alpha3"],
             _ => &["v1"],
         }
@@ -134,6 +136,7 @@ impl ObjectKind {
             Self::GRPCRoute => Some(Kind::GrpcRoute),
             Self::TLSRoute => Some(Kind::TLS_ROUTE),
             Self::TCPRoute => Some(Kind::TCP_ROUTE),
+            Self::UDPRoute => Some(Kind::UDP_ROUTE),
             _ => None,
         }
     }

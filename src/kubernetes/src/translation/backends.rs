@@ -12,6 +12,7 @@ use super::fields::Read;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader, digest, validated};
 use super::service_policies::{self, PortSettings};
+use crate::endpoints::UDP_SUFFIX;
 use crate::server::{Id, Object, ObjectKind};
 
 /// The facts for the status of a BackendTLSPolicy.
@@ -108,7 +109,7 @@ impl<'a> Backends<'a> {
             "BackendNotFound",
         )?;
         let number = reference.port.unwrap_or_default();
-        let settings = service_policies::of(self.reader, service, &number.to_string())?;
+        let settings = service_policies::of(self.reader, service, &self.port_name(number))?;
         self.resolved = self.resolved.clone().and(settings.resolved.clone());
         let is_shared = service.id.namespace != self.route.namespace
             && settings.fields.contains_key("policies");
@@ -125,6 +126,18 @@ impl<'a> Backends<'a> {
         planned
     }
 
+    /// Returns the name by which discovery finds a port.
+    fn port_name(&self, number: u16) -> String {
+        format!(
+            "{number}{}",
+            if self.kind == ObjectKind::UDPRoute {
+                UDP_SUFFIX
+            } else {
+                ""
+            }
+        )
+    }
+
     fn plan(&mut self, service: &Object, number: u16, settings: PortSettings) -> Checked<Name> {
         let PortSettings {
             port,
@@ -133,7 +146,10 @@ impl<'a> Backends<'a> {
             ..
         } = settings;
         let (id, kind) = (&service.id, self.kind);
-        let is_stream = matches!(kind, ObjectKind::TCPRoute | ObjectKind::TLSRoute);
+        let is_stream = matches!(
+            kind,
+            ObjectKind::TCPRoute | ObjectKind::TLSRoute | ObjectKind::UDPRoute
+        );
         let written = fields.remove("protocol");
         let written = written.as_ref().and_then(Value::as_str);
         // The connections that a TLSRoute passes through are already encrypted.
@@ -174,6 +190,10 @@ impl<'a> Backends<'a> {
         let (protocol, variant) = match (kind, is_http2, tls.is_some()) {
             (ObjectKind::HTTPRoute, false, false) => ("http1", ""),
             (ObjectKind::HTTPRoute, false, true) => ("https", ""),
+            (ObjectKind::UDPRoute, _, false) => ("udp", "_udp"),
+            (ObjectKind::UDPRoute, _, true) => {
+                return unsupported("has a BackendPolicy with TLS, which UDP lacks".to_owned());
+            }
             (_, _, false) if is_stream => ("tcp", "_tcp"),
             (ObjectKind::TCPRoute, _, true) => ("https", "_tcp_tls"),
             (_, _, true) if is_stream => ("https", "_tls"),
@@ -191,7 +211,7 @@ impl<'a> Backends<'a> {
         }
         if resource["endpoints"].is_null() {
             resource["discovery"] = json!({"source": self.reader.settings.discovery,
-                "service": format!("{}/{}:{number}", id.namespace, id.name)});
+                "service": format!("{}/{}:{}", id.namespace, id.name, self.port_name(number))});
         }
         if let Some(mut tls) = tls {
             if let Some(certificate) = self

@@ -318,16 +318,22 @@ impl Gateways {
             owners.flat_map(|(owner, parent)| parent.listeners.iter().map(move |own| (owner, own)));
         let all = Vec::from_iter(all);
         listeners::keep_hosts(reader, &all);
-        let has_http3 = |port| {
-            reader.settings.gateway.front.http3
-                && all
-                    .iter()
-                    .any(|(_, it)| it.port == port && it.protocol == "HTTPS")
+        let protocols = |port| {
+            let served = all
+                .iter()
+                .filter(move |(_, own)| own.port == port && own.accepted.is_ok());
+            served.map(|(_, own)| own.protocol.as_str())
         };
-        Vec::from_iter(ports.into_iter().map(|(number, target)| services::Port {
-            number,
-            target,
-            has_udp: has_http3(number),
+        let has_http3 = reader.settings.gateway.front.http3;
+        Vec::from_iter(ports.into_iter().map(|(number, target)| {
+            services::Port {
+                number,
+                target,
+                has_tcp: protocols(number).any(|protocol| protocol != "UDP")
+                    || protocols(number).next().is_none(),
+                has_udp: protocols(number)
+                    .any(|protocol| protocol == "UDP" || (has_http3 && protocol == "HTTPS")),
+            }
         }))
     }
 }

@@ -77,6 +77,7 @@ GRPCRoute:
     sessionPersistence: *session
 TLSRoute: {parentRefs: [*reference], hostnames: [text], rules: [{name: any, backendRefs: *backends}]}
 TCPRoute: {parentRefs: [*reference], rules: [{name: any, backendRefs: *backends}]}
+UDPRoute: {parentRefs: [*reference], rules: [{name: any, backendRefs: *backends}]}
 ReferenceGrant: {from: [*reference], to: [*reference]}
 BackendTLSPolicy:
   targetRefs: [*reference]

@@ -134,6 +134,7 @@ fn route_kinds(protocol: &str) -> &'static [ObjectKind] {
         "HTTP" | "HTTPS" => &[ObjectKind::HTTPRoute, ObjectKind::GRPCRoute],
         "TLS" => &[ObjectKind::TLSRoute],
         "TCP" => &[ObjectKind::TCPRoute],
+        "UDP" => &[ObjectKind::UDPRoute],
         _ => &[],
     }
 }
@@ -147,6 +148,9 @@ fn conflict(
     older_gateway: Option<&Id>,
 ) -> Checked {
     let port = spec.port;
+    if (spec.protocol == "UDP") != (protocol == "UDP") {
+        return Ok(());
+    }
     let can_share = matches!(
         (spec.protocol.as_str(), protocol),
         ("HTTP", "HTTP") | ("HTTPS" | "TLS", "HTTPS" | "TLS")
@@ -195,7 +199,7 @@ pub(super) fn keep_hosts(reader: &Reader<'_>, all: &[(&Object, &Listener)]) {
         };
         let covers = |it: &&&Listener| {
             it.port == stopped.port
-                && it.protocol != "TCP"
+                && !matches!(it.protocol.as_str(), "TCP" | "UDP")
                 && hostname::specificity(it.hostname.as_deref(), host).is_some()
         };
         let Some(broader) = served()
@@ -245,7 +249,7 @@ impl Listener {
                 [] => Err(Fault::new(
                     "UnsupportedProtocol",
                     format!(
-                        "{protocol} is not supported; valid values are HTTP, HTTPS, TLS and TCP"
+                        "{protocol} is not supported; valid values are HTTP, HTTPS, TLS, TCP and UDP"
                     ),
                 )),
                 _ => Ok(()),
@@ -383,7 +387,10 @@ impl<'a> Builder<'a> {
         if let Some(hostname) = &spec.hostname {
             resource["hostname"] = json!(hostname);
         }
-        settings.front.write(&mut resource);
+        // A load balancer sends no PROXY header over UDP.
+        if spec.protocol != "UDP" {
+            settings.front.write(&mut resource);
+        }
         if listener.terminates {
             resource["tls"] = self.tls(context, spec, &suffix, listener)?;
         } else if spec.protocol == "TLS" {

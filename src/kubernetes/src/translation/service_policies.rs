@@ -40,6 +40,7 @@ pub(super) fn of(reader: &Reader<'_>, service: &Object, wanted: &str) -> Checked
             .and_then(|it| it.check_backend(host))
             .map_err(refused)?;
         // Such a Service does not need to list its ports.
+        let wanted = wanted.trim_end_matches(crate::endpoints::UDP_SUFFIX);
         let number = wanted.parse().ok();
         let listed = spec
             .ports

@@ -56,6 +56,7 @@ pub(super) struct Port {
     pub(super) number: u16,
     /// The port that the pods bind.
     pub(super) target: u16,
+    pub(super) has_tcp: bool,
     pub(super) has_udp: bool,
 }
 
@@ -65,7 +66,8 @@ impl Port {
         let udp = self
             .has_udp
             .then(|| (format!("udp-{}", self.number), "UDP", self));
-        [(format!("port-{}", self.number), "TCP", self)]
+        self.has_tcp
+            .then(|| (format!("port-{}", self.number), "TCP", self))
             .into_iter()
             .chain(udp)
     }

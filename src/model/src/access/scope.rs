@@ -355,7 +355,7 @@ impl Scope {
             None => return Ok(()),
         };
         let route = route.map_err(|_| unreadable())?.spec;
-        if kind == Kind::TCP_ROUTE {
+        if kind.claims_listeners() {
             return route
                 .listeners
                 .iter()

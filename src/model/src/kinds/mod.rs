@@ -183,10 +183,13 @@ impl Kind {
     pub const TCP_ROUTE: Kind = Kind::Unknown(10);
     /// A route for TLS connections, by server name (Gateway API `TLSRoute`).
     pub const TLS_ROUTE: Kind = Kind::Unknown(11);
+    /// A route for the flows of UDP listeners (Gateway API `UDPRoute`).
+    #[doc(hidden)]
+    pub const UDP_ROUTE: Kind = Kind::Unknown(12);
 
     /// The kinds that this version serves. The list grows in later versions.
     #[doc(hidden)]
-    pub const ALL: [Kind; 11] = [
+    pub const ALL: [Kind; 12] = [
         Kind::Route,
         Kind::Service,
         Kind::GrpcRoute,
@@ -198,6 +201,7 @@ impl Kind {
         Kind::LISTENER,
         Kind::TCP_ROUTE,
         Kind::TLS_ROUTE,
+        Kind::UDP_ROUTE,
     ];
 
     /// The kinds that have their own variant.
@@ -217,6 +221,7 @@ impl Kind {
             Kind::LISTENER => &listener::KIND,
             Kind::TCP_ROUTE => &stream_route::TCP_KIND,
             Kind::TLS_ROUTE => &stream_route::TLS_KIND,
+            Kind::UDP_ROUTE => &stream_route::UDP_KIND,
             Kind::Unknown(_) => &UNKNOWN,
         }
     }
@@ -233,10 +238,16 @@ impl Kind {
         self.route_reader().is_some()
     }
 
-    /// Returns true if resources of this kind match whole connections.
+    /// Returns true if resources of this kind match whole connections or flows.
     #[doc(hidden)]
     pub fn is_stream_route(self) -> bool {
-        matches!(self, Kind::TCP_ROUTE | Kind::TLS_ROUTE)
+        self == Kind::TLS_ROUTE || self.claims_listeners()
+    }
+
+    /// Returns true if a route of this kind gets everything that arrives at its listeners.
+    #[doc(hidden)]
+    pub fn claims_listeners(self) -> bool {
+        matches!(self, Kind::TCP_ROUTE | Kind::UDP_ROUTE)
     }
 
     /// Returns the parser of the spec, if the kind is a route.

@@ -1,4 +1,4 @@
-//! The kinds `TCPRoute` and `TLSRoute`, which send whole connections to services. Both are parsed
+//! The kinds `TCPRoute`, `TLSRoute` and `UDPRoute`, which send whole connections or flows to services. All are parsed
 //! into a route whose one rule matches everything, so that they share the code for policies.
 
 use serde_json::Value;
@@ -8,12 +8,12 @@ use super::route::fields::{WEIGHT, listeners};
 use super::route::parse::{self, SeenInRoute};
 use super::{Declaration, KindInfo, Role, route};
 use crate::Kind;
-use crate::limits::LISTENERS_LEVEL;
+use crate::limits::{LISTENERS_LEVEL, UDP_LEVEL};
 use crate::schema::cursor::{self, Cursor};
 use crate::schema::document::Document;
 use crate::schema::report::{FieldError, Parsed, Report};
 use crate::schema::{Field, Reach, Type};
-use crate::spec::{RouteMatch, RouteSpec, Rule};
+use crate::spec::{RouteMatch, RouteSettings, RouteSpec, Rule, RuleOptions};
 
 const LISTENERS: Column = Column::new("LISTENERS", |spec| or_dash(names(&spec["listeners"], "")));
 
@@ -29,7 +29,7 @@ pub(super) static TCP_KIND: KindInfo = KindInfo {
     columns: &[LISTENERS, route::TARGETS],
     validate: |spec| parse_stream_route(Kind::TCP_ROUTE, &spec.into()).map(|it| it.warnings),
     role: Role::Setting,
-    declaration: Declaration::new(|| spec().without(|name| name == "hostnames")),
+    declaration: Declaration::new(|| spec(Vec::new()).without(|name| name == "hostnames")),
 };
 
 pub(super) static TLS_KIND: KindInfo = KindInfo {
@@ -47,10 +47,40 @@ pub(super) static TLS_KIND: KindInfo = KindInfo {
         parse_stream_route(Kind::TLS_ROUTE, &spec.into()).map(|it| it.warnings)
     },
     role: Role::Setting,
-    declaration: Declaration::new(spec),
+    declaration: Declaration::new(|| spec(Vec::new())),
 };
 
-fn spec() -> Type {
+pub(super) static UDP_KIND: KindInfo = KindInfo {
+    code: 12,
+    name: "UDPRoute",
+    plural: "udproutes",
+    aliases: &["udp"],
+    doc: "The services for the flows of UDP listeners, as in Gateway API's UDPRoute.",
+    since: UDP_LEVEL,
+    if_deleted: None,
+    is_delegable: true,
+    columns: &[LISTENERS, route::TARGETS],
+    validate: |spec| {
+        parse_stream_route(Kind::UDP_ROUTE, &spec.into()).map(|parsed| parsed.warnings)
+    },
+    role: Role::Setting,
+    declaration: Declaration::new(|| spec(flow_fields()).without(|name| name == "hostnames")),
+};
+
+fn flow_fields() -> Vec<Field> {
+    let timeout = "The time without a datagram in either direction after which a flow ends.";
+    let responses = "The number of responses to each of the client's datagrams. A flow ends once all have arrived. \
+                     Set it to 1 for DNS.";
+    vec![
+        Field::new("idleTimeout", Type::duration("1s", "24h"), timeout)
+            .harmless()
+            .or("60s"),
+        Field::new("responses", Type::Integer(1..=1_000), responses).harmless(),
+    ]
+}
+
+/// Returns the type of a spec whose rule also has the fields `of_rule`.
+fn spec(of_rule: Vec<Field>) -> Type {
     let service = Type::reference(
         Kind::Service,
         "its share of connections is closed until it does",
@@ -66,7 +96,7 @@ fn spec() -> Type {
         .or(1),
     ])
     .shorthand("name");
-    let rule = Type::object([
+    let common = [
         Field::new("name", Type::Name, "The rule's name in the access log.").harmless(),
         Field::required(
             "backendRefs",
@@ -74,7 +104,8 @@ fn spec() -> Type {
             "The services that receive the connections.",
         )
         .harmless(),
-    ]);
+    ];
+    let rule = Type::object(common.into_iter().chain(of_rule));
     let policy = Type::reference(
         Kind::Policy,
         "the route's connections are closed until it does",
@@ -88,8 +119,7 @@ fn spec() -> Type {
         )
         .reach(Reach::MatchedHost),
         listeners(
-            "The listeners that serve the route. A TCPRoute requires it, and a TLSRoute defaults \
-             to all TLS listeners.",
+            "The listeners that serve the route. Only a TLSRoute may omit it, and then uses all TLS listeners.",
         ),
         Field::new(
             "policies",
@@ -101,22 +131,67 @@ fn spec() -> Type {
     ])
 }
 
-/// Parses the spec of a `TCPRoute` or a `TLSRoute`, or returns up to 64 errors.
+/// Parses the spec of a `TCPRoute`, a `TLSRoute` or a `UDPRoute`, or returns up to 64 errors.
 pub fn parse_stream_route(
     kind: Kind,
     document: &Document<'_>,
 ) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
     cursor::parse(kind.info().spec(), document, |cursor, report| {
-        if kind == Kind::TCP_ROUTE {
-            if let Some(field) = cursor.peek("hostnames") {
-                field.fail(report, "a TCP connection has no hostname; use a TLSRoute");
-            }
-            if cursor.peek("listeners").is_none_or(|it| it.is_empty_list()) {
-                report.error("/listeners", "is required: name the route's TCP listeners");
-            }
-        }
-        parse::spec_of(cursor, rule, report).map(|it| it.spec)
+        Some(settings(kind, cursor, report)?.spec)
     })
+}
+
+/// Works like [`parse_stream_route`], but returns all fields.
+pub fn parse_stream_settings(
+    kind: Kind,
+    document: &Document<'_>,
+) -> Result<Parsed<RouteSettings>, Vec<FieldError>> {
+    cursor::parse(kind.info().spec(), document, |cursor, report| {
+        settings(kind, cursor, report)
+    })
+}
+
+fn settings(kind: Kind, cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSettings> {
+    let (protocol, problem) = match kind {
+        Kind::TCP_ROUTE => ("TCP", "a TCP connection has no hostname; use a TLSRoute"),
+        Kind::UDP_ROUTE => ("UDP", "a datagram has no hostname; remove the field"),
+        _ => return parse::spec_of(cursor, rule, report),
+    };
+    if let Some(field) = cursor.peek("hostnames") {
+        field.fail(report, problem);
+    }
+    if cursor
+        .peek("listeners")
+        .is_none_or(|names| names.is_empty_list())
+    {
+        report.error(
+            "/listeners",
+            format!("is required: name the route's {protocol} listeners"),
+        );
+    }
+    parse::spec_of(
+        cursor,
+        if kind == Kind::UDP_ROUTE {
+            flow_rule
+        } else {
+            rule
+        },
+        report,
+    )
+}
+
+fn flow_rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Option<Rule> {
+    let rule = rule(cursor, seen, report);
+    // Unknown fields have been reported already.
+    let object = cursor.object(&mut Report::default())?;
+    let idle_timeout = object.duration("idleTimeout", report);
+    let responses = object.optional("responses", |field| field.integer(report))?;
+    seen.keep(RuleOptions {
+        idle_timeout,
+        responses,
+        ..RuleOptions::default()
+    });
+    rule
 }
 
 fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Option<Rule> {

@@ -23,7 +23,7 @@ pub const SECRET_LABEL: &str = "raftgate.internal/secret";
 const TARGETS: &str = "targetRefs";
 const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The kinds that a RequestPolicy can target, each with its group. A BackendPolicy has only the first.
-const TARGET_KINDS: [(&str, &str); 8] = [
+const TARGET_KINDS: [(&str, &str); 9] = [
     ("Service", ""),
     ("Gateway", GATEWAY_GROUP),
     ("ListenerSet", GATEWAY_GROUP),
@@ -31,6 +31,7 @@ const TARGET_KINDS: [(&str, &str); 8] = [
     ("GRPCRoute", GATEWAY_GROUP),
     ("TLSRoute", GATEWAY_GROUP),
     ("TCPRoute", GATEWAY_GROUP),
+    ("UDPRoute", GATEWAY_GROUP),
     ("Ingress", "networking.k8s.io"),
 ];
 

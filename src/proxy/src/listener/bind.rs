@@ -5,7 +5,7 @@
 //! kernel refuses connections, so a load balancer's port check sees that the node is not up.
 
 use std::io;
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use raftgate_table::{Live, OpenListener};
@@ -15,7 +15,8 @@ use thiserror::Error;
 use super::connection_count::ConnectionCounts;
 use super::offer::Offer;
 use super::per_address_limit::PerAddressLimit;
-use super::{Accepting, Listener, ListenerOptions};
+use super::{Accepting, Listener, ListenerOptions, Sockets};
+use crate::stream::datagram;
 
 /// The maximum number of connections waiting to be accepted on each socket.
 const BACKLOG: i32 = 1024;
@@ -31,6 +32,8 @@ pub struct BoundListener {
     pub(super) addresses: PerAddressLimit,
     pub(crate) loads: ConnectionCounts,
     pub(crate) sockets: Vec<std::net::TcpListener>,
+    /// The sockets of a UDP listener, which has no others.
+    datagram_sockets: Vec<UdpSocket>,
     pub(crate) offer: Arc<Offer>,
 }
 
@@ -86,6 +89,12 @@ impl BoundListener {
         })
     }
 
+    /// Returns true if this is a UDP listener.
+    #[doc(hidden)]
+    pub fn is_udp(&self) -> bool {
+        !self.datagram_sockets.is_empty()
+    }
+
     /// Returns true if the sockets have an IPv6 address, and accept no IPv4 clients.
     pub(crate) fn is_ipv6_only(&self) -> bool {
         let is_only = |socket| SockRef::from(socket).only_v6().unwrap_or(false);
@@ -100,8 +109,11 @@ impl BoundListener {
         workers: usize,
         live: &Arc<Live>,
     ) -> Option<Accepting> {
-        let count = self.sockets.len().checked_sub(1)?;
-        let sockets = self.sockets.split_off(count.min(workers - 1 - worker));
+        let start = |count: usize| Some(count.checked_sub(1)?.min(workers - 1 - worker));
+        let sockets = match start(self.datagram_sockets.len()) {
+            Some(start) => Sockets::Udp(self.datagram_sockets.split_off(start)),
+            None => Sockets::Tcp(self.sockets.split_off(start(self.sockets.len())?)),
+        };
         Some((Listener::new(self, worker, live), sockets))
     }
 }
@@ -176,6 +188,31 @@ pub fn inherit(
     listener_of(options, address, workers, share())
 }
 
+/// Binds `address` for UDP. `inherited` are the sockets that another process has for it, whose queues are kept.
+///
+/// # Errors
+///
+/// Returns the same errors as [`bind`].
+pub fn bind_udp(
+    options: ListenerOptions,
+    address: SocketAddr,
+    is_ipv6_only: bool,
+    workers: usize,
+    mut inherited: Vec<UdpSocket>,
+) -> Result<BoundListener, BindError> {
+    let bound = datagram::socket::bind(address, is_ipv6_only, workers.max(1), &mut inherited);
+    let listener = listener_of(
+        options,
+        address,
+        workers,
+        bound.map(|address| (address, Vec::new())),
+    )?;
+    Ok(BoundListener {
+        datagram_sockets: inherited,
+        ..listener
+    })
+}
+
 type NewSocket = fn(SocketAddr) -> io::Result<Socket>;
 
 fn bind_with(
@@ -210,6 +247,7 @@ fn listener_of(
                 addresses,
                 loads,
                 sockets,
+                datagram_sockets: Vec::new(),
                 offer: Arc::default(),
             })
         }

@@ -26,7 +26,7 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-pub use self::bind::{BindError, BoundListener, bind, bind_ipv6_only, inherit};
+pub use self::bind::{BindError, BoundListener, bind, bind_ipv6_only, bind_udp, inherit};
 use self::connection_count::{ConnectionCounts, CountedConnection};
 use self::offer::Offer;
 pub use self::options::ListenerOptions;
@@ -47,7 +47,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// One worker's listener and sockets for an address.
-pub(super) type Accepting = (Listener, Vec<std::net::TcpListener>);
+pub(super) type Accepting = (Listener, Sockets);
+
+/// The sockets of one port.
+#[derive(Debug)]
+pub(super) enum Sockets {
+    Tcp(Vec<std::net::TcpListener>),
+    Udp(Vec<std::net::UdpSocket>),
+}
 
 /// One worker's view of a listener, including the listeners that share its address.
 #[derive(Debug)]

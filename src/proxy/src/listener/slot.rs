@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 
 use super::connection_count::CountedConnection;
-use super::{Accepting, Listener, ListenerOptions};
+use super::{Listener, ListenerOptions};
 
 /// The state of one listening address in one worker.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) struct ListenerSlot {
 }
 
 impl ListenerSlot {
-    pub(crate) fn new((listener, sockets): Accepting) -> Rc<ListenerSlot> {
+    pub(crate) fn new(listener: Listener, sockets: Vec<std::net::TcpListener>) -> Rc<ListenerSlot> {
         let name = &listener.options.name;
         let report = |error: &io::Error| {
             tracing::error!(listener = name, %error, "cannot serve the listener");

@@ -268,7 +268,11 @@ impl Port {
 
 /// Binds one worker's socket. The first one shares the port only after it has bound it, so that this
 /// fails if another process has the port.
-fn socket(address: SocketAddr, is_ipv6_only: bool, is_first: bool) -> io::Result<Socket> {
+pub(crate) fn socket(
+    address: SocketAddr,
+    is_ipv6_only: bool,
+    is_first: bool,
+) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
     if is_ipv6_only {
         socket.set_only_v6(true)?;

@@ -9,7 +9,7 @@ use raftgate_table::policy;
 use raftgate_table::{Matched, Service, Snapshot};
 use raftgate_upstream::balance::{choose, stable_hash};
 use raftgate_upstream::{
-    Admission, InFlight, NoEndpoint, SendFailure, Switched, Upstreams, proxy_header,
+    Admission, Endpoint, InFlight, NoEndpoint, SendFailure, Switched, Upstreams, proxy_header,
 };
 
 use super::Client;
@@ -34,21 +34,28 @@ pub(super) struct Backend {
     _admission: Option<Box<Admission>>,
 }
 
-pub(super) async fn connect(
-    downstream: &Rc<Downstream>,
-    client: Client<'_>,
+/// The rule and the service of a client that has passed their policies and limits.
+pub(super) struct Admitted {
+    pub(super) matched: Matched,
+    pub(super) service: Arc<Service>,
+    pub(super) admission: Option<Admission>,
+}
+
+/// Finds the service of a connection or a flow, and checks its policies and limits.
+pub(super) async fn admit_client(
+    worker: &Worker,
+    client: &Client<'_>,
     record: &mut StreamRecord,
-) -> Result<Backend, Ending> {
-    let worker = downstream.worker();
+    counted: &Use,
+) -> Result<Admitted, Ending> {
     let table = worker.live.load();
     record.revision = table.revision;
     let matched = table
         .find_stream(client.listener, &client.host)
         .map(|(matched, _)| matched);
-    record.sample(&client, matched.as_ref());
+    record.sample(client, matched.as_ref());
     let matched = matched.ok_or(Ending::NoRoute)?;
     record.note_rule(&matched.rule);
-    let counted = Use::new(worker, Some(downstream), Kind::Connection);
     counted.with(|entry| entry.note_match(&matched));
     let mut service = choose_service(worker, &matched)?;
     record.service = Some(service.id.name.clone());
@@ -67,21 +74,47 @@ pub(super) async fn connect(
         service = await_first_report(worker, &service, None).await;
     }
     let foreign = table.foreign_team(&matched.rule.route, &service.id.name);
-    let is_tcp = table
+    let (is_tcp, is_udp) = table
         .service_options(&service.id.name)
-        .is_some_and(|it| it.is_tcp);
+        .map_or((false, false), |own| (own.is_tcp, own.is_udp));
+    if is_udp != (client.mode == StreamMode::Udp) {
+        return Err(Ending::NoBackend(
+            "a UDPRoute needs a service with `protocol: udp`, which no other route can use"
+                .to_owned(),
+        ));
+    }
     if foreign.is_some() && !is_tcp {
         // The team could forge the headers that an HTTP backend trusts.
         return Err(Ending::NoBackend(
             "a team can use a shared service only if it has `protocol: tcp`".to_owned(),
         ));
     }
-    let mut admission = match &service.spec.overload {
+    let admission = match &service.spec.overload {
         Some(limits) => admit(worker, &service, limits, foreign)
             .await
             .map_err(|_| Ending::Limited)?,
         None => None,
     };
+    Ok(Admitted {
+        matched,
+        service,
+        admission,
+    })
+}
+
+pub(super) async fn connect(
+    downstream: &Rc<Downstream>,
+    client: Client<'_>,
+    record: &mut StreamRecord,
+) -> Result<Backend, Ending> {
+    let worker = downstream.worker();
+    let counted = Use::new(worker, Some(downstream), Kind::Connection);
+    let Admitted {
+        matched,
+        mut service,
+        mut admission,
+    } = admit_client(worker, &client, record, &counted).await?;
+    let table = Arc::clone(&matched.snapshot);
     let mut turn = None;
     let opened = loop {
         let opened = open(worker, &table, &service, &client, record, &counted).await;
@@ -133,6 +166,32 @@ fn choose_service(worker: &Worker, matched: &Matched) -> Result<Arc<Service>, En
     service.ok_or_else(|| Ending::NoBackend(format!("service {name} does not exist")))
 }
 
+pub(super) fn choose_endpoint(
+    worker: &Worker,
+    table: &Snapshot,
+    service: &Arc<Service>,
+    client: &Client<'_>,
+    tried: &[Rc<Endpoint>],
+) -> Result<Rc<Endpoint>, Ending> {
+    let certificate = table.client_certificate(service);
+    let certificate = certificate
+        .map_err(|name| Ending::NoBackend(format!("certificate {name} cannot be used")))?;
+    let key = service.spec.hash_on().map(|variable| match variable {
+        Variable::Host => stable_hash(client.host.as_bytes()),
+        _ => stable_hash(client.address().to_string().as_bytes()),
+    });
+    worker.follow(service, table);
+    worker
+        .upstreams
+        .endpoint_for(service, certificate, key, tried)
+        .map_err(|reason| {
+            Ending::NoBackend(match reason {
+                NoEndpoint::None => "the service has no endpoints".to_owned(),
+                NoEndpoint::Unhealthy => "no endpoint is healthy".to_owned(),
+            })
+        })
+}
+
 /// Tries the service's endpoints, and sends the PROXY header and the early bytes to the first that accepts.
 /// Also returns that endpoint's hash.
 async fn open(
@@ -144,29 +203,14 @@ async fn open(
     counted: &Use,
 ) -> Result<(Switched, u64, Option<InFlight>), Ending> {
     let upstreams = &worker.upstreams;
-    let certificate = table.client_certificate(service);
-    let certificate = certificate
-        .map_err(|name| Ending::NoBackend(format!("certificate {name} cannot be used")))?;
     let version = table
         .service_options(&service.id.name)
         .and_then(|it| it.proxy_protocol);
     let mut first = version.map_or(Vec::new(), |it| proxy_header(it, Some(client.ends)));
     first.extend(&client.early);
-    let key = service.spec.hash_on().map(|variable| match variable {
-        Variable::Host => stable_hash(client.host.as_bytes()),
-        _ => stable_hash(client.address().to_string().as_bytes()),
-    });
-    worker.follow(service, table);
     let mut tried = Vec::new();
     loop {
-        let endpoint = upstreams
-            .endpoint_for(service, certificate, key, &tried)
-            .map_err(|reason| {
-                Ending::NoBackend(match reason {
-                    NoEndpoint::None => "the service has no endpoints".to_owned(),
-                    NoEndpoint::Unhealthy => "no endpoint is healthy".to_owned(),
-                })
-            })?;
+        let endpoint = choose_endpoint(worker, table, service, client, &tried)?;
         record.note_try(endpoint.address());
         counted.with(|entry| entry.place = Some(Rc::clone(endpoint.place())));
         let in_flight = Upstreams::begin_request(service, &endpoint);

@@ -1,14 +1,15 @@
-//! Passes on whole connections, for TCP and TLS routes.
+//! Passes on whole connections, for TCP and TLS routes. [`datagram`] does the same for the flows of UDP routes.
 //!
 //! ```text
 //! route -> backend by weight -> policies -> limits -> connect (with retries) -> copy
 //! ```
 //!
 //! A connection drops the table once it has a backend, so it survives all changes of routes. If one side
-//! resets it, the other is reset too, so that a cut transfer does not look complete. UDP,
+//! resets it, the other is reset too, so that a cut transfer does not look complete.
 //! STARTTLS and routing by ALPN are deliberately unsupported.
 
 mod connect;
+pub(crate) mod datagram;
 mod record;
 
 use std::io::ErrorKind;

@@ -8,10 +8,11 @@ use std::time::Instant;
 
 use http::{Method, StatusCode};
 use raftgate_base::time;
+use raftgate_model::limits::UDP_LEVEL;
 use raftgate_model::spec::Logged;
 use raftgate_model::spec::StreamMode;
 use raftgate_model::trial::{Response, Sender};
-use raftgate_model::{Kind, Name, Revision};
+use raftgate_model::{Name, Revision};
 use raftgate_observe::Tailed;
 use raftgate_observe::{AccessEntry, Completed, Counter, Pair};
 use raftgate_table::impact::{Cohort, Observation, Shape};
@@ -35,6 +36,8 @@ pub(super) enum Ending {
     EndpointDown,
     Idle,
     Drained,
+    /// A new flow has taken the place of this one.
+    Displaced,
 }
 
 impl Ending {
@@ -51,6 +54,7 @@ impl Ending {
             Ending::EndpointDown => ("endpoint_down", None),
             Ending::Idle => ("idle", None),
             Ending::Drained => ("drained", None),
+            Ending::Displaced => ("displaced", None),
         }
     }
 }
@@ -103,10 +107,7 @@ impl StreamRecord {
     }
 
     fn kind(&self) -> &'static str {
-        match self.mode {
-            StreamMode::Tcp => Kind::TCP_ROUTE.as_str(),
-            StreamMode::Passthrough | StreamMode::Terminate => Kind::TLS_ROUTE.as_str(),
-        }
+        self.mode.route_kind().as_str()
     }
 
     pub(super) fn note_rule(&mut self, rule: &Arc<CompiledRule>) {
@@ -118,6 +119,10 @@ impl StreamRecord {
 
     /// Keeps the connection's shape, if the sampler draws it.
     pub(super) fn sample(&mut self, client: &Client<'_>, matched: Option<&Matched>) {
+        // Older members cannot read the shape of a flow.
+        if self.mode == StreamMode::Udp && self.worker.live.load().feature_level() < UDP_LEVEL {
+            return;
+        }
         let rule = matched.map(|matched| &*matched.rule);
         let draw = self.worker.recorders.sampler.draw(
             rule,
@@ -126,11 +131,7 @@ impl StreamRecord {
             client.listener.name(),
         );
         self.observation = draw.map(|draw| {
-            let kind = if self.mode == StreamMode::Tcp {
-                Kind::TCP_ROUTE
-            } else {
-                Kind::TLS_ROUTE
-            };
+            let kind = self.mode.route_kind();
             let cohort = Cohort::of_stream(client.listener.name(), &client.host);
             let observation = Observation::new(
                 &self.worker.live.load(),
@@ -199,8 +200,12 @@ impl StreamRecord {
     pub(super) fn add_bytes(&mut self, to_backend: usize, to_client: usize) {
         self.bytes += to_client as u64;
         if let Some((_, [up, down])) = &self.rule {
-            up.inc_by(to_backend as u64);
-            down.inc_by(to_client as u64);
+            for (counter, bytes) in [(up, to_backend), (down, to_client)]
+                .into_iter()
+                .filter(|(_, bytes)| *bytes > 0)
+            {
+                counter.inc_by(bytes as u64);
+            }
         }
     }
 
@@ -261,7 +266,10 @@ impl Drop for StreamRecord {
                 .with_label_values(&[refusal.policy.as_str(), section, ""])
                 .inc();
         }
-        let has_failed = !matches!(self.ending, Ending::Closed | Ending::Drained);
+        let has_failed = !matches!(
+            self.ending,
+            Ending::Closed | Ending::Drained | Ending::Displaced
+        );
         if has_failed || metrics.tails.is_active() || self.worker.recorders.has_sinks.get() {
             self.worker.write_entry(
                 Tailed {

@@ -47,9 +47,10 @@ use super::exchange::exchange_record::counters::Counters;
 use super::exchange::policies::login::{members, renewals::Renewals};
 use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
-use super::listener::{Accepting, HandedOver, ListenerOptions, accept_all, take_over};
+use super::listener::{Accepting, HandedOver, ListenerOptions, Sockets, accept_all, take_over};
 use crate::cache::store::{SharedStore, Store};
 use crate::quic::{self, ports::Part};
+use crate::stream::datagram::{self, limits::NodeCount};
 
 /// The interval at which a worker updates its clock and checks deadlines.
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -83,6 +84,7 @@ pub(super) struct Setup {
     pub(super) shapes: Arc<raftgate_table::impact::Shapes>,
     pub(super) waiting: Arc<waiting::Shares>,
     pub(super) body_budget: Arc<BodyBudget>,
+    pub(super) flow_count: Arc<NodeCount>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
     /// The command channels of all workers.
@@ -104,6 +106,8 @@ pub(super) enum Command {
     /// Stop accepting on the address, and drain its connections. The sender is dropped once the
     /// socket is closed.
     Close(SocketAddr, oneshot::Sender<()>),
+    /// Like `Close`, for a UDP listener.
+    CloseUdp(SocketAddr, oneshot::Sender<()>),
     /// Serve a connection that another worker accepted.
     Serve(HandedOver),
     /// Accept QUIC connections on an address that already has TCP listeners.
@@ -170,6 +174,7 @@ pub(super) struct Worker {
     pub(super) uses: uses::Uses,
     waiting: waiting::Waiting,
     pub(crate) body_budget: Arc<BodyBudget>,
+    pub(crate) udp: datagram::Ports,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
     pub(super) trials: trials::WorkerTrials,
@@ -270,6 +275,7 @@ impl Worker {
             revision_waiters: RevisionWaiters::new(live),
             uses: uses::Uses::default(),
             body_budget: Arc::clone(&setup.body_budget),
+            udp: datagram::Ports::new(Arc::clone(&setup.flow_count)),
             waiting: waiting::Waiting::new(Arc::clone(&setup.waiting)),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
@@ -382,6 +388,7 @@ async fn run_worker(setup: Setup) {
         worker: Rc::clone(&worker),
         draining,
         all: HashMap::new(),
+        udp: HashMap::new(),
         accepting: JoinSet::new(),
     };
     setup
@@ -440,13 +447,27 @@ struct ListenerSlots {
     worker: Rc<Worker>,
     draining: watch::Receiver<bool>,
     all: HashMap<SocketAddr, Rc<ListenerSlot>>,
+    udp: HashMap<SocketAddr, Rc<ListenerSlot>>,
     accepting: JoinSet<()>,
 }
 
 impl ListenerSlots {
-    fn listen(&mut self, part: Accepting) {
-        let slot = ListenerSlot::new(part);
-        let address = slot.listener().address;
+    fn listen(&mut self, (listener, sockets): Accepting) {
+        let address = listener.address;
+        let slot = match sockets {
+            Sockets::Tcp(sockets) => ListenerSlot::new(listener, sockets),
+            Sockets::Udp(sockets) => {
+                let slot = ListenerSlot::new(listener, Vec::new());
+                self.accepting.spawn_local(datagram::serve(
+                    &self.worker,
+                    &slot,
+                    sockets,
+                    self.draining.clone(),
+                ));
+                self.udp.insert(address, slot);
+                return;
+            }
+        };
         self.accepting.spawn_local(accept_all(
             Rc::clone(&self.worker),
             Rc::clone(&slot),
@@ -460,6 +481,18 @@ impl ListenerSlots {
     fn follow(&mut self, command: Command) {
         match command {
             Command::Listen(new) => self.listen(*new),
+            Command::Set(address, new, roles)
+                if roles.iter().any(|listener| listener.role.is_udp()) =>
+            {
+                if let Some(slot) = self.udp.get(&address) {
+                    slot.set(new.0, new.1, &roles);
+                }
+            }
+            Command::CloseUdp(address, closed) => {
+                if let Some(slot) = self.udp.remove(&address) {
+                    slot.close(closed);
+                }
+            }
             Command::Set(address, new, roles) => {
                 if let Some(slot) = self.all.get(&address) {
                     slot.set(new.0, new.1, &roles);
@@ -493,6 +526,7 @@ impl ListenerSlots {
                     self.all
                         .values()
                         .flat_map(|slot| slot.copy_sockets())
+                        .chain(self.worker.udp.copy_sockets())
                         .collect(),
                 );
             }

@@ -28,7 +28,7 @@ impl Succession {
     /// The time after the start of a drain by which clients have been sent to new connections.
     pub const GRACE: Duration = DRAIN_GRACE.saturating_mul(2);
 
-    /// Returns copies of all listening TCP sockets.
+    /// Returns copies of all listening TCP sockets, and of those of UDP listeners.
     ///
     /// # Errors
     ///

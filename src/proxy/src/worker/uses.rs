@@ -41,7 +41,7 @@ pub(crate) enum Kind {
     WebSocket,
     /// An event stream or a gRPC stream.
     Stream,
-    /// A TCP connection, or the tunnel of another protocol.
+    /// A TCP connection, a UDP flow, or the tunnel of another protocol.
     Connection,
 }
 
@@ -62,6 +62,8 @@ pub(crate) struct Entry {
     pub(crate) is_barred: bool,
     /// Whether it waits, and will then be matched with the process's current table.
     pub(crate) starts_again: bool,
+    /// Whether a drain has ended it. A UDP flow has no connection to close, and looks here instead.
+    pub(crate) is_drained: bool,
     started: Instant,
     /// The time at which a drain first found it.
     drained_since: Option<Instant>,
@@ -165,7 +167,8 @@ impl Entry {
             Kind::Request if closing.is_forced => closing.grace.unwrap_or(GRACE),
             Kind::Request => return,
         };
-        if let Some(connection) = self.connection.as_ref().filter(|_| now >= since + grace) {
+        self.is_drained = now >= since + grace;
+        if let Some(connection) = self.connection.as_ref().filter(|_| self.is_drained) {
             connection.end_exchange_for(if kind == Kind::Request {
                 Cause::Forced
             } else {
@@ -211,6 +214,7 @@ impl Uses {
             kind,
             is_barred: false,
             starts_again: false,
+            is_drained: false,
             started,
             drained_since: None,
         });

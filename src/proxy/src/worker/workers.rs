@@ -112,7 +112,11 @@ impl Proxy {
         let body_budget = Arc::default();
         let budgets = Arc::new(Budgets::new(options.settings.clone()));
         let mut udp = UdpPorts::new(workers.len(), options.quic_key_file);
-        listeners.iter_mut().for_each(|bound| udp.add(bound));
+        listeners
+            .iter_mut()
+            .filter(|bound| !bound.is_udp())
+            .for_each(|bound| udp.add(bound));
+        let flow_count = Arc::default();
         let mut ended = Vec::new();
         for (index, commands) in commands.into_iter().enumerate() {
             let setup = Setup {
@@ -135,6 +139,7 @@ impl Proxy {
                 shapes: Arc::clone(&options.shapes),
                 waiting: Arc::clone(&waiting),
                 body_budget: Arc::clone(&body_budget),
+                flow_count: Arc::clone(&flow_count),
                 budgets: Arc::clone(&budgets),
                 draining: draining.subscribe(),
                 commands,
@@ -210,7 +215,9 @@ impl ProxyHandle {
             );
         }
         self.drain_timeout = self.drain_timeout.max(bound.options.drain_timeout);
-        self.udp.add(&mut bound);
+        if !bound.is_udp() {
+            self.udp.add(&mut bound);
+        }
         for (index, worker) in self.workers.iter().enumerate() {
             if let Some(part) = bound.part(index, self.workers.len(), &self.live) {
                 // Sending fails only if the worker has stopped, which can be ignored.
@@ -280,7 +287,9 @@ impl ProxyHandle {
                 Arc::clone(roles),
             ));
         }
-        self.udp.set(address, roles);
+        if !roles.iter().any(|listener| listener.role.is_udp()) {
+            self.udp.set(address, roles);
+        }
         self.bind_udp();
     }
 
@@ -289,6 +298,12 @@ impl ProxyHandle {
     pub async fn close(&mut self, address: SocketAddr) {
         self.udp.remove(address);
         command_all(&self.workers, |closed| Command::Close(address, closed)).await;
+    }
+
+    /// Closes the UDP listener at `address`, and ends its flows. Returns once the address is free.
+    #[doc(hidden)]
+    pub async fn close_udp(&mut self, address: SocketAddr) {
+        command_all(&self.workers, |closed| Command::CloseUdp(address, closed)).await;
     }
 
     /// Waits until every worker uses the listeners and options that have been set so far.

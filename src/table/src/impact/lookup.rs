@@ -94,12 +94,8 @@ pub(super) fn find<'t>(table: &'t Arc<Snapshot>, shape: &Shape) -> Found<'t> {
     let is_named = resource.map_or(shape.is_named, |resource| resource.spec.role.is_named);
     let mut found = Found::default();
     if let Some(kind) = shape.transport.stream_kind() {
-        let is_tcp = kind == raftgate_model::Kind::TCP_ROUTE;
-        let stream = Some(if is_tcp {
-            StreamMode::Tcp
-        } else {
-            StreamMode::Passthrough
-        });
+        let modes = [StreamMode::Tcp, StreamMode::Passthrough, StreamMode::Udp];
+        let stream = modes.into_iter().find(|mode| mode.route_kind() == kind);
         let role = ListenerRole {
             stream,
             is_named,

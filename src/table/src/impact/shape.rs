@@ -48,6 +48,8 @@ pub enum Transport {
     Tcp,
     /// A connection to a TLS listener.
     Tls,
+    /// A flow at a UDP listener.
+    Udp,
 }
 
 impl Transport {
@@ -56,6 +58,7 @@ impl Transport {
         match self {
             Transport::Tcp => Some(Kind::TCP_ROUTE),
             Transport::Tls => Some(Kind::TLS_ROUTE),
+            Transport::Udp => Some(Kind::UDP_ROUTE),
             _ => None,
         }
     }
@@ -236,6 +239,7 @@ impl Shape {
     ) -> Shape {
         let transport = match listener.role.stream {
             Some(StreamMode::Tcp) => Transport::Tcp,
+            Some(StreamMode::Udp) => Transport::Udp,
             _ => Transport::Tls,
         };
         let route = matched.zip(transport.stream_kind());

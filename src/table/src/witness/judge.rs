@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use raftgate_model::Name;
 use raftgate_model::spec::{PathMatchType, StreamMode};
-use raftgate_model::{Kind, Name};
 
 use super::finding::{Class, Finding};
 use super::language::{FILLER, Solver};
@@ -48,11 +48,12 @@ impl Arrival<'_> {
         guarded: &CompiledRule,
     ) -> Finding {
         let id = |rule: &CompiledRule| RouteId {
-            kind: match self.listener.open.role.stream {
-                None => rule.kind(),
-                Some(StreamMode::Tcp) => Kind::TCP_ROUTE,
-                Some(_) => Kind::TLS_ROUTE,
-            },
+            kind: self
+                .listener
+                .open
+                .role
+                .stream
+                .map_or(rule.kind(), StreamMode::route_kind),
             name: rule.route.to_string(),
         };
         Finding {

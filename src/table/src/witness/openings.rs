@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftgate_model::spec::{AccessRule, StreamMode};
-use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_model::{Name, ResourceKey};
 
 use super::request::Arrival;
 use crate::policy::{section_against_strangers, section_for_requests};
@@ -62,13 +62,12 @@ impl Arrival<'_> {
                 })
         };
         let rule = &self.matched.rule;
-        let kind = self.listener.open.role.stream.map_or(rule.kind(), |mode| {
-            if mode == StreamMode::Tcp {
-                Kind::TCP_ROUTE
-            } else {
-                Kind::TLS_ROUTE
-            }
-        });
+        let kind = self
+            .listener
+            .open
+            .role
+            .stream
+            .map_or(rule.kind(), StreamMode::route_kind);
         for decision in self.decisions() {
             if let Some(target) = decision
                 .reached()

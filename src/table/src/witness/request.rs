@@ -101,7 +101,7 @@ impl<'t> Site<'t> {
             let is_apart = sharing.any(|other| {
                 other.open.address != address && other.open.hostname == listener.open.hostname
             });
-            let entrance = if address.port() == 0 || is_apart {
+            let entrance = if address.port() == 0 || is_apart || listener.open.role.is_udp() {
                 Entrance::Named(listener.open.name().to_owned())
             } else {
                 port

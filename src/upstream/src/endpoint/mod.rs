@@ -5,6 +5,7 @@
 //! | `connect` | opens connections, over TCP or TLS |
 //! | `socket` | connects to a Unix socket |
 //! | `stream` | opens the connections of TCP and TLS routes |
+//! | `datagrams` | opens the sockets of UDP flows |
 //! | `counted_stream` | counts a connection as long as it is open |
 //! | `connection` | sends a request over an idle, new or shared connection |
 //! | `idle` | limits the idle HTTP/1.1 connections of a worker |
@@ -15,6 +16,7 @@
 pub(super) mod connect;
 pub(super) mod connection;
 mod counted_stream;
+mod datagrams;
 pub(super) mod idle;
 pub(super) mod pending_connections;
 mod pool;

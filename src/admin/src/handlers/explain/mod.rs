@@ -70,10 +70,9 @@ pub(crate) async fn post(Admitted(shared, call): Admitted, request: Request) -> 
     let of_body = question.examine(&snapshot).err();
     let view = question.view();
     let node = shared.admin.node_listeners();
-    let sharing = node
-        .open
-        .iter()
-        .filter(|it| it.address == question.listener.address && it.address.port() != 0);
+    let sharing = node.open.iter().filter(|it| {
+        it.address == question.listener.address && it.address.port() != 0 && !it.role.is_udp()
+    });
     let sharing: Vec<_> = sharing.cloned().collect();
     let is_passed_on = snapshot.stream_listener(&sharing, &question.host).is_some();
     let is_login_path = snapshot.has_logins() && question.path == CALLBACK_PATH;
@@ -472,6 +471,7 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
         exists: service.is_some(),
         endpoints,
         protocol: service.map(|service| match snapshot.service_options(name) {
+            Some(options) if options.is_udp => "udp".to_owned(),
             Some(options) if options.is_tcp => "tcp".to_owned(),
             _ => service.spec.protocol.as_str().to_owned(),
         }),

@@ -1,4 +1,4 @@
-//! Explains a connection to a TCP or TLS listener.
+//! Explains a connection to a TCP or TLS listener, or a flow at a UDP listener.
 
 use std::sync::Arc;
 
@@ -21,7 +21,9 @@ use crate::protocol::problem::Problem;
 /// Returns true if the URL in a request's body describes a connection.
 pub(super) fn is_asked(body: &Value) -> bool {
     let url = body["url"].as_str().unwrap_or_default();
-    url.starts_with("tcp://") || url.starts_with("tls://")
+    ["tcp://", "tls://", "udp://"]
+        .iter()
+        .any(|scheme| url.starts_with(scheme))
 }
 
 fn invalid(error: FieldError) -> Problem {
@@ -43,23 +45,24 @@ pub(super) async fn explain(
             "a connection has no path, query or headers; remove them",
         )));
     }
-    let is_tcp = uri.scheme_str() == Some("tcp");
+    let has_name = uri.scheme_str() == Some("tls");
     let host = uri
         .host()
-        .filter(|_| !is_tcp)
+        .filter(|_| has_name)
         .map(hostname::without_dot)
         .unwrap_or_default()
         .to_ascii_lowercase();
     let snapshot = snapshot_at(shared, revision(&fields).map_err(invalid)?).await?;
     let listener = listener(shared, &snapshot, &fields, &uri, &host).map_err(invalid)?;
     match &client.scope {
-        Some(scope) if is_tcp => scope.check_listener(listener.name())?,
+        Some(scope) if !has_name => scope.check_listener(listener.name())?,
         Some(scope) => scope.check_request(&host, "/")?,
         None => {}
     }
     let mode = match listener.role.stream {
         Some(StreamMode::Passthrough) => "Passthrough",
         Some(StreamMode::Terminate) => "Terminate",
+        Some(StreamMode::Udp) => "UDP",
         _ => "TCP",
     };
     let mut report = api::Explanation {
@@ -68,11 +71,10 @@ pub(super) async fn explain(
         tls: (mode == "Terminate").then(|| https::handshake(&snapshot, &listener, &host)),
         ..api::Explanation::default()
     };
-    let kind = if is_tcp {
-        Kind::TCP_ROUTE
-    } else {
-        Kind::TLS_ROUTE
-    };
+    let kind = listener
+        .role
+        .stream
+        .map_or(Kind::TCP_ROUTE, StreamMode::route_kind);
     if let Some((matched, pattern)) = snapshot.find_stream(&listener, &host) {
         let rule = &matched.rule.rule;
         report.outcome = Some(api::Candidate {
@@ -134,7 +136,10 @@ fn listener(
         )
     })?;
     let shares = |it: &&OpenListener| {
-        *it == first || (it.address == first.address && it.address.port() != 0)
+        *it == first
+            || (it.address == first.address
+                && it.address.port() != 0
+                && it.role.is_udp() == first.role.is_udp())
     };
     let sharing: Vec<OpenListener> = node.open.iter().filter(shares).cloned().collect();
     let taking = snapshot.stream_listener(&sharing, host).cloned();

@@ -71,6 +71,12 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
                 .map(|(name, cause)| codes::introspection_failing((Kind::Policy, &name), cause)),
         )
         .chain((!lists.is_empty()).then(|| codes::revocation_list_outdated(lists)))
+        .chain(
+            troubles
+                .recent(Event::FlowLimit)
+                .into_iter()
+                .map(|(name, limit)| codes::flow_limit((Kind::LISTENER, &name), limit)),
+        )
         .chain(of_exports)
         .chain(of_buffers(shared, table))
         .chain(idle_telemetry(shared, table))

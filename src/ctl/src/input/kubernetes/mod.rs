@@ -39,12 +39,14 @@ type Fields = Map<String, Value>;
 const GROUP: &str = "gateway.networking.k8s.io";
 
 /// The version and kind of each supported document, and the resource kind that it becomes.
-const SUPPORTED_KINDS: [(&str, &str, &str); 8] = [
+const SUPPORTED_KINDS: [(&str, &str, &str); 10] = [
     ("v1", "HTTPRoute", "Route"),
     ("v1beta1", "HTTPRoute", "Route"),
     ("v1", "GRPCRoute", "GRPCRoute"),
     ("v1", "TCPRoute", "TCPRoute"),
     ("v1alpha2", "TCPRoute", "TCPRoute"),
+    ("v1", "UDPRoute", "UDPRoute"),
+    ("v1alpha2", "UDPRoute", "UDPRoute"),
     ("v1", "TLSRoute", "TLSRoute"),
     ("v1alpha2", "TLSRoute", "TLSRoute"),
     ("v1alpha3", "TLSRoute", "TLSRoute"),
@@ -145,7 +147,7 @@ impl Kubernetes {
             }
             return Err(format!(
                 "/kind: {kind} of {version} is not supported; supported Kubernetes kinds are \
-                 HTTPRoute of {GROUP}/v1 and v1beta1, and GRPCRoute, TCPRoute and TLSRoute of \
+                 HTTPRoute of {GROUP}/v1 and v1beta1, and GRPCRoute, TCPRoute, UDPRoute and TLSRoute of \
                  {GROUP}/v1"
             ));
         };

@@ -271,14 +271,14 @@ fn unsupported_fields_that_affect_routing_are_rejected() {
         "v1alpha2\nkind: HTTPRoute",
         "v1beta1\nkind: GRPCRoute",
         "v1\nkind: BackendTLSPolicy",
-        "v1\nkind: UDPRoute",
+        "v1\nkind: SCTPRoute",
     ];
     let others = others.map(|kind| format!("{group}/{kind}")).into_iter();
     for kind in others.chain(
         [
             "v1\nkind: List",
             "v1\nkind: HTTPRoute",
-            "x.example/v1\nkind: UDPRoute",
+            "x.example/v1\nkind: SCTPRoute",
         ]
         .map(str::to_owned),
     ) {

@@ -4,8 +4,8 @@ use super::parse::{CLIENT_AUTHS, MODES, PROTOCOLS, ROUTES, SLASHES};
 use super::spec::CIPHER_SUITES;
 use crate::Kind;
 use crate::kinds::service::parse::tls::VERSIONS;
-use crate::limits::HTTP3_LEVEL;
 use crate::limits::MIGRATION_LEVEL;
+use crate::limits::{HTTP3_LEVEL, UDP_LEVEL};
 use crate::schema::{Field, Type};
 
 const PORT: Type = Type::Integer(1..=65_535);
@@ -27,7 +27,7 @@ pub(super) fn spec() -> Type {
         ),
         Field::new(
             "protocol",
-            Type::choice(&PROTOCOLS),
+            Type::choice_since(PROTOCOLS.map(|(name, _)| (name, if name == "UDP" { UDP_LEVEL } else { 0 }))),
             "The protocol of clients. Defaults to HTTPS with `tls`, and otherwise to HTTP.",
         ),
         Field::new(
@@ -132,13 +132,13 @@ pub(super) fn spec() -> Type {
         Field::new(
             "connectionsMax",
             CONNECTIONS,
-            "The maximum number of connections on each node. Further clients wait.",
+            "The maximum number of connections on each node. Further clients wait. For UDP, it limits the flows.",
         )
         .or(16_384),
         Field::new(
             "connectionsPerAddressMax",
             CONNECTIONS,
-            "The maximum number of connections from one IPv4 address or IPv6 /64.",
+            "The maximum number of connections from one IPv4 address or IPv6 /64. Defaults to 1024 for UDP.",
         ),
         crate::managed::field(),
     ])

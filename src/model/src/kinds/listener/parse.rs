@@ -1,8 +1,8 @@
 //! Parses listeners.
 
 use super::spec::{
-    CIPHER_SUITES, ListenerRole, ListenerSpec, ListenerTls, STREAM_IDLE_TIMEOUT, StreamMode,
-    http3_obstacle,
+    CIPHER_SUITES, FLOWS_PER_ADDRESS_MAX, ListenerRole, ListenerSpec, ListenerTls,
+    STREAM_IDLE_TIMEOUT, StreamMode, http3_obstacle,
 };
 use crate::kinds::policy::networks::parse_network;
 use crate::kinds::service::parse::tls::{VERSIONS, check_bundle};
@@ -16,11 +16,12 @@ use crate::spec::TlsVersion;
 use crate::spec::{CrlSource, RevocationLists};
 
 /// Each protocol, with its default handling and whether it uses TLS.
-pub(super) const PROTOCOLS: [(&str, (Option<StreamMode>, bool)); 4] = [
+pub(super) const PROTOCOLS: [(&str, (Option<StreamMode>, bool)); 5] = [
     ("HTTP", (None, false)),
     ("HTTPS", (None, true)),
     ("TLS", (Some(StreamMode::Terminate), true)),
     ("TCP", (Some(StreamMode::Tcp), false)),
+    ("UDP", (Some(StreamMode::Udp), false)),
 ];
 pub(super) const MODES: [(&str, StreamMode); 2] = [
     ("Terminate", StreamMode::Terminate),
@@ -53,6 +54,13 @@ const OF_REQUESTS: [&str; 14] = [
     "bodyBytesMax",
     "bodyRateMin",
     "bodyRateWindow",
+];
+const OF_CONNECTIONS: [&str; 5] = [
+    "hostname",
+    "proxyProtocol",
+    "drainTimeout",
+    "headerReadTimeout",
+    "streamIdleTimeout",
 ];
 const OF_HANDSHAKES: [&str; 7] = [
     "certificateRefs",
@@ -132,7 +140,8 @@ pub(super) fn listener(cursor: &Cursor<'_>, report: &mut Report) -> Option<Liste
         body_rate_window: object.duration("bodyRateWindow", report)?,
         connections_max: object.integer("connectionsMax", report)?,
         connections_per_address_max: object
-            .optional("connectionsPerAddressMax", |it| it.integer(report))?,
+            .optional("connectionsPerAddressMax", |it| it.integer(report))?
+            .or(role.is_udp().then_some(FLOWS_PER_ADDRESS_MAX.into())),
         bind_port: bind_port?.or(port)?,
         hostname: hostname?,
         role,
@@ -195,6 +204,14 @@ fn protocol(
             object,
             &OF_REQUESTS,
             "applies only to `protocol` HTTP and HTTPS; remove it",
+            report,
+        );
+    }
+    if role.is_udp() {
+        refuse(
+            object,
+            &OF_CONNECTIONS,
+            "does not apply to `protocol` UDP; remove it",
             report,
         );
     }

@@ -5,13 +5,15 @@ use std::time::Duration;
 use ipnet::IpNet;
 use itertools::Itertools as _;
 
-use crate::Name;
 use crate::path::EscapedSlashes;
 use crate::redirect::HttpsRedirect;
 use crate::spec::TlsVersion;
+use crate::{Kind, Name};
 
 /// The default time for which a TCP or TLS connection may be silent.
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The default for the maximum number of flows that one address has at a UDP listener.
+pub const FLOWS_PER_ADDRESS_MAX: u16 = 1_024;
 
 /// The IANA names of the cipher suites that listeners support. The first three are for TLS 1.3.
 pub const CIPHER_SUITES: [&str; 9] = [
@@ -35,6 +37,8 @@ pub enum StreamMode {
     Passthrough,
     /// The gateway runs the handshake.
     Terminate,
+    /// The gateway passes on the datagrams of each client.
+    Udp,
 }
 
 impl StreamMode {
@@ -43,6 +47,16 @@ impl StreamMode {
         match self {
             StreamMode::Tcp => "TCP",
             StreamMode::Passthrough | StreamMode::Terminate => "TLS",
+            StreamMode::Udp => "UDP",
+        }
+    }
+
+    /// Returns the kind of the listener's routes.
+    pub fn route_kind(self) -> Kind {
+        match self {
+            StreamMode::Tcp => Kind::TCP_ROUTE,
+            StreamMode::Passthrough | StreamMode::Terminate => Kind::TLS_ROUTE,
+            StreamMode::Udp => Kind::UDP_ROUTE,
         }
     }
 }
@@ -112,7 +126,15 @@ impl ListenerRole {
 
     /// Returns true if a team needs `Listener/NAME` in its scope to name the listener.
     pub fn is_reserved(&self) -> bool {
-        self.is_named || self.stream == Some(StreamMode::Tcp)
+        self.is_named
+            || self
+                .stream
+                .is_some_and(|mode| mode.route_kind().claims_listeners())
+    }
+
+    /// Returns true if the listener has only a UDP port, whose number a TCP port may have too.
+    pub fn is_udp(&self) -> bool {
+        self.stream == Some(StreamMode::Udp)
     }
 }
 

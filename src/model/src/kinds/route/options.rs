@@ -42,6 +42,8 @@ pub struct RuleOptions {
     pub is_not_found: bool,
     /// The index in the document of each match. It is empty unless one has several `methods`.
     pub written_indexes: Vec<u16>,
+    /// The number of responses to each datagram, after which a UDP flow ends.
+    pub responses: Option<u32>,
 }
 
 /// Changes of the query. Each name occurs once.

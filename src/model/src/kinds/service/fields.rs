@@ -43,10 +43,10 @@ pub(crate) fn spec() -> Type {
             Type::choice_since(
                 protocols
                     .into_iter()
-                    .chain([(options::TCP, LISTENERS_LEVEL)]),
+                    .chain([(options::TCP, LISTENERS_LEVEL), (options::UDP, crate::limits::UDP_LEVEL)]),
             ),
             "The protocol of the endpoints: `h2c` is HTTP/2 without TLS, `https` is HTTP/1.1 with \
-             TLS, `h2` is HTTP/2 with TLS, and `tcp` is only for TCP and TLS routes.",
+             TLS, `h2` is HTTP/2 with TLS, `tcp` is only for TCP and TLS routes, and `udp` for UDP routes.",
         )
         .harmless()
         .or(Protocol::default().as_str()),

@@ -24,6 +24,8 @@ const PROXY_VERSIONS: [(&str, ProxyVersion); 2] =
     [("v1", ProxyVersion::V1), ("v2", ProxyVersion::V2)];
 /// The `protocol` of a service that receives whole connections.
 pub(super) const TCP: &str = "tcp";
+/// The `protocol` of a service that receives datagrams.
+pub(super) const UDP: &str = "udp";
 /// The fields that describe servers, which a service with `files` does not have.
 const OF_SERVERS: [&str; 11] = [
     "waitForEndpoint",
@@ -57,8 +59,10 @@ pub struct ServiceOptions {
     pub sends_endpoint_host: bool,
     /// Whether an endpoint is a Unix socket.
     pub has_sockets: bool,
-    /// Whether the service receives only whole connections.
+    /// Whether the service receives no requests, but only whole connections or flows.
     pub is_tcp: bool,
+    /// Whether the service receives only the flows of UDP routes.
+    pub is_udp: bool,
     /// The header with which each connection starts.
     pub proxy_protocol: Option<ProxyVersion>,
     /// Whether a connection ends when its endpoint stops getting new ones.
@@ -344,10 +348,18 @@ pub(crate) fn parse(
         files(&field.object(report)?, report)
     });
     let sends_endpoint_host = object.choice("hostHeader", &HOST_HEADERS, report);
-    let is_tcp = object.string("protocol", &mut Report::default()) == Some(TCP);
+    let protocol = object
+        .string("protocol", &mut Report::default())
+        .unwrap_or_default();
+    let is_udp = protocol == UDP;
+    let is_tcp = is_udp || protocol == TCP;
+    let inapplicable = format!("does not apply to `protocol` {protocol}");
+    if is_udp {
+        refuse_for_datagrams(&object, spec, report);
+    }
     let proxy_protocol = object.optional("proxyProtocol", |it| it.choice(&PROXY_VERSIONS, report));
     let (stray, problem) = match is_tcp {
-        true => ("hostHeader", "does not apply to `protocol` tcp"),
+        true => ("hostHeader", inapplicable.as_str()),
         false => (
             "proxyProtocol",
             "needs `protocol: tcp`, because clients share HTTP connections",
@@ -384,7 +396,7 @@ pub(crate) fn parse(
         .filter(|_| is_tcp)
         .filter_map(|name| object.get(name))
     {
-        field.fail(report, "does not apply to `protocol` tcp");
+        field.fail(report, &inapplicable);
     }
     let failover = object.optional("fallback", |field| failover::parse(field, report));
     let wait_for_endpoint = object.optional("waitForEndpoint", |field| field.duration(report));
@@ -466,9 +478,39 @@ pub(crate) fn parse(
         buffering: buffering?.unwrap_or_default(),
         has_sockets,
         is_tcp,
+        is_udp,
         proxy_protocol: proxy_protocol?,
         closes_when_down: closes_when_down?.unwrap_or_default(),
     })
+}
+
+/// Reports the settings that need a connection.
+fn refuse_for_datagrams(object: &Object<'_>, spec: Option<&ServiceSpec>, report: &mut Report) {
+    for field in ["proxyProtocol", "closeWhenDown", "waitForEndpoint"]
+        .into_iter()
+        .filter_map(|name| object.get(name))
+    {
+        field.fail(report, "does not apply to `protocol` udp; remove it");
+    }
+    if let Some(field) = object
+        .get("limits")
+        .and_then(|limits| limits.peek("maxConnections"))
+    {
+        field.fail(
+            report,
+            "does not apply to `protocol` udp; `maxRequests` limits the flows",
+        );
+    }
+    if spec.is_some_and(|spec| {
+        spec.endpoints
+            .iter()
+            .any(|endpoint| socket_path(&endpoint.address).is_some())
+    }) {
+        report.error(
+            "/endpoints",
+            "a Unix socket cannot have `protocol` udp; use an address with a port",
+        );
+    }
 }
 
 fn files(object: &Object<'_>, report: &mut Report) -> Option<Files> {

@@ -15,6 +15,7 @@ const LOOKS = new Map([
   ['GRPCRoute', { one: 'gRPC route', many: 'gRPC routes', icon: 'exchange', example: 'hostnames:\n- grpc.example.com\nrules:\n- backendRefs:\n  - name: example' }],
   ['TCPRoute', { one: 'TCP route', many: 'TCP routes', icon: 'exchange', example: 'listeners:\n- example\nrules:\n- backendRefs:\n  - name: example' }],
   ['TLSRoute', { one: 'TLS route', many: 'TLS routes', icon: 'exchange', example: 'hostnames:\n- db.example.com\nrules:\n- backendRefs:\n  - name: example' }],
+  ['UDPRoute', { one: 'UDP route', many: 'UDP routes', icon: 'exchange', example: 'listeners:\n- example\nrules:\n- backendRefs:\n  - name: example' }],
   ['Listener', { one: 'listener', many: 'listeners', icon: 'nodes', example: 'port: 8080\nprotocol: HTTP' }],
   ['Service', { one: 'service', many: 'services', icon: 'server', example: 'endpoints:\n- address: 127.0.0.1:9001' }],
   ['Policy', { one: 'policy', many: 'policies', icon: 'shield', example: 'rateLimit:\n  requests: 100\n  per: 1m' }],
@@ -43,7 +44,7 @@ export const isRoute = (kind) => kindNamed(kind)?.route ?? false;
 export const hasTraffic = (kind) => kindNamed(kind)?.traffic ?? false;
 
 /** @param {string} kind */
-export const isStreamRoute = (kind) => kind === 'TCPRoute' || kind === 'TLSRoute';
+export const isStreamRoute = (kind) => ['TCPRoute', 'TLSRoute', 'UDPRoute'].includes(kind);
 
 /**
  * Returns the parameters that select the requests of a resource, or null if its kind has none.

@@ -7,10 +7,10 @@
     - {name: pass, port: 443, protocol: TLS, hostname: pass.test, tls: {mode: Passthrough}}
     - {name: end, port: 8443, protocol: TLS, tls: {mode: Terminate, certificateRefs: [{name: tls}]}}
     - {name: tcp, port: 5432, protocol: TCP}
-    - {name: udp, port: 53, protocol: UDP}
+    - {name: sctp, port: 53, protocol: SCTP}
 - status Gateway edge == Accepted(ListenersNotValid) Programmed ResolvedRefs
-- object Gateway edge /status/conditions/0/message => listener udp
-- status Gateway edge udp == !Accepted(UnsupportedProtocol) ResolvedRefs !Programmed(Invalid) routes=0
+- object Gateway edge /status/conditions/0/message => listener sctp
+- status Gateway edge sctp == !Accepted(UnsupportedProtocol) ResolvedRefs !Programmed(Invalid) routes=0
 - resources Listener == k8s_shop_edge_end k8s_shop_edge_http k8s_shop_edge_https k8s_shop_edge_pass k8s_shop_edge_tcp
 - resource Listener k8s_shop_edge_http == {bindPort:80,hideNames:true,hostname:*.shop.test,port:80,protocol:HTTP,routes:Named}
 - resource Listener k8s_shop_edge_https == {bindPort:443,hideNames:true,hostname:shop.test,port:443,protocol:HTTPS,routes:Named,tls:{certificateRefs:[{name:k8s_shop_tls}]}}
@@ -22,7 +22,7 @@
 - object Gateway edge /status/listeners/2/supportedKinds == [{group:gateway.networking.k8s.io,kind:TLSRoute}]
 - object Gateway edge /status/listeners/4/supportedKinds == [{group:gateway.networking.k8s.io,kind:TCPRoute}]
 - object Gateway edge /status/listeners/5/supportedKinds == []
-- Gateway edge: {gatewayClassName: ours, listeners: [{name: udp, port: 53, protocol: UDP}]}
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: sctp, port: 53, protocol: SCTP}]}
 - status Gateway edge == !Accepted(ListenersNotValid) !Programmed(Invalid) ResolvedRefs
 ---
 # Within one Gateway, no listener wins a conflict.
@@ -38,7 +38,7 @@
     - {name: tls, port: 82, protocol: TLS, hostname: b.test, tls: {mode: Passthrough}}
     - {name: tcp1, port: 83, protocol: TCP}
     - {name: tcp2, port: 83, protocol: TCP}
-    - {name: udp, port: 81, protocol: UDP}
+    - {name: sctp, port: 81, protocol: SCTP}
 - status Gateway edge a == !Accepted(HostnameConflict) ResolvedRefs !Programmed(HostnameConflict) Conflicted(HostnameConflict) routes=0
 - status Gateway edge twin => Conflicted(HostnameConflict)
 - status Gateway edge http == !Accepted(ProtocolConflict) ResolvedRefs !Programmed(ProtocolConflict) Conflicted(ProtocolConflict) routes=0
@@ -115,8 +115,23 @@
 # A set's listener keeps its host too, and a valid set is enough for its Gateway.
 - ListenerSet more: {parentRef: {name: edge}, listeners: [{name: http, port: 80, protocol: HTTP, hostname: more.test, later: 1}]}
 - resources Listener == k8s_shop_edge_http k8s_shop_more_http_set_closed
-- patch Gateway edge: {spec: {listeners: [{name: udp, port: 53, protocol: UDP}]}}
+- patch Gateway edge: {spec: {listeners: [{name: sctp, port: 53, protocol: SCTP}]}}
 - status Gateway edge == Accepted(ListenersNotValid) Programmed ResolvedRefs
 - patch Gateway edge: {spec: {later: 1}}
 - status ListenerSet late == !Accepted(ParentNotAccepted) !Programmed(ParentNotAccepted)
 - resources Listener == none
+---
+# UDP shares its port's number with TCP, and a UDPRoute uses the Service's UDP port.
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: tcp, port: 53, protocol: TCP}, {name: udp, port: 53, protocol: UDP}]}
+- Service dns: {ports: [{name: tcp, port: 53}, {name: udp, port: 53, protocol: UDP}]}
+- UDPRoute dns: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: dns, port: 53}]}]}
+- status Gateway edge tcp == Accepted ResolvedRefs Programmed routes=0
+- status Gateway edge udp == Accepted ResolvedRefs Programmed routes=1
+- resource Listener k8s_shop_edge_udp == {bindPort:53,port:53,protocol:UDP,routes:Named}
+- resource UDPRoute k8s_shop_dns /listeners == [k8s_shop_edge_udp]
+- resource Service k8s_shop_dns_53_udp /protocol == udp
+- resource Service k8s_shop_dns_53_udp /discovery/service == shop/dns:53:udp
+- UDPRoute dns: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}
+- object UDPRoute dns /status => has no UDP port 80
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: one, port: 53, protocol: UDP}, {name: two, port: 53, protocol: UDP}]}
+- status Gateway edge one => ProtocolConflict

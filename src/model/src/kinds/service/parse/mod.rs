@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::balancing;
-use super::options::{TCP, check_socket, socket_path};
+use super::options::{TCP, UDP, check_socket, socket_path};
 use super::schemes::split_url;
 use crate::kinds::{discovery, policy};
 use crate::schema::cursor::{Cursor, Object, Pointer};
@@ -29,8 +29,12 @@ pub(super) const PROTOCOLS: [Protocol; 4] = [
 pub(crate) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceSpec> {
     let object = cursor.object(report)?;
     let protocols = PROTOCOLS.map(|protocol| (protocol.as_str(), protocol));
-    // The released type has no variant for TCP, whose checks of type HTTP use HTTP/1.1.
-    let protocols = [&protocols[..], &[(TCP, Protocol::Http1)]].concat();
+    // The released type has no variant for TCP and UDP, whose checks of type HTTP use HTTP/1.1.
+    let protocols = [
+        &protocols[..],
+        &[(TCP, Protocol::Http1), (UDP, Protocol::Http1)],
+    ]
+    .concat();
     let protocol = object.choice("protocol", &protocols, report);
     let endpoints = endpoints(&object, protocol, report);
     let tls = protocol.and_then(|protocol| tls_of(&object, protocol, &endpoints, report));

@@ -1,0 +1,222 @@
+//! Passes on datagrams, for UDP routes.
+//!
+//! ```text
+//! listener's socket -> flow, by the client's address and port -> the flow's own socket -> endpoint
+//! ```
+//!
+//! The kernel gives all datagrams of a client to one socket, so a flow belongs to one worker. A datagram is queued
+//! only while its flow opens. One that cannot be sent is dropped and counted, as a router would.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `socket` | the system calls of a listener's sockets |
+//! | `flow` | the life of one flow |
+//! | `limits` | the counts of flows, and the choice of the flow that a new one displaces |
+
+mod flow;
+pub(crate) mod limits;
+pub(crate) mod socket;
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::HashMap;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rustix::io::Errno;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use self::flow::Flow;
+use self::limits::{Displaceable, NodeCount};
+use self::socket::{Buffer, Ends};
+use super::record::Ending;
+use crate::listener::slot::ListenerSlot;
+use crate::worker::{DRAIN_GRACE, TICK, Worker};
+
+/// The interval at which the flows are checked for their idle time, and their endpoints.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The UDP listeners of one worker.
+#[derive(Debug)]
+pub(crate) struct Ports {
+    all: RefCell<Vec<Weak<Port>>>,
+    count: Arc<NodeCount>,
+    buffer: OnceCell<RefCell<Buffer>>,
+}
+
+impl Ports {
+    pub(crate) fn new(count: Arc<NodeCount>) -> Ports {
+        Ports {
+            all: RefCell::default(),
+            count,
+            buffer: OnceCell::new(),
+        }
+    }
+
+    fn open(&self) -> Vec<Rc<Port>> {
+        self.all.borrow().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(crate) fn copy_sockets(&self) -> impl Iterator<Item = io::Result<OwnedFd>> {
+        self.open()
+            .into_iter()
+            .map(|port| port.socket.as_fd().try_clone_to_owned())
+    }
+
+    /// Returns true if `socket`, which is connected to `peer`, sends to one of these listeners.
+    fn include(&self, socket: &UdpSocket, peer: SocketAddr) -> bool {
+        let is_reached = |own: SocketAddr| {
+            let (Ok(local), Ok(peer)) = (socket.local_addr(), socket.peer_addr()) else {
+                return false;
+            };
+            let ip = peer.ip().to_canonical();
+            // The source of a datagram to one of the machine's addresses is that address.
+            let is_local = ip.is_loopback() || local.ip().to_canonical() == ip;
+            own.ip() == ip
+                || (own.ip().is_unspecified() && is_local && (own.is_ipv6() || ip.is_ipv4()))
+        };
+        let all = self.all.borrow();
+        let addresses = all
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|port| port.address);
+        addresses
+            .filter(|own| own.port() == peer.port())
+            .any(is_reached)
+    }
+}
+
+/// One socket of a listener, with its flows.
+struct Port {
+    worker: Rc<Worker>,
+    slot: Rc<ListenerSlot>,
+    address: SocketAddr,
+    socket: AsyncFd<UdpSocket>,
+    flows: RefCell<HashMap<Ends, Rc<Flow>>>,
+    displaceable: RefCell<Displaceable>,
+    /// The memory of the flows that are opening, with their datagrams.
+    queued_bytes: Cell<usize>,
+}
+
+/// Serves a listener's sockets until it is closed, or until a drain has begun.
+pub(crate) fn serve(
+    worker: &Rc<Worker>,
+    slot: &Rc<ListenerSlot>,
+    sockets: Vec<UdpSocket>,
+    mut draining: watch::Receiver<bool>,
+) -> impl Future<Output = ()> + use<> {
+    let listener = slot.listener();
+    let register = |socket| {
+        let report = |error: &_| tracing::error!(listener = listener.options.name, %error, "cannot serve the listener");
+        Some(Rc::new(Port {
+            worker: Rc::clone(worker),
+            slot: Rc::clone(slot),
+            address: listener.address,
+            socket: socket::register(socket).inspect_err(report).ok()?,
+            flows: RefCell::default(),
+            displaceable: RefCell::default(),
+            queued_bytes: Cell::new(0),
+        }))
+    };
+    let ports = Vec::from_iter(sockets.into_iter().filter_map(register));
+    worker.udp.all.replace(
+        worker
+            .udp
+            .open()
+            .iter()
+            .chain(&ports)
+            .map(Rc::downgrade)
+            .collect(),
+    );
+    let slot = Rc::clone(slot);
+    async move {
+        let sweeping = async {
+            loop {
+                sleep(SWEEP_INTERVAL).await;
+                ports.iter().for_each(|port| flow::sweep(port));
+            }
+        };
+        let is_draining = tokio::select! {
+            biased;
+            _ = draining.wait_for(|draining| *draining) => true,
+            () = slot.is_to_close() => false,
+            () = sweeping => false,
+            _ = join_all(ports.iter().map(Port::receive_all)) => false,
+        };
+        // After a restart in place, the new process reads the sockets, while late responses still arrive here.
+        if is_draining && ports.iter().any(|port| !port.flows.borrow().is_empty()) {
+            sleep(DRAIN_GRACE).await;
+        }
+        for port in ports {
+            port.flows
+                .take()
+                .into_values()
+                .for_each(|flow| flow.end(&port, Ending::Drained));
+            // The address is free only once the tasks of the flows have been dropped.
+            while Rc::strong_count(&port) > 1 {
+                tokio::task::yield_now().await;
+            }
+        }
+        slot.note_closed();
+    }
+}
+
+impl Port {
+    fn buffer(&self) -> &RefCell<Buffer> {
+        self.worker.udp.buffer.get_or_init(RefCell::default)
+    }
+
+    async fn receive_all(self: &Rc<Self>) {
+        let mut overflows = 0;
+        loop {
+            let receive = |socket: &UdpSocket| {
+                let mut buffer = self.buffer().borrow_mut();
+                let received = socket::receive(socket, &mut buffer)?;
+                let known = self.flows.borrow().get(&received.ends).cloned();
+                if let Some(flow) = known.or_else(|| Flow::begin(self, received.ends)) {
+                    flow.send(self, &buffer.bytes[..received.length]);
+                }
+                Ok(received.overflows)
+            };
+            match self.socket.async_io(Interest::READABLE, receive).await {
+                Ok(count) if count == overflows => {}
+                Ok(count) => self.count_dropped(
+                    "overflow",
+                    count.wrapping_sub(std::mem::replace(&mut overflows, count)),
+                ),
+                Err(error) => {
+                    tracing::warn!(address = %self.address, %error, "cannot receive a datagram");
+                    sleep(TICK).await;
+                }
+            }
+        }
+    }
+
+    #[cold]
+    fn count_dropped(&self, reason: &str, count: u32) {
+        self.worker
+            .metrics
+            .datagrams_dropped
+            .with_label_values(&[reason])
+            .inc_by(count.into());
+    }
+
+    /// Counts a datagram that could not be sent. Returns the error if it concerns more than this datagram.
+    #[cold]
+    fn note_unsent(&self, error: io::Error) -> Option<io::Error> {
+        let (reason, error) = match Errno::from_io_error(&error) {
+            Some(Errno::AGAIN | Errno::NOBUFS | Errno::NOMEM) => ("overflow", None),
+            Some(Errno::MSGSIZE) => ("too_large", None),
+            _ => ("unreachable", Some(error)),
+        };
+        self.count_dropped(reason, 1);
+        error
+    }
+}
