@@ -35,3 +35,13 @@ subject() { openssl s_client -connect "127.0.1.1:$2" -servername "$1" < /dev/nul
 # Usage: is_open NODE PORT
 is_open() { ss -Hltn "src 127.0.1.$1:$2" | grep . > /dev/null; }
 is_closed() { ! is_open "$@"; }
+
+datagrams() { python3 "$HERE/datagrams.py" "$@"; }
+
+# Usage: forward PROTOCOL PORT ENDPOINTS [FIELDS OF THE RULE] [FIELDS OF THE SERVICE]. All resources are named like udp-5353.
+forward() {
+    local name=${1,,}-$2
+    put Listener "$name" "{port: $2, protocol: $1}"
+    put Service "$name" "{protocol: ${1,,}, endpoints: [$3], ${5:-}}"
+    put "$1Route" "$name" "{listeners: [$name], rules: [{backendRefs: [$name], ${4:-}}]}"
+}

@@ -82,6 +82,7 @@ mod teams;
 mod telemetry;
 mod traps;
 mod trials;
+mod udp;
 mod upkeep;
 mod uploads;
 mod verify;

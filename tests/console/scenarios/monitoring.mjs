@@ -63,6 +63,7 @@ const CASES = {
   HandshakesFailing: [['raftgate_tls_handshake_failures_total{reason="no_certificate"}', '0+0x20', '0+1x20']],
   QuotaFull: [['raftgate_quotas_full', '0+0x20', '1+0x20']],
   BufferingSkipped: [['raftgate_buffering_skipped_total{reason="disk"}', '0+0x20', '0+1x20']],
+  FlowLimitReached: [['raftgate_streams_total{kind="UDPRoute", route="a", result="displaced"}', '0+0x20', '0+1x20']],
   ExportFailing: [['raftgate_exports_failing', '0+0x20', '1+0x20']],
   RevocationListOutdated: [['raftgate_revocation_lists_outdated', '0+0x20', '1+0x20']],
   IssuerFailing: [['raftgate_issuers_failing', '0+0x20', '1+0x20']],

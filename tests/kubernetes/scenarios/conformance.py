@@ -31,7 +31,7 @@ output = run(
     "--gateway-class=raftgate",
     # The events would be deleted with their namespaces.
     "--cleanup-base-resources=false",
-    "--conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP",
+    "--conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP",
     "--usable-address=10.250.200.1",
     "--unusable-address=192.0.2.1",
     "--report-output=report.yaml",
@@ -44,7 +44,7 @@ output = run(
 tests = {verdict: re.findall(rf"^    --- {verdict}: TestConformance/(\w+) ", output, re.MULTILINE) for verdict in ("PASS", "FAIL", "SKIP")}
 result(f"{len(tests['PASS'])} passed, {len(tests['FAIL'])} failed, {len(tests['SKIP'])} skipped")
 assert output.endswith("PASS\n"), f"failed: {tests['FAIL']}"
-assert all(it.startswith(("Mesh", "UDPRoute")) for it in tests["SKIP"]), tests["SKIP"]
+assert all(it.startswith("Mesh") for it in tests["SKIP"]), tests["SKIP"]
 events = run("kubectl", "get", "events", "-A", "-o", "custom-columns=:metadata.namespace,:reason")
 assert "gateway-conformance-infra" in events and "Guard" not in events, events
 if "REPORT" in os.environ:

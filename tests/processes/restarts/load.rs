@@ -195,3 +195,58 @@ async fn a_leader_an_ephemeral_node_and_a_node_without_a_quorum_restart() {
     );
     finish(traffic).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_udp_port_shares_its_number_with_tcp_and_stays_open() {
+    use crate::udp::{Client, Echo, service, udp_route};
+
+    let site = Site::single(
+        "[[listener]]\nname = 'file'\nprotocol = 'udp'\naddress = 'HOST:8081'\n\
+         [listener_resources]\naddress = 'HOST'\nallowed_ports = [5000]\n",
+    )
+    .await;
+    let (cluster, host, echo) = (&site.0, &*site.node().host, Echo::start().await);
+    cluster
+        .put(0, "/v1/services/echo", &service(&[echo.address]))
+        .await;
+    cluster
+        .put(
+            0,
+            "/v1/udproutes/r",
+            &udp_route(&["file", "udp"], json!({})),
+        )
+        .await;
+    for protocol in ["TCP", "UDP"] {
+        let path = format!("/v1/listeners/{}?wait=live", protocol.to_lowercase());
+        cluster
+            .put(0, &path, &json!({"port": 5000, "protocol": protocol}))
+            .await;
+    }
+    let clients = [
+        Client::new("127.0.0.1", (host, 8081)).await,
+        Client::new("127.0.0.1", (host, 5000)).await,
+    ];
+    let talking = async {
+        for number in 0_u64.. {
+            for client in &clients {
+                assert_eq!(
+                    client.ask(&number.to_be_bytes()).await,
+                    number.to_be_bytes()
+                );
+            }
+        }
+    };
+    let restarts = async {
+        for _ in 0..2 {
+            restart(site.node()).await;
+            site.wait_for_processes(1).await;
+        }
+    };
+    tokio::select! {
+        () = talking => {}
+        () = restarts => {}
+    }
+    cluster.command(0, "delete listener udp --wait").await;
+    std::net::UdpSocket::bind((host, 5000)).unwrap();
+    std::net::TcpStream::connect((host, 5000)).unwrap();
+}
