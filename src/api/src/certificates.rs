@@ -64,7 +64,8 @@ pub struct CertificateState {
     /// The `ACMEIssuer`, or null if the certificate is not renewed automatically.
     pub issuer: Option<String>,
     /// `Valid`, `Expired` or `NotYetValid` if there is a certificate to serve. Otherwise `Pending`
-    /// before the first result, `WaitingForDns` until the host's records are right, `Failed` after a failure, `Skipped` if an order must fail or is not
+    /// before the first result, `WaitingForDns` until the host's records are right, `Failed` after a failure,
+    /// `Skipped` if an order must fail or is not
     /// needed, or `Unusable` if this node cannot decrypt or read it.
     pub state: String,
     /// The expiry of the certificate that is served.

@@ -49,7 +49,7 @@ for i in $(seq 30); do ! grep -qF "${hosts[i]}" pebble.out || false; done
 echo "result: $(orders) orders for 170 right and 30 wrong domains"
 raftgate status --check
 prints 'wait for their DNS records: 30' raftgate status
-prints 'leads to 127.0.9.9, which is another server. Set CNAME edge.saas.test' as_application certificate status www.c1.test
+prints 'leads to 127.0.9.9, where this service does not run. Set CNAME edge.saas.test' as_application certificate status www.c1.test
 prints 'found: www.c2.test AAAA ::1' as_application describe route domain-www.c2.test
 prints 'set: c3.test CAA 0 issue "pebble.test"' as_application certificate status www.c3.test
 prints 'c4.test has no address. Set A 127.0.1.1.' as_application certificate status c4.test
@@ -77,3 +77,14 @@ raftgate certificate renew www.c1.test
 within 30 is_renewed www.c1.test "$old"
 routes 1 1 'new%g.test'
 within 30 prints 'typo.saas.test has no address' raftgate status
+
+# A wait needs every node, including an ephemeral one.
+EPHEMERAL=1 PROXY_PORT=80 write_node 4
+start_node 4
+await_nodes 4
+as_application certificate status www.c1.test --wait 10s
+prints 'to a voter' as_application --server 127.0.1.4:9081 certificate status www.c1.test --wait 10s
+frozen=$(follower) server=127.0.1.$(leader):9081
+kill -STOP "${node_pids[frozen]}"
+prints "node $frozen has not confirmed it" as_application --server "$server" certificate status www.c1.test --wait 1s
+kill -CONT "${node_pids[frozen]}"

@@ -24,13 +24,13 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&[PREFIX, CONSISTENCY])
             .returns::<api::CertificateStates>(200, "The certificates."),
         group
-            .get("/v1/domains/{host}", domains::get, "getDomain", "Get the state of a host's certificate and DNS records")
+            .get("/v1/domains/{host}", domains::get, "getDomain", "Get the state of a route's host")
             .accepts(&[
                 path("host", Values::Text, "An entry in a route's `hostnames`."),
                 query(
                     "wait",
                     Values::Choice(&["none", "live"]),
-                    "With `live`, waits within the call's time until every member serves the certificate; check `live`.",
+                    "With `live`, waits within the call's time until every member serves it; check `live`.",
                 ),
                 CONSISTENCY,
             ])

@@ -52,8 +52,10 @@ pub(crate) async fn renew(Admitted(shared, call): Admitted, request: Request) ->
     let table = table_of(&shared, &call, &state).await?;
     // A further check of the DNS records costs nothing at the CA.
     if !(is_visible(&table, &call.principal, &name) && waiting_for_dns(&table, &name).is_some()) {
-        call.principal
-            .check_unscoped("renew certificates, because all teams share the CA's limits")?;
+        call.principal.check_unscoped(
+            "renew certificates, because all teams share the CA's limits; \
+                 a team can only have a host in the state WaitingForDns checked again",
+        )?;
     }
     let predict = move || {
         let all = table.wanted_certificates();

@@ -7,13 +7,12 @@ use std::slice;
 use std::time::Duration;
 
 use raftgate_api::Domain;
-use raftgate_model::{Name, hostname};
+use raftgate_model::{Name, Revision, hostname};
 use raftgate_table::Snapshot;
 use raftgate_table::acme::{Attempt, Wanted};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::certificates::{automatic, expiry};
-use super::overview::keys;
 use crate::Shared;
 use crate::access::Principal;
 use crate::protocol::body::offload;
@@ -33,6 +32,11 @@ pub(crate) async fn get(
 ) -> Reply {
     let host = hostname::to_ascii(hostname::without_dot(host.trim())).to_ascii_lowercase();
     let waits = call.parameters.choice("wait", "live", "none")?;
+    if waits && shared.admin.cluster.is_ephemeral() {
+        return Err(Problem::conflict(
+            "this node is ephemeral, so it cannot query the others; send `wait=live` to a voter",
+        ));
+    }
     let state = state_for(&shared, &call).await?;
     let table = table_of(&shared, &call, &state).await?;
     if !is_visible(&table, &call.principal, &host) {
@@ -41,20 +45,17 @@ pub(crate) async fn get(
         )));
     }
     drop(table);
-    let live = if waits {
+    let waited = if waits {
         Some(wait_live(&shared, &call, &host).await)
     } else {
         None
     };
     let table = shared.admin.live.load();
     offload(usize::MAX, move || {
-        Ok(ok_at(
-            table.revision,
-            &Domain {
-                live,
-                ..domain(&table, &host)
-            },
-        ))
+        let mut domain = domain(&table, &host);
+        domain.live = waited.as_ref().map(Result::is_ok);
+        domain.cause = waited.and_then(|waited| waited.err()?).or(domain.cause);
+        Ok(ok_at(table.revision, &domain))
     })
     .await
 }
@@ -84,35 +85,69 @@ fn is_served(table: &Snapshot, host: &str) -> bool {
         .is_some_and(|certificate| certificate.is_valid_at(now().seconds()))
 }
 
-/// Returns true once every member serves a valid certificate for `host`, or false shortly before the deadline.
-async fn wait_live(shared: &Shared, call: &Call, host: &str) -> bool {
-    let deadline = call.deadline - call.deadline.saturating_duration_since(Instant::now()) / 5;
+/// Waits until every member serves a valid certificate for `host`, or until shortly before the deadline. If this node
+/// serves one, the error is the reason why others do not.
+async fn wait_live(shared: &Shared, call: &Call, host: &str) -> Result<(), Option<String>> {
+    let deadline = call.deadline
+        - (call.deadline.saturating_duration_since(Instant::now()) / 5).min(POLL_INTERVAL);
     let mut published = shared.admin.live.published();
-    let (revision, version) = loop {
+    loop {
         let table = shared.admin.live.load();
-        if is_served(&table, host) {
-            break (table.revision, table.status().version());
-        }
+        let versions = is_served(&table, host).then(|| (table.revision, table.status().version()));
         drop(table);
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero()
-            || matches!(
-                timeout(left.min(POLL_INTERVAL), published.changed()).await,
-                Ok(Err(_))
-            )
-        {
-            return false;
+        let result = match versions {
+            Some((revision, status)) => confirm(shared, revision, status, deadline)
+                .await
+                .map_err(Some),
+            None => Err(None),
+        };
+        if result.is_ok() {
+            return result;
         }
-    };
+        let changed = timeout_at(
+            deadline.min(Instant::now() + POLL_INTERVAL),
+            published.changed(),
+        )
+        .await;
+        if Instant::now() >= deadline || matches!(changed, Ok(Err(_))) {
+            return result;
+        }
+    }
+}
+
+/// Checks that all members serve these versions, and can decrypt the keys in them.
+async fn confirm(
+    shared: &Shared,
+    revision: Revision,
+    status: u64,
+    deadline: Instant,
+) -> Result<(), String> {
     let cluster = &shared.admin.cluster;
-    let members = tokio::join!(
+    let (routes, certificates) = tokio::join!(
         cluster.wait_live(revision, deadline),
-        cluster.wait_status_served(version, deadline)
+        cluster.wait_status_served(status, deadline)
     );
-    // A member that lacks the encryption key has the certificate, but cannot use it.
-    !members.0.is_empty()
-        && members.0.iter().chain(&members.1).all(|member| member.live)
-        && keys::problem(shared).is_none()
+    if let Some(member) = routes
+        .iter()
+        .chain(&certificates)
+        .find(|member| !member.live)
+    {
+        return Err(format!(
+            "node {} has not confirmed it: {}",
+            member.id,
+            member.reason.as_deref().unwrap_or_default()
+        ));
+    }
+    let lacking = cluster
+        .node()
+        .zip(shared.admin.live.keyring().file_ids().first().cloned());
+    match lacking
+        .map(|(node, key)| node.key_census().lacking(&key))
+        .unwrap_or_default()[..]
+    {
+        [] => Ok(()),
+        [node, ..] => Err(format!("node {node} lacks the encryption key")),
+    }
 }
 
 /// Returns the automatic certificate that serves `host` or will, with its next attempt.
@@ -157,6 +192,16 @@ fn domain(table: &Snapshot, host: &str) -> Domain {
     let fault = order
         .as_ref()
         .and_then(|(_, attempt)| attempt.as_ref()?.standing.dns_fault().cloned());
+    let cause = order.as_ref().and_then(|(wanted, attempt)| {
+        let failure = attempt
+            .as_ref()
+            .and_then(|attempt| attempt.standing.schedule.message.clone());
+        fault
+            .as_ref()
+            .and_then(|fault| fault.error.clone())
+            .or(failure)
+            .or(wanted.source.clone().err())
+    });
     let certificate = order.map(|(wanted, attempt)| automatic(table, &wanted, attempt));
     let (state, message) = match certificate
         .as_ref()
@@ -178,7 +223,6 @@ fn domain(table: &Snapshot, host: &str) -> Domain {
         ),
     };
     let certificate = certificate.unwrap_or_default();
-    let is_explained = fault.as_ref().is_some_and(|fault| fault.error.is_none());
     let fault = fault.unwrap_or(raftgate_model::acme::DnsFault {
         message,
         ..Default::default()
@@ -194,10 +238,9 @@ fn domain(table: &Snapshot, host: &str) -> Domain {
             .map(|served| expiry(served)),
         next_attempt_at: certificate.next_attempt_at,
         waits_for: certificate.waits_for,
-        cause: certificate
+        cause: cause.or(certificate
             .message
-            .filter(|_| !is_explained && state != "Ordering")
-            .or(certificate.note),
+            .filter(|_| certificate.state == "Unusable")),
         live: None,
     }
 }

@@ -118,7 +118,7 @@ async fn failed_hosts_have_their_reason_and_do_not_fill_the_list() {
     assert_eq!(findings(&teams).await.len(), 6);
     let status = get(&teams, "status").await.to_string();
     assert!(
-        status.contains("Reason: no such name") && status.contains("11 more hosts"),
+        status.contains("Reason: no such name") && status.contains("without a certificate: 11"),
         "{status}"
     );
 }
@@ -184,7 +184,10 @@ async fn a_star_allows_only_routes_for_free_hosts() {
             &json!({"acme": {"issuer": "ca", "hosts": ["mail.example"]}}),
         )
         .await;
-    teams.account("shop", &json!({"role": "editor", "scope": {"prefixes": ["shop-"], "hostnames": ["shop.example/x"]}})).await;
+    let shop = json!({"prefixes": ["shop-"], "hostnames": ["shop.example/x"]});
+    teams
+        .account("shop", &json!({"role": "editor", "scope": shop}))
+        .await;
     let scope = json!({"prefixes": ["domain-"], "hostnames": ["*"], "use": ["Service/app"]});
     let token = teams
         .account("domains", &json!({"role": "editor", "scope": scope}))
@@ -203,6 +206,8 @@ async fn a_star_allows_only_routes_for_free_hosts() {
         "edge.example",
         "shop.example",
         "*.a.example",
+        "localhost",
+        "a_b.example",
     ] {
         assert_problem(
             &teams
@@ -212,6 +217,17 @@ async fn a_star_allows_only_routes_for_free_hosts() {
             host,
         );
     }
+    assert_problem(
+        &teams
+            .call(
+                &token,
+                "PUT /v1/policies/domain-p",
+                &json!({"compression": {}}),
+            )
+            .await,
+        403,
+        "only Routes",
+    );
     assert_eq!(
         teams
             .call(&token, "PUT /v1/grpcroutes/domain-g", &route("g.example"))
@@ -281,6 +297,33 @@ async fn wrong_settings_and_an_older_cluster_are_refused() {
         assert!(
             response.status >= 400 && response.body.to_string().contains(expected),
             "{routes}: {response:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_times_of_failed_hosts_count_each_other() {
+    let hosts = ["a.example", "b.example"];
+    let teams = with_hosts(json!({"routes": {}, "maxOrdersPerHour": 10}), &hosts).await;
+    let due = now().plus_millis(120_000);
+    let failed = Schedule {
+        server: CA.to_owned(),
+        issuer_revision: 1,
+        refusals: 1,
+        orders: vec![now()],
+        next_attempt: due,
+        message: Some("no such name".to_owned()),
+        ..Schedule::default()
+    };
+    store(
+        &teams.api,
+        hosts.iter().map(|host| failed.put(&id(host))).collect(),
+    )
+    .await;
+    for (host, at) in hosts.into_iter().zip([due, due.plus_millis(HOUR)]) {
+        assert_eq!(
+            get(&teams, &format!("domains/{host}")).await["nextAttemptAt"],
+            time(at)
         );
     }
 }

@@ -135,7 +135,7 @@ fn check_free_hosts(
             .find(|host| table.is_host_taken(host, scope))
         {
             return Err(Problem::forbidden(format!(
-                "{}: the host {host:?} is in use outside the scope, and `*` in `scope.hostnames` allows only free hosts",
+                "{}: the host {host:?} is in use outside the scope, whose `*` allows only free hosts",
                 route.key
             )));
         }

@@ -70,6 +70,9 @@ impl Client {
                     titles.join("; ").replace(char::is_control, " ")
                 )
             }
+            Ok(_) if path.starts_with("/v1/domains/") => {
+                "all nodes to serve the certificate".to_owned()
+            }
             Ok(_) if path.contains("wait=live") => {
                 "the cluster to store the change, and for all nodes to serve it".to_owned()
             }

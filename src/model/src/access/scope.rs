@@ -144,6 +144,12 @@ impl Scope {
         require(key.kind.info().is_delegable, || {
             format!("{key}: only an account without a scope may write this kind")
         })?;
+        let adds_only_hosts = self.hostnames == [FREE_HOSTS] && self.networks.is_empty();
+        require(!adds_only_hosts || key.kind == Kind::Route, || {
+            format!(
+                "{key}: a scope with only `*` in `hostnames`, and without `networks`, may write only Routes"
+            )
+        })?;
         self.check_name(key.kind, key.name.as_str())
     }
 
@@ -368,8 +374,7 @@ impl Scope {
         let is_shared = |host: &&String| !self.paths_of(host).any(str::is_empty);
         for host in route.hostnames.iter().filter(is_shared) {
             let is_named = self.paths_of(host).next().is_some();
-            if !is_named && self.takes_free_hosts() && kind == Kind::Route && !host.starts_with('*')
-            {
+            if !is_named && self.takes_free_hosts() && kind == Kind::Route && is_domain(host) {
                 continue;
             }
             require(is_named, || {
@@ -432,6 +437,11 @@ pub fn change_past_guards(
         }
     });
     shared.zip(change)
+}
+
+/// Returns true if a customer could own the host. A route without `hostnames` keeps addresses and local names.
+fn is_domain(host: &str) -> bool {
+    host.contains('.') && !host.contains(['*', '_']) && host.parse::<std::net::IpAddr>().is_err()
 }
 
 fn host_and_path(entry: &str) -> (&str, &str) {

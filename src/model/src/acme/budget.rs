@@ -37,11 +37,12 @@ impl Budget {
                 |at: &Timestamp| schedule.server == server && at.plus_millis(HOUR) > now;
             let recent = schedule.orders.iter().copied().filter(is_recent);
             budget.all.extend(recent.clone());
-            if !schedule.is_failing() {
-                continue;
-            }
-            budget.failed.extend(recent.clone());
-            if schedule.validity.is_none_or(|(_, end)| end < now) {
+            budget
+                .failed
+                .extend(recent.clone().filter(|_| schedule.is_failing()));
+            // An edit of the issuer resets the count of failures, but keeps the message.
+            let has_failed = schedule.is_failing() || schedule.message.is_some();
+            if has_failed && schedule.validity.is_none_or(|(_, end)| end < now) {
                 let attempts = schedule.refusals + schedule.interruptions as usize;
                 let has_first = attempts <= recent.clone().count();
                 budget.repeated.extend(recent.skip(usize::from(has_first)));

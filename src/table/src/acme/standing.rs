@@ -43,7 +43,8 @@ impl Standing {
         self.schedule.is_failing() && !self.is_requested
     }
 
-    /// Returns the time of the next step, which is a check of the DNS records if `is_unchecked`. The last such
+    /// Returns the time of the next step, which is a check of the DNS records if the host is unchecked.
+    /// The last such
     /// check began `checked_at`.
     pub fn due(&self, issuer: &Issuer, checked_at: Option<Timestamp>) -> Timestamp {
         let failed = self
@@ -218,7 +219,8 @@ impl Snapshot {
                 Timestamp::default(),
             );
             attempt.delay(earliest, Wait::Budget);
-            if due <= now {
+            // Failed new hosts come last, so their future orders delay only each other.
+            if due <= now || (is_first && is_failing) {
                 budget.add(!is_first, is_failing, attempt.at);
             }
         }

@@ -134,9 +134,11 @@ fn of_missing<'a>(table: &Snapshot, missing: impl Iterator<Item = &'a Wanted>) -
             None if is_new_host && new_hosts == NEW_HOSTS_MAX => further.push(hosts),
             None => {
                 new_hosts += usize::from(is_new_host);
-                let reason = reason.map_or("Its order has no result yet.".to_owned(), |text| {
-                    format!("Reason: {text}")
-                });
+                let reason = reason.map_or(
+                    "It waits for its order; `raftgate get certificates` shows until when."
+                        .to_owned(),
+                    |text| format!("Reason: {text}"),
+                );
                 findings.push(codes::not_issued(
                     (Kind::Certificate, &wanted.name),
                     hosts,

@@ -86,9 +86,11 @@ pub(super) async fn check(
         (Some(alias), foreign) if foreign.is_empty() => {
             format!("is an alias of {alias}, which has no address")
         }
-        (None, foreign) => format!("leads to {foreign}, which is another server"),
+        (None, foreign) => format!("leads to {foreign}, where this service does not run"),
         (Some(alias), foreign) => {
-            format!("is an alias of {alias}, and so leads to {foreign}, which is another server")
+            format!(
+                "is an alias of {alias}, and so leads to {foreign}, where this service does not run"
+            )
         }
     };
     let found = addresses

@@ -8,7 +8,7 @@ use raftgate_model::acme::DnsFault;
 use raftgate_model::spec::ChallengeKind;
 use raftgate_upstream::dns::RecordSource;
 
-use super::{Dns, Order, RECORDS_MAX, record};
+use super::{Dns, Order, RECORDS_MAX, plain, record};
 
 /// The tags that CAs understand. They refuse a domain that has any other with the critical flag.
 const KNOWN_TAGS: [&str; 7] = [
@@ -46,6 +46,12 @@ pub(super) async fn check(
     };
     let is_known = |record: &CAA| KNOWN_TAGS.contains(&&*record.tag.to_ascii_lowercase());
     let value = format!("0 {tag} \"{identity}\"");
+    let is_restricted = with_tag(tag).any(|record| {
+        record
+            .value
+            .to_ascii_lowercase()
+            .starts_with(identity.as_bytes())
+    });
     let (fix, needed) = match records
         .iter()
         .find(|record| record.issuer_critical && !is_known(record))
@@ -59,9 +65,13 @@ pub(super) async fn check(
         {
             return Ok(());
         }
+        None if is_restricted => (
+            format!("Remove `accounturi` and `validationmethods` from the one for {identity}"),
+            Vec::new(),
+        ),
         None => (
             format!("Add CAA {value}"),
-            vec![record(owner, RecordType::CAA, value)],
+            vec![record(&owner, RecordType::CAA, value)],
         ),
     };
     let text = |own: &CAA| {
@@ -75,7 +85,7 @@ pub(super) async fn check(
     let mut found = Vec::from_iter(
         records
             .iter()
-            .map(|own| record(owner, RecordType::CAA, text(own))),
+            .map(|own| record(&owner, RecordType::CAA, text(own))),
     );
     found.sort();
     found.truncate(RECORDS_MAX);
@@ -92,22 +102,23 @@ pub(super) async fn check(
 }
 
 /// Returns the records of `host`, or else those of its closest parent that has some.
-async fn closest<'h>(
-    host: &'h str,
+async fn closest(
+    host: &str,
     dns: &Dns<'_, impl RecordSource>,
-) -> Result<Option<(&'h str, Vec<CAA>)>, DnsFault> {
+) -> Result<Option<(String, Vec<CAA>)>, DnsFault> {
     for name in successors(Some(host), |name| Some(name.split_once('.')?.1)) {
-        let records = Vec::from_iter(
-            dns.query(name, RecordType::CAA)
-                .await?
-                .into_iter()
-                .filter_map(|data| match data {
-                    RData::CAA(record) => Some(record),
-                    _ => None,
-                }),
-        );
+        let mut owner = name.to_owned();
+        let mut records = Vec::new();
+        for data in dns.query(name, RecordType::CAA).await? {
+            match data {
+                RData::CAA(record) => records.push(record),
+                // An alias has no other records, so they belong to the end of the chain.
+                RData::CNAME(target) => owner = plain(&target),
+                _ => {}
+            }
+        }
         if !records.is_empty() {
-            return Ok(Some((name, records)));
+            return Ok(Some((owner, records)));
         }
     }
     Ok(None)

@@ -119,10 +119,29 @@ impl Order<'_> {
         dns: &Dns<'_, impl RecordSource>,
         identities: impl AsyncFnOnce() -> Vec<String>,
     ) -> Result<(), DnsFault> {
-        if !self.is_wildcard() && self.challenges.first() != Some(&ChallengeKind::Dns) {
-            addresses::check(self, dns).await?;
+        let needs_address =
+            !self.is_wildcard() && self.challenges.first() != Some(&ChallengeKind::Dns);
+        let of_addresses = if needs_address {
+            addresses::check(self, dns).await
+        } else {
+            Ok(())
+        };
+        let mut fault = match of_addresses {
+            Ok(()) => return caa::check(self, dns, identities).await,
+            Err(fault) if fault.error.is_some() => return Err(fault),
+            Err(fault) => fault,
+        };
+        // The owner can then correct everything at one time. The CAA records behind a wrong alias will not apply.
+        let has_alias = fault.found.iter().any(|record| record.kind == "CNAME");
+        if !has_alias
+            && let Err(further @ DnsFault { error: None, .. }) =
+                caa::check(self, dns, identities).await
+        {
+            fault.message = format!("{} {}", fault.message, further.message);
+            fault.found.extend(further.found);
+            fault.needed.extend(further.needed);
         }
-        caa::check(self, dns, identities).await
+        Err(fault)
     }
 }
 
@@ -171,8 +190,12 @@ impl<S: RecordSource> Dns<'_, S> {
             Ok(records) => return Ok(records.found),
             Err(error) => format!("cannot look up {name} {kind}: {error}"),
         };
-        // A resolver that works knows the root's servers.
-        if self.0.query(Name::root(), RecordType::NS).await.is_err() {
+        // A resolver that works can look up the top-level domain, or at least the root.
+        let top = Name::from_ascii(format!("{}.", name.rsplit('.').next().unwrap_or_default()))
+            .unwrap_or_default();
+        if self.0.query(top, RecordType::SOA).await.is_err()
+            && self.0.query(Name::root(), RecordType::NS).await.is_err()
+        {
             return Err(own_fault(format!("{error}; check `routes.resolvers`")));
         }
         Err(DnsFault {

@@ -92,7 +92,7 @@ async fn all_addresses_must_lead_to_the_cluster() {
         (
             "w.a.com",
             "w.a.com A 10.0.0.1|w.a.com AAAA fd00::1",
-            "leads to fd00::1, which is another server",
+            "leads to fd00::1, where this service does not run",
         ),
         (
             "w.a.com",
@@ -117,6 +117,16 @@ async fn all_addresses_must_lead_to_the_cluster() {
         (
             "w.a.com",
             "w.a.com A !| NS !",
+            "fail to return its A records",
+        ),
+        (
+            "w.a.com",
+            "a.com CAA issue other.test",
+            "Set CNAME edge.us. The CAA records of a.com",
+        ),
+        (
+            "w.a.com",
+            "w.a.com A !| NS !|com SOA !",
             "own: cannot look up w.a.com A: SERVFAIL; check `routes.resolvers`",
         ),
         (
@@ -150,7 +160,7 @@ async fn the_closest_caa_records_must_allow_the_order() {
         (
             "w.a.com",
             "w.a.com CNAME x.b.com|x.b.com CAA issue other.test",
-            refused,
+            "records of x.b.com",
         ),
         (
             "w.a.com",
@@ -172,7 +182,7 @@ async fn the_closest_caa_records_must_allow_the_order() {
         (
             "w.a.com",
             "a.com CAA issue ca.test; accounturi=https://ca/2",
-            refused,
+            "Remove `accounturi`",
         ),
         (
             "w.a.com",
@@ -182,7 +192,7 @@ async fn the_closest_caa_records_must_allow_the_order() {
         (
             "w.a.com",
             "a.com CAA issue ca.test; validationmethods=http-01",
-            refused,
+            "Remove `accounturi`",
         ),
         (
             "w.a.com",
