@@ -52,10 +52,19 @@ def flood(port: int, count: int) -> None:
             sender.sendto(b"x", ("127.0.1.1", port))
 
 
+def broadcast(port: int) -> None:
+    with udp() as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        client.sendto(b"x", ("10.79.0.255", port))
+        client.recv(200)
+
+
 NUMBERS = [int(word) for word in sys.argv[2:]]
 if sys.argv[1] == "echo":
     echo(*NUMBERS)
 elif sys.argv[1] == "ask":
     ask(*NUMBERS)
+elif sys.argv[1] == "broadcast":
+    broadcast(*NUMBERS)
 else:
     flood(*NUMBERS)

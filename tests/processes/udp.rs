@@ -273,7 +273,10 @@ async fn new_flows_displace_only_those_that_are_not_established() {
         &site.cluster,
         0,
         "status",
-        &["displaced or refused UDP flows", "It has reached its `connections"],
+        &[
+            "displaced or refused UDP flows",
+            "It has reached its `connections",
+        ],
     )
     .await;
 }
@@ -283,7 +286,9 @@ async fn policies_apply_or_refuse_and_are_announced() {
     let echo = Echo::start().await;
     let site = Site::start(LOOPBACK, json!({}), &[echo.address]).await;
     shows(&site.cluster, 0, "lint", &["accepts all addresses"]).await;
-    let office = json!({"listeners": ["*"], "addresses": {"allow": ["127.0.0.1"]}, "rateLimit": {"requests": 2, "per": "1h"}});
+    let limit = json!({"requests": 2, "per": "1h"});
+    let office =
+        json!({"listeners": ["*"], "addresses": {"allow": ["127.0.0.1"]}, "rateLimit": limit});
     assert!(
         site.write("policies/office", office)
             .await
@@ -311,8 +316,8 @@ async fn policies_apply_or_refuse_and_are_announced() {
     }
     third.send(b"too many").await;
     site.counts(r#"result="refused""#, 2).await;
-    let explain = format!("explain udp://{} --source 127.0.0.2", site.address);
-    shows(&site.cluster, 0, &explain, &["office", "refuses"]).await;
+    let explain = "explain udp://localhost --listener udp --source-address 127.0.0.2";
+    shows(&site.cluster, 0, explain, &["office", "refuses"]).await;
 
     let login = json!({"listeners": ["*"], "authentication": {"apiKey": {}}});
     assert!(
@@ -397,4 +402,18 @@ async fn a_closed_port_is_ejected_and_a_loop_is_refused() {
             "{response}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_response_is_a_failure_that_ejects_nothing() {
+    let echoes = [Echo::start().await, Echo::start().await];
+    let rule = json!({"responses": 1, "idleTimeout": "1s"});
+    let site = Site::start(LOOPBACK, rule, &echoes.each_ref().map(|echo| echo.address)).await;
+    let mut clients = Vec::new();
+    for _ in 0..20 {
+        clients.push(site.client().await);
+        clients.last().unwrap().send(b"quiet").await;
+    }
+    let status = shows(&site.cluster, 0, "status", &["r fails 100.0%"]).await;
+    assert!(!status.contains("endpoint"), "{status}");
 }

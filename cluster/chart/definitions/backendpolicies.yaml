@@ -318,13 +318,14 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               protocol:
-                description: 'The protocol of the endpoints: `h2c` is HTTP/2 without TLS, `https` is HTTP/1.1 with TLS, `h2` is HTTP/2 with TLS, and `tcp` is only for TCP and TLS routes. Default: `"http1"`.'
+                description: 'The protocol of the endpoints: `h2c` is HTTP/2 without TLS, `https` is HTTP/1.1 with TLS, `h2` is HTTP/2 with TLS, `tcp` is only for TCP and TLS routes, and `udp` for UDP routes. Default: `"http1"`.'
                 enum:
                 - http1
                 - h2c
                 - https
                 - h2
                 - tcp
+                - udp
                 type: string
               proxyProtocol:
                 description: For `tcp`. The PROXY header that reports the client's address to an endpoint.

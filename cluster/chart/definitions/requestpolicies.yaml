@@ -1441,6 +1441,7 @@ spec:
                       - GRPCRoute
                       - TLSRoute
                       - TCPRoute
+                      - UDPRoute
                       - Ingress
                       type: string
                     name:

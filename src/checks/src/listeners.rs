@@ -88,6 +88,26 @@ fn ports(change: &Change, found: &mut Findings) -> Option<()> {
             Some(_) => {}
         }
     }
+    for ((port, _), udp) in open.iter().filter(|((_, is_udp), _)| *is_udp) {
+        let http3 = open
+            .get(&(*port, false))
+            .into_iter()
+            .flatten()
+            .find(|(_, spec)| spec.role.http3);
+        let pair = udp
+            .first()
+            .zip(http3)
+            .map(|((one, _), (other, _))| [*one, *other]);
+        if let Some([one, other]) =
+            pair.filter(|pair| pair.iter().any(|name| written.contains(name)))
+        {
+            found.push(codes::udp_port_shared(
+                (Kind::LISTENER, one),
+                (Kind::LISTENER, other),
+                *port,
+            ));
+        }
+    }
     Some(())
 }
 

@@ -261,7 +261,10 @@ impl Server {
                 }
                 Ok(()) = published.changed() => self.follow_table().await,
                 () = self.resources.retry_due() => self.open_resources().await,
-                _ = list_checks.tick() => self.check_revocation_lists(&mut list_files),
+                _ = list_checks.tick() => {
+                    self.check_revocation_lists(&mut list_files);
+                    self.publish_member_addresses();
+                }
                 _ = udp_checks.tick(), if has_http3 => self.check_udp(),
                 Some(command) = requested(self.process.as_ref(), &self.alone) => {
                     if let Some(handover) = self.begin_restart(command).await {

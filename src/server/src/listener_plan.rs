@@ -44,8 +44,7 @@ impl Plan {
     pub(super) fn of(table: &Snapshot, limits: &Limits<'_>) -> Plan {
         let resources = table.listener_resources();
         let mut all: Vec<_> = resources.iter().collect();
-        // UDP listeners come last, because they must not take the port of HTTP/3.
-        all.sort_by_key(|(_, resource)| (resource.spec.role.is_udp(), resource.created_revision));
+        all.sort_by_key(|(_, resource)| resource.created_revision);
         let mut plan = Plan::default();
         for (name, resource) in all.iter().copied() {
             let spec = &resource.spec;

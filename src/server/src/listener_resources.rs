@@ -197,7 +197,10 @@ impl Server {
             .retry
             .take()
             .map_or(RETRY_MIN, |(_, it)| RETRY_MAX.min(2 * it));
-        for group in groups.into_values() {
+        let mut groups = Vec::from_iter(groups.into_values());
+        // UDP listeners go first, because a younger listener with HTTP/3 must not take their ports.
+        groups.sort_by_key(|group| !group.port().is_udp);
+        for group in groups {
             let names: Vec<Name> = group
                 .listeners
                 .iter()
@@ -214,12 +217,29 @@ impl Server {
                 );
             }
         }
+        self.publish_member_addresses();
         if let Some(proxy) = &self.proxy {
             // Workers that already use a new listener must not wait for the others to get its settings.
             self.publish_settings();
             proxy.changes_applied().await;
         }
         self.report_listeners(Some(table.revision), failures);
+    }
+
+    /// Lets the proxy recognise a UDP route that leads to a `Listener` on another member.
+    pub(super) fn publish_member_addresses(&self) {
+        if self.resources.sites.keys().any(|port| port.is_udp) {
+            let addresses = self.node.status().members.into_iter().filter_map(|member| {
+                let address: std::net::SocketAddr = member.peer_address.parse().ok()?;
+                Some((
+                    address.ip().to_canonical(),
+                    member.id == self.node.node_id(),
+                ))
+            });
+            self.live
+                .member_addresses()
+                .store(Arc::new(addresses.collect()));
+        }
     }
 
     /// Tries again to bind the UDP ports, and reports their problems if those have changed.

@@ -1,6 +1,7 @@
 //! The shared handle from which requests load the current snapshot.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -54,6 +55,7 @@ pub struct Live {
     pub(crate) guard_monitor: Monitor,
     issuer_results: IssuerResults,
     troubles: Troubles,
+    member_addresses: ArcSwap<BTreeMap<IpAddr, bool>>,
     meters: Meters,
     held: OnceLock<Revision>,
     has_publisher_failed: AtomicBool,
@@ -83,6 +85,7 @@ impl Live {
             guard_monitor: Monitor::default(),
             issuer_results: IssuerResults::default(),
             troubles: Troubles::default(),
+            member_addresses: ArcSwap::default(),
             meters: Meters::default(),
             held: OnceLock::new(),
             has_publisher_failed: AtomicBool::new(false),
@@ -236,6 +239,12 @@ impl Live {
     #[doc(hidden)]
     pub fn meters(&self) -> &Meters {
         &self.meters
+    }
+
+    /// Returns the IP addresses of the cluster's members, each with whether it is this node's.
+    #[doc(hidden)]
+    pub fn member_addresses(&self) -> &ArcSwap<BTreeMap<IpAddr, bool>> {
+        &self.member_addresses
     }
 
     /// Returns the problems that the parts of this node have noticed.

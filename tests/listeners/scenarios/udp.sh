@@ -50,3 +50,29 @@ for arguments in 127.0.1.1 '127.0.1.2 --reverse' ::1 '::1 --reverse'; do
     jq -e '.end.sum | .packets > 1000 and .lost_percent < 1' result.json
     echo "result: iperf3 to $arguments: $(jq -r '.end.sum | "\(.lost_packets) of \(.packets) datagrams lost"' result.json)"
 done
+
+# A datagram must not circle, neither through a second address of the machine nor through another member.
+ip link add second type bridge
+ip link set second up
+for number in 1 100; do ip address add "10.79.0.$number/24" dev second; done
+send() { echo x > "/dev/udp/$1/$2"; }
+refusals() { curl -fs "127.0.1.$1:9081/metrics" | grep -F 'result="no_backend"'; }
+put Service udp-5353 '{protocol: udp, endpoints: ["10.79.0.100:5454"]}'
+send 127.0.0.1 5454
+within 10 refusals 4
+put Service udp-5353 '{protocol: udp, endpoints: ["127.0.1.2:5353"]}'
+send 127.0.1.1 5353
+within 10 refusals 1
+
+# A broadcast gets its response, and so does an endpoint that listens on only one address of its name.
+datagrams echo 4100 &
+put Service udp-5353 '{protocol: udp, endpoints: ["127.0.0.1:4100"]}'
+within 10 datagrams broadcast 5454
+put Service udp-5201 '{protocol: udp, endpoints: ["localhost:4054"]}'
+sed 's/4053/4054/g; s/{ 127.0.0.1; }/{ none; }/' named.conf > second.conf
+named -g -n 1 -c second.conf 2> second.out &
+within 20 prints 'ANSWER: 15' large -p 5201 @127.0.1.1
+
+# The older listener keeps a UDP port, and the write says so.
+prints 'only the older one gets' put Listener tcp-5353 '{port: 5353, protocol: HTTPS, http3: true}'
+datagrams ask 5353 16 1

@@ -525,7 +525,7 @@ async fn invalid_reads_are_explained() {
             "GET /v1/watch?kind=Pod",
             400,
             "must be one of Route, Service, GRPCRoute, Certificate, Discovery, Policy, Consumer, \
-             ACMEIssuer, Listener, TCPRoute, TLSRoute, not",
+             ACMEIssuer, Listener, TCPRoute, TLSRoute, UDPRoute, not",
         ),
         ("GET /v1/traffic?range=2h", 400, "5m, 1h or 24h"),
         ("GET /v1/traffic?node=9", 404, "node 9 is not a member"),

@@ -29,6 +29,7 @@ fn example(kind: Kind) -> Value {
         "Listener": {"port": 5000, "protocol": "TCP"},
         "TCPRoute": {"listeners": ["a"], "rules": [{"backendRefs": [{"name": "a"}]}]},
         "TLSRoute": {"rules": [{"backendRefs": [{"name": "a"}]}]},
+        "UDPRoute": {"listeners": ["b"], "rules": [{"backendRefs": [{"name": "a"}]}]},
     });
     examples.get(kind.as_str()).cloned().unwrap_or(json!({}))
 }

@@ -63,7 +63,7 @@ async fn a_write_that_cannot_be_judged_is_refused_and_changes_nothing() {
             "DELETE /v1/services/db?trial=5m",
             &json!({}),
             422,
-            "a TCP or TLS route uses it",
+            "a TCP, TLS or UDP route uses it",
         ),
         (
             "PUT /v1/routes/a?trial=20s&slowAfter=30s",

@@ -129,7 +129,7 @@ fn obstacle(
     match key.kind {
         kind if !kind.can_be_tried() => Some("its kind cannot be split by request"),
         _ if of_streams.contains(key) => {
-            Some("a TCP or TLS route uses it, and connections cannot be compared")
+            Some("a TCP, TLS or UDP route uses it, and connections cannot be compared")
         }
         Kind::Service => differs("/discovery").then_some("its `discovery` applies to all requests"),
         Kind::Policy => differs("/authentication/oidc").then_some("a login spans several requests"),

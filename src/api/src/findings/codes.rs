@@ -81,7 +81,8 @@ codes! {
     missing_capture(route, policy, capture, path, parameter): Warning,
         "{route}: {policy:lower} counts by capture:{capture}, but the path {path} is not a \
          PathTemplate with {parameter}, so requests for that path are counted by address";
-    requests_to_tcp(route, service): Warning, "{route}: its requests get 500, because {service} has `protocol` tcp or udp";
+    requests_to_tcp(route, service): Warning,
+        "{route}: its requests get 500, because {service} has `protocol` tcp or udp";
     redirect_bypassed(route, listener, redirect): Warning,
         "{route}: serves plain HTTP at listener {listener}, because a route with `hostnames` wins \
          over the redirect in {redirect}"
@@ -110,8 +111,10 @@ codes! {
         "{route}: gets no connection on this node, because no listener has `protocol: TLS` and `routes: All`";
     wrong_transport(route, service): Warning,
         "{route}: cannot use {service}, because a UDPRoute needs `protocol: udp`, and no other route can have it";
+    udp_port_shared(listener, other, port): Warning,
+        "{listener} and the `http3` of {other} both need UDP port {port}, which only the older one gets";
     udp_loop(route, address, listener): Warning,
-        "{route}: its datagrams to {address} are dropped, because that is the gateway's own {listener}";
+        "{route}: its datagrams to {address} cannot be forwarded, because that is the gateway's own {listener}";
     flows_covered(route, policy): Warning,
         "{route}: {policy} applies to its flows too, whose senders can be forged, because it has `listeners: [\"*\"]`"
         fix "name it in the route's `policies` if that is intended, or else list its listeners";
@@ -388,7 +391,7 @@ codes! {
         "{part} {certificate:name} has expired" detail "It covers {hosts}.";
     not_issued(certificate, hosts, reason): Problem("CertificateNotRenewed"),
         "{certificate:plain} has not been issued" detail "It is needed for {hosts}. {reason}";
-    more_not_issued(count, hosts): Problem("CertificateNotRenewed"), "{count} more hosts have no certificate"
+    more_not_issued(count, hosts): Problem("CertificateNotRenewed"), "Further hosts without a certificate: {count}"
         detail "They are {hosts}." fix "`raftgate get certificates` has the reason for each.";
     waiting_for_dns(count, hosts): Notice("CertificateNotRenewed"), "Hosts that wait for their DNS records: {count}"
         detail "They are {hosts}." fix "`raftgate certificate status HOST` shows what to set.";
@@ -471,7 +474,8 @@ codes! {
     revocation_list_outdated(cause): Problem("RevocationListOutdated"), "A revocation list needs to be replaced"
         detail "{cause}";
     flow_limit(listener, limit): Problem("FlowLimitReached"),
-        "Listener {listener:name} has displaced or refused UDP flows in the last minute" detail "It has reached {limit}."
+        "Listener {listener:name} has displaced or refused UDP flows in the last minute"
+        detail "It has reached {limit}."
         fix "Raise that limit, or end flows sooner with the route's `responses` or `idleTimeout`.";
     buffering_skipped(service, cause): Problem("BufferingSkipped"),
         "Bodies of service {service:name} were streamed instead of buffered in the last minute" detail "{cause}."

@@ -83,6 +83,10 @@ place-closes-stream:
 - Policy/a: {listeners: [web], addresses: *office, appliesTo: {paths: [/admin]}}
   TCPRoute/db: {listeners: [db], rules: *app}
 - Policy/a: *admin
+udp-open-to-all:
+- Policy/office: {addresses: *office}
+  UDPRoute/a: {listeners: [dns], policies: [office], rules: *app}
+- UDPRoute/a: {listeners: [dns], rules: *app}
 fallback-lacks-identity:
 - Policy/auth: {externalAuth: {backendRef: {name: auth}, http: {pathOverride: /check, allowedResponseHeaders: [X-User]}}}
   Service/a: {policies: [auth], fallback: {service: b}}

@@ -91,8 +91,12 @@ fn mistakes_name_their_key() {
             "without a port",
         ),
         (
-            listener("protocol = 'udp'"),
-            "is not one of http, https, tls, tcp",
+            listener("protocol = 'sctp'"),
+            "is not one of http, https, tls, tcp, udp",
+        ),
+        (
+            listener("protocol = 'udp'\nproxy_protocol = true"),
+            "does not apply to protocol UDP",
         ),
         (
             listener("protocol = 'tcp'\ntls = true"),

@@ -70,7 +70,7 @@ pub(super) static UDP_KIND: KindInfo = KindInfo {
 fn flow_fields() -> Vec<Field> {
     let timeout = "The time without a datagram in either direction after which a flow ends.";
     let responses = "The number of responses to each of the client's datagrams. A flow ends once all have arrived. \
-                     Set it to 1 for DNS.";
+                     Set it to 1 for DNS, and omit it for syslog.";
     vec![
         Field::new("idleTimeout", Type::duration("1s", "24h"), timeout)
             .harmless()

@@ -35,8 +35,13 @@ impl Endpoint {
                     address: self.label.clone(),
                     source,
                 })?;
+                let closed = found
+                    .iter()
+                    .position(|ip| Some(*ip) == self.closed_address.get());
                 found
-                    .first()
+                    .iter()
+                    .cycle()
+                    .nth(closed.map_or(0, |index| index + 1))
                     .map(|ip| (*ip, *port).into())
                     .ok_or(io::ErrorKind::NotFound.into())
             }
@@ -59,6 +64,12 @@ impl Endpoint {
             .map_err(|source| self.not_connected(source));
         self.counted(&opened);
         opened
+    }
+
+    /// Makes further flows use the next address of the endpoint's name, if it has several.
+    #[doc(hidden)]
+    pub fn note_closed_port(&self, address: SocketAddr) {
+        self.closed_address.set(Some(address.ip()));
     }
 
     /// Returns true if the endpoint has left its service, or has been replaced by one with other settings.

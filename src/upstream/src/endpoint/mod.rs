@@ -107,6 +107,8 @@ pub struct Endpoint {
     spare: Spare,
     shared: Rc<Http2Pool>,
     is_retired: Cell<bool>,
+    /// The address of the endpoint's name whose UDP port was last found closed.
+    closed_address: Cell<Option<std::net::IpAddr>>,
     /// The last time that the endpoint sent bytes beyond the end of a response.
     distrusted_since: Cell<Option<Instant>>,
     pub(super) budget: Rc<IdleBudget>,
@@ -147,6 +149,7 @@ impl Endpoint {
             spare: Spare::default(),
             shared: Rc::default(),
             is_retired: Cell::new(false),
+            closed_address: Cell::new(None),
             distrusted_since: Cell::new(None),
             budget: Rc::clone(budget),
             connects: connects.clone(),

@@ -168,7 +168,7 @@ impl Checker {
     async fn probe_one(&self, probe: &Probe, resolved: &ResolvedEndpoint) -> Result<(), String> {
         let is_udp = probe.options.as_ref().is_some_and(|options| options.is_udp);
         if is_udp && probe.path.is_none() && probe.service.spec.health_check().active.is_none() {
-            return Err("nothing shows that a UDP endpoint is ready; give the service a `healthCheck.active`".to_owned());
+            return Err("a UDP service needs a `healthCheck.active` to be probed".to_owned());
         }
         let run = async |settings: Check| {
             let (certificate, options) = (probe.certificate.as_ref(), probe.options.as_deref());

@@ -12,7 +12,7 @@
     spec:
       containers:
       - args: [/nginx-ingress-controller, --ingress-class=nginx, --watch-namespace, shop, --disable-catch-all, --watch-ingress-without-class, --default-backend-service=a/b, --tcp-services-configmap=a/b, --udp-services-configmap=a/b, --annotations-prefix=nginx.ingress.kubernetes.io, --default-ssl-certificate=, --v=2]
-- 'check nginx == Unchanged `--enable-ssl-passthrough` is false; install with `ingress.sslPassthrough=false`; Differs `--default-backend-service`: unknown paths get raftgate''s own 404; write an Ingress with only a `defaultBackend`, or error pages; Differs `--disable-catch-all`: list the allowed hosts in `ingress.hostnames`; Differs `--tcp-services-configmap`: write a TCPRoute for each of its entries; Differs `--udp-services-configmap`: UDP is not supported; Differs `--watch-ingress-without-class`: make the IngressClass the default; Differs `--watch-namespace`: list the namespaces in `discovery.namespaces`'
+- 'check nginx == Unchanged `--enable-ssl-passthrough` is false; install with `ingress.sslPassthrough=false`; Differs `--default-backend-service`: unknown paths get raftgate''s own 404; write an Ingress with only a `defaultBackend`, or error pages; Differs `--disable-catch-all`: list the allowed hosts in `ingress.hostnames`; Differs `--tcp-services-configmap`: write a TCPRoute for each of its entries; Differs `--udp-services-configmap`: write a UDPRoute for each of its entries; Differs `--watch-ingress-without-class`: make the IngressClass the default; Differs `--watch-namespace`: list the namespaces in `discovery.namespaces`'
 - check app == none
 - Service a: {ports: [{port: 80}]}
 - missing == Secrets, ConfigMap of ingress-nginx
@@ -36,7 +36,7 @@
 - object: {kind: ConfigMap, metadata: {name: tcp, labels: {app.kubernetes.io/name: ingress-nginx}}, data: {"5432": "a/b:1", hsts: "FALSE", use-gzip: "", allow-snippet-annotations: "true"}}
 - Ingress app: {paths: [Prefix / a], configuration-snippet: more_set_headers X-A:1;}
 - skipped == ConfigMap/ingress-nginx/kube-root-ca.crt (it does not look like a ConfigMap of ingress-nginx), ConfigMap/default/nginx (it does not look like a ConfigMap of ingress-nginx)
-- 'check tcp == Unchanged `allow-snippet-annotations`: is not read; raftgate applies snippets that only change headers, and refuses all others; Unchanged `hsts`: needs nothing, because raftgate behaves in the same way; Unchanged `use-gzip`: needs nothing, because raftgate behaves in the same way; Differs `5432`: write a TCPRoute for this port; UDP is not supported'
+- 'check tcp == Unchanged `allow-snippet-annotations`: is not read; raftgate applies snippets that only change headers, and refuses all others; Unchanged `hsts`: needs nothing, because raftgate behaves in the same way; Unchanged `use-gzip`: needs nothing, because raftgate behaves in the same way; Differs `5432`: write a TCPRoute or a UDPRoute for this port'
 - check app == none
 - object: {apiVersion: extensions/v1beta1, metadata: {name: old}, spec: {ingressClassName: nginx, rules: []}}
 - check old == Refused `apiVersion` must be networking.k8s.io/v1

@@ -17,7 +17,7 @@ use tokio::task::{AbortHandle, spawn_local};
 
 use super::limits::{self, Permits};
 use super::socket::{self, Ends};
-use super::{Port, SWEEP_INTERVAL};
+use super::{Port, SWEEP_INTERVAL, loops};
 use crate::exchange::forward::overload::note_outcome;
 use crate::stream::Client;
 use crate::stream::connect::{Admitted, admit_client, choose_endpoint};
@@ -26,6 +26,8 @@ use crate::worker::uses::{Kind, Use};
 
 /// The age from which a further datagram establishes a flow that has had no response.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(3);
+/// The time after which a flow that expects a response, and has had none, counts as a failure.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum memory of a socket's flows that are opening, and the part that a flow needs besides its datagrams.
 const QUEUED_BYTES_MAX: usize = 8 << 20;
 const FLOW_BYTES: usize = 4096;
@@ -51,6 +53,7 @@ struct Open {
     socket: Rc<AsyncFd<UdpSocket>>,
     service: Arc<Service>,
     endpoint: Rc<Endpoint>,
+    peer: SocketAddr,
     idle_timeout: Duration,
     /// The route's `responses`.
     responses: Option<u32>,
@@ -184,9 +187,9 @@ impl Flow {
                 worker.upstreams.note_error(&service, &endpoint, &failure);
                 Ending::ConnectFailed(failure.to_string())
             })?;
-        if worker.udp.include(&socket, peer) {
+        if loops::is_listener(worker, peer) {
             return Err(Ending::NoBackend(format!(
-                "the endpoint {peer} is a UDP listener of this node"
+                "the endpoint {peer} is a UDP listener of the gateway"
             )));
         }
         let socket = socket::register(socket).map_err(Ending::Broken)?;
@@ -197,6 +200,7 @@ impl Flow {
             in_flight: Upstreams::begin_request(&service, &endpoint),
             service,
             endpoint,
+            peer,
             idle_timeout: options
                 .and_then(|options| options.idle_timeout)
                 .unwrap_or_default(),
@@ -284,9 +288,13 @@ impl Flow {
                 port.count_dropped("no_flow", queue.len() as u32);
             }
             State::Open(mut open) => {
-                let failure = matches!(ending, Ending::ConnectFailed(_)).then_some(&ending);
-                open.judge(failure);
+                match &ending {
+                    Ending::ConnectFailed(_) | Ending::Idle => open.judge(Some(&ending)),
+                    _ if open.responses.is_none() => open.judge(None),
+                    _ => {}
+                }
                 if let Ending::ConnectFailed(cause) = &ending {
+                    open.endpoint.note_closed_port(open.peer);
                     port.worker
                         .upstreams
                         .note_error(&open.service, &open.endpoint, cause);
@@ -311,17 +319,20 @@ fn unreachable(error: &io::Error) -> Ending {
 impl Open {
     /// Counts the flow's result for its route and its endpoint, unless that has been done.
     fn judge(&mut self, failure: Option<&Ending>) {
+        // Silence must neither eject an endpoint nor open a breaker, because anybody can send nonsense.
+        let is_closed = matches!(failure, Some(Ending::ConnectFailed(_)));
         if std::mem::replace(&mut self.is_judged, true) {
-            return failure
-                .iter()
-                .for_each(|_| self.endpoint.count_late_failure());
+            if is_closed {
+                self.endpoint.count_late_failure();
+            }
+            return;
         }
         self.record
             .iter_mut()
             .for_each(|record| record.note_start(failure));
         self.endpoint.count_attempt(failure.is_some());
         if let Some(admission) = &mut self.admission {
-            note_outcome(admission, &self.service, failure.is_some());
+            note_outcome(admission, &self.service, is_closed);
         }
         if failure.is_none() {
             self.endpoint.note_answer();
@@ -352,9 +363,14 @@ pub(super) fn sweep(port: &Port) {
         .is_some_and(|own| table.find_stream(own, "").is_some());
     let mut lost = HashMap::new();
     let mut ending_of = |open: &mut Open| {
-        // A sender such as syslog gets no response, so silence counts as a success.
-        if worker.now() >= open.started + SWEEP_INTERVAL {
-            open.judge(None);
+        match (
+            open.responses,
+            worker.now().saturating_duration_since(open.started),
+        ) {
+            // A sender such as syslog gets no response, so silence counts as a success.
+            (None, age) if age >= SWEEP_INTERVAL => open.judge(None),
+            (Some(_), age) if age >= RESPONSE_TIMEOUT => open.judge(Some(&Ending::Idle)),
+            _ => {}
         }
         let has_lost = || open.has_lost_endpoint(&worker.upstreams, &table);
         if !has_route || open.counted.with(|entry| entry.is_drained) {

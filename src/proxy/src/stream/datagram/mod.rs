@@ -11,10 +11,12 @@
 //! |---|---|
 //! | `socket` | the system calls of a listener's sockets |
 //! | `flow` | the life of one flow |
+//! | `loops` | recognises an endpoint that is one of the gateway's listeners |
 //! | `limits` | the counts of flows, and the choice of the flow that a new one displaces |
 
 mod flow;
 pub(crate) mod limits;
+mod loops;
 pub(crate) mod socket;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -49,6 +51,7 @@ pub(crate) struct Ports {
     all: RefCell<Vec<Weak<Port>>>,
     count: Arc<NodeCount>,
     buffer: OnceCell<RefCell<Buffer>>,
+    interfaces: RefCell<loops::Interfaces>,
 }
 
 impl Ports {
@@ -57,6 +60,7 @@ impl Ports {
             all: RefCell::default(),
             count,
             buffer: OnceCell::new(),
+            interfaces: RefCell::default(),
         }
     }
 
@@ -68,28 +72,6 @@ impl Ports {
         self.open()
             .into_iter()
             .map(|port| port.socket.as_fd().try_clone_to_owned())
-    }
-
-    /// Returns true if `socket`, which is connected to `peer`, sends to one of these listeners.
-    fn include(&self, socket: &UdpSocket, peer: SocketAddr) -> bool {
-        let is_reached = |own: SocketAddr| {
-            let (Ok(local), Ok(peer)) = (socket.local_addr(), socket.peer_addr()) else {
-                return false;
-            };
-            let ip = peer.ip().to_canonical();
-            // The source of a datagram to one of the machine's addresses is that address.
-            let is_local = ip.is_loopback() || local.ip().to_canonical() == ip;
-            own.ip() == ip
-                || (own.ip().is_unspecified() && is_local && (own.is_ipv6() || ip.is_ipv4()))
-        };
-        let all = self.all.borrow();
-        let addresses = all
-            .iter()
-            .filter_map(Weak::upgrade)
-            .map(|port| port.address);
-        addresses
-            .filter(|own| own.port() == peer.port())
-            .any(is_reached)
     }
 }
 
@@ -174,7 +156,8 @@ impl Port {
     }
 
     async fn receive_all(self: &Rc<Self>) {
-        let mut overflows = 0;
+        // An inherited socket has the count of the old process.
+        let mut overflows = None;
         loop {
             let receive = |socket: &UdpSocket| {
                 let mut buffer = self.buffer().borrow_mut();
@@ -186,11 +169,12 @@ impl Port {
                 Ok(received.overflows)
             };
             match self.socket.async_io(Interest::READABLE, receive).await {
-                Ok(count) if count == overflows => {}
-                Ok(count) => self.count_dropped(
-                    "overflow",
-                    count.wrapping_sub(std::mem::replace(&mut overflows, count)),
-                ),
+                Ok(count) => {
+                    if let Some(before) = overflows.replace(count).filter(|before| *before != count)
+                    {
+                        self.count_dropped("overflow", count.wrapping_sub(before));
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(address = %self.address, %error, "cannot receive a datagram");
                     sleep(TICK).await;

@@ -36,7 +36,7 @@ impl Default for Buffer {
     fn default() -> Buffer {
         Buffer {
             bytes: vec![0; 1 << 16],
-            control: nix::cmsg_space!(in6_pktinfo, u32),
+            control: nix::cmsg_space!(in_pktinfo, in6_pktinfo, u32),
         }
     }
 }
@@ -65,10 +65,11 @@ pub(crate) fn bind(
         }
         let socket = ports::socket(address, is_ipv6_only, sockets.is_empty())?;
         setsockopt(&socket, sockopt::RxqOvfl, &1)?;
-        match address.ip() {
-            IpAddr::V4(ip) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &ip.is_unspecified())?,
-            IpAddr::V6(ip) => {
-                setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &ip.is_unspecified())?
+        if address.ip().is_unspecified() {
+            // An IPv6 socket needs this too, because only it names a local address for a broadcast.
+            setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
+            if address.is_ipv6() {
+                setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
             }
         }
         sockets.push(socket.into());
@@ -84,6 +85,13 @@ pub(super) fn register(socket: UdpSocket) -> io::Result<AsyncFd<UdpSocket>> {
     AsyncFd::with_interest(socket, Interest::READABLE)
 }
 
+pub(super) fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
+    match address.as_sockaddr_in() {
+        Some(four) => Some((*four).into()),
+        None => Some((*address.as_sockaddr_in6()?).into()),
+    }
+}
+
 pub(super) fn receive(
     socket: &UdpSocket,
     Buffer { bytes, control }: &mut Buffer,
@@ -95,12 +103,7 @@ pub(super) fn receive(
         Some(control),
         MsgFlags::empty(),
     )?;
-    let client = message
-        .address
-        .and_then(|address| match address.as_sockaddr_in() {
-            Some(four) => Some(SocketAddr::from(*four)),
-            None => Some(SocketAddr::from(*address.as_sockaddr_in6()?)),
-        });
+    let client = message.address.as_ref().and_then(address_of);
     let ends = Ends {
         client: client.ok_or(io::ErrorKind::InvalidData)?,
         local: None,
@@ -117,7 +120,8 @@ pub(super) fn receive(
                     Some(Ipv4Addr::from(u32::from_be(info.ipi_spec_dst.s_addr)).into());
             }
             ControlMessageOwned::Ipv6PacketInfo(info) => {
-                received.ends.local = Some(info.ipi6_addr.s6_addr.into())
+                let ip = Some(IpAddr::from(info.ipi6_addr.s6_addr)).filter(|ip| !ip.is_multicast());
+                received.ends.local = received.ends.local.or(ip);
             }
             ControlMessageOwned::RxqOvfl(count) => received.overflows = count,
             _ => {}
