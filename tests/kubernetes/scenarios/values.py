@@ -62,6 +62,10 @@ for kind, name in (("StatefulSet", "raftgate"), ("Deployment", "raftgate-proxies
 assert found["Service/raftgate-proxies"]["spec"]["loadBalancerClass"] == "cloud.test/fast" and "GatewayClass/raftgate" in found
 assert "loadBalancerClass: cloud.test/fast" in found["ConfigMap/raftgate"]["data"]["discovery.yaml"]
 
+dns = {"name": "dns", "port": 53, "targetPort": 5353, "protocol": "UDP"}
+ports = objects({"service": {"extraPorts": [dns]}})["Service/raftgate-proxies"]["spec"]["ports"]
+assert any(dns.items() <= port.items() for port in ports), ports
+
 assert "raftgate.internal/file" in render({"voters": {"podAnnotations": None}})
 
 for values, problem in (
