@@ -277,7 +277,7 @@ pub struct DemoArguments {
 
 impl DemoArguments {
     pub(super) fn internal(&self) -> internal::DemoArguments {
-        copy!(self => internal::DemoArguments { once, traffic })
+        copy!(self => internal::DemoArguments { once, traffic; first_port: None, })
     }
 }
 

@@ -365,6 +365,9 @@ pub struct DemoArguments {
     /// Also run a few services under load, with failures for the console to show
     #[arg(long, conflicts_with = "once")]
     pub traffic: bool,
+    /// Use 15 ports in a row from this one, instead of 8081 and the other usual ones
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub first_port: Option<u16>,
 }
 
 #[cfg(test)]

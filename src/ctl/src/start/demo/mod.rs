@@ -11,6 +11,7 @@ mod backend;
 mod directory;
 mod https;
 mod nodes;
+mod ports;
 mod proof;
 mod screen;
 mod shop;
@@ -41,7 +42,9 @@ pub(crate) async fn run(arguments: &DemoArguments) -> anyhow::Result<bool> {
     let backend = Backend::start()
         .await
         .context("cannot start the echo backend")?;
-    let mut nodes = Nodes::prepare().await.context("cannot prepare the nodes")?;
+    let mut nodes = Nodes::prepare(arguments.first_port)
+        .await
+        .context("cannot prepare the nodes")?;
     let outcome = tokio::select! {
         outcome = show(arguments, &screen, &mut nodes, &backend) => outcome,
         () = signals.wait() => {

@@ -3,7 +3,7 @@
 use std::env;
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -16,13 +16,12 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::directory::Directory;
+use super::ports::{self, NODES as COUNT};
 use crate::arguments::Connection;
 use crate::client::Client;
 use crate::client::QUIET_TIME;
 use crate::output::print::note;
 
-/// The number of nodes.
-const COUNT: usize = 3;
 /// The only file of the root `site`.
 const PAGE: &str =
     "<!doctype html>\n<title>Shop</title>\n<h1>This page is a file on each node</h1>\n";
@@ -87,10 +86,9 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Chooses addresses and writes the configuration files.
-    pub(super) async fn prepare() -> anyhow::Result<Nodes> {
+    pub(super) async fn prepare(first_port: Option<u16>) -> anyhow::Result<Nodes> {
         let dir = Directory::make(&env::temp_dir()).context("cannot create a data directory")?;
-        let [peers, admins, proxies, streams, secured] =
-            addresses().context("cannot find free loopback ports")?;
+        let [proxies, admins, secured, streams, peers] = ports::choose(first_port)?;
         let mut nodes = Vec::new();
         for index in 0..COUNT {
             let id = index as u64 + 1;
@@ -340,33 +338,6 @@ fn configuration(node: &Node, dir: &Path, members: &str) -> String {
     )
 }
 
-/// Returns the peer, admin, proxy, stream and HTTPS addresses. Uses the default ports if all of them are free, and
-/// ephemeral ports otherwise.
-fn addresses() -> io::Result<[Vec<SocketAddr>; 5]> {
-    let loopback = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let preferred: Vec<SocketAddr> = [7081, 9081, 8081, 6081, 8441]
-        .into_iter()
-        .flat_map(|first| (first..first + 3).map(loopback))
-        .collect();
-    let listeners: io::Result<Vec<TcpListener>> = preferred.iter().map(TcpListener::bind).collect();
-    let found: Vec<SocketAddr> = match listeners {
-        Ok(_) => preferred,
-        Err(_) => {
-            // Keep all sockets bound until the end, so that no port is chosen twice.
-            let listeners: Vec<TcpListener> = preferred
-                .iter()
-                .map(|_| TcpListener::bind(loopback(0)))
-                .collect::<io::Result<_>>()?;
-            listeners
-                .iter()
-                .map(TcpListener::local_addr)
-                .collect::<io::Result<_>>()?
-        }
-    };
-    let group = |index: usize| found[index * COUNT..(index + 1) * COUNT].to_vec();
-    Ok([0, 1, 2, 3, 4].map(group))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -374,7 +345,7 @@ mod tests {
 
     #[tokio::test]
     async fn configurations_are_valid_use_distinct_addresses_and_are_removed() {
-        let nodes = Nodes::prepare().await.unwrap();
+        let nodes = Nodes::prepare(None).await.unwrap();
         let mut addresses: Vec<_> = nodes
             .iter()
             .flat_map(|node| [node.proxy, node.admin, node.peer])
