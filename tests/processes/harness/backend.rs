@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 pub(crate) struct Backend {
     pub(crate) address: String,
     task: JoinHandle<()>,
+    socket: socket2::Socket,
 }
 
 impl Backend {
@@ -37,8 +38,13 @@ impl Backend {
     pub(crate) async fn serve(address: &str, router: Router) -> Backend {
         let listener = tokio::net::TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
+        let socket = socket2::SockRef::from(&listener).try_clone().unwrap();
         let task = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-        Backend { address, task }
+        Backend {
+            address,
+            task,
+            socket,
+        }
     }
 
     pub(crate) fn service(&self) -> Value {
@@ -49,5 +55,7 @@ impl Backend {
 impl Drop for Backend {
     fn drop(&mut self) {
         self.task.abort();
+        // The task ends later. Until then, its socket would accept connections, and then reset them.
+        drop(self.socket.shutdown(std::net::Shutdown::Both));
     }
 }
