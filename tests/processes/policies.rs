@@ -45,12 +45,16 @@ async fn the_examples_of_the_manual_return_the_documented_statuses() {
         "      keys: {{keys: [{{kty: OKP, crv: Ed25519, x: {}}}]}}\n",
         "A".repeat(43)
     );
-    let issuer = "      audiences: [orders]\n";
+    let issuer = "    - issuer: https://login.example.com\n";
     assert!(resources.contains(issuer));
     let resources = resources.replace(issuer, &format!("{issuer}{keys}"));
-    cluster
-        .environment
-        .push(("SHOP_JWT_SECRET", "s".repeat(32).into()));
+    for name in [
+        "SHOP_JWT_SECRET",
+        "PARTNER_JWT_SECRET",
+        "GATEWAY_CLIENT_SECRET",
+    ] {
+        cluster.environment.push((name, name.repeat(3).into()));
+    }
     let file = cluster.path().join("policies.yaml");
     fs::write(&file, resources).unwrap();
     let apply = format!("apply -f {}", file.display());
