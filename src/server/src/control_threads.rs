@@ -14,7 +14,7 @@ const CONTROL_THREADS: usize = 2;
 /// The amount by which the control threads' nice value is lowered.
 const CONTROL_PRECEDENCE: i32 = 10;
 
-/// Builds the runtime for [`super::run`].
+/// Builds the runtime for a node.
 ///
 /// # Errors
 ///

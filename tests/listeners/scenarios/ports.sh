@@ -110,5 +110,5 @@ prints 'TCPRoute "late" names it' strict Listener late '{port: 5900}'
 prints 'TCPRoute "late" names it' raftgate delete listener late
 prints 'takes the connections for "late.test"' strict TLSRoute late '{hostnames: [late.test], listeners: [late-tls], rules: [{backendRefs: [one]}]}'
 prints 'because it has no `hostnames`' strict TLSRoute late '{listeners: [late-tls], rules: [{backendRefs: [one]}]}'
-prints 'has `protocol: tcp`' strict Route late '{rules: [{backendRefs: [one]}]}'
+prints 'has `protocol` tcp or udp' strict Route late '{rules: [{backendRefs: [one]}]}'
 prints 'set `type: TCP`' strict Service one '{protocol: tcp, endpoints: ["127.0.0.1:4001"], healthCheck: {active: {}}}'

@@ -57,7 +57,9 @@ pub enum Obstacle<'t> {
     #[error("service {0}: its client certificate {1} does not exist or cannot be used")]
     MissingCertificate(&'t Name, &'t Name),
     /// This service cannot get requests.
-    #[error("service {0} has `protocol: tcp`, which is only for TCP and TLS routes")]
+    #[error(
+        "service {0} has `protocol` tcp or udp, which is only for TCP and TLS routes, or for UDP routes"
+    )]
     OnlyConnections(&'t Name),
     /// This service is beyond the limit for fallbacks.
     #[error(
