@@ -29,8 +29,11 @@
 //!   last backup, each in the snapshot and in the log
 //! - 45: the fields of levels 44 and 45, units of usage, containers and their routes, a goal of voters, a
 //!   demoted learner, invitations, exports of keys, and a finished and an unfinished rotation
+//! - 52: the fields of levels 46 to 52, marks, silenced ephemeral nodes and hosts that wait for their
+//!   DNS records, each in the snapshot and in the log. Its clock was set to 2096, so that they last.
 
 pub(crate) mod archive;
+mod level_52;
 
 use std::fs;
 use std::path::Path;
