@@ -1,10 +1,13 @@
-// Uses the cache, a script, logins, HTTP/3, quotas, trials, verdicts and new keys on three nodes during 300,000 writes, and checks that the nodes'
-// memory, disk space and file descriptors level off. SOAK_SECONDS sets the duration; the rate of writes stays the same.
+// Uses the cache, a script, logins, HTTP/3, quotas, trials, verdicts, new keys, deploys, buffering and traces on three nodes during 300,000 writes,
+// and checks that the nodes' memory, disk space and file descriptors level off. SOAK_SECONDS sets the duration; the rate of writes stays the same.
 // `.ci/long soak` installs the programs that it needs.
 import assert from 'node:assert/strict';
 import { execFile, execFileSync } from 'node:child_process';
+import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { appendFileSync, readdirSync, readFileSync, statSync } from 'node:fs';
+import http from 'node:http';
+import { buffer } from 'node:stream/consumers';
 import { setTimeout } from 'node:timers/promises';
 import { promisify } from 'node:util';
 
@@ -28,14 +31,24 @@ const MIN_HIT_SHARE = 0.9;
 const LOGINS_PER_LOGOUT = 10;
 const MAX_REDIRECTS = 10;
 const TIMEOUT_MS = 15_000;
+const DEPLOY_TIMEOUT_MS = 60_000;
 const IDS = [1, 2, 3];
 const HOST = 'wiki.localhost';
 assert.ok(SECONDS >= 40, 'SOAK_SECONDS must be a number of at least 40, so that both kinds of trial can end');
 
+// The IDs of the traces that the collector has yet to receive.
+const awaitedTraces = new Set();
+const collector = await serve(async (request, response) => {
+  const spans = await buffer(request);
+  for (const id of awaitedTraces) if (spans.includes(Buffer.from(id, 'hex'))) awaitedTraces.delete(id);
+  response.setHeader('content-type', 'application/x-protobuf').end();
+});
+
 const nodes = new Map();
+const tracing = `[tracing]\notlp_endpoint = "http://${collector}"\nprotocol = "http/protobuf"\nsample_ratio = 1.0`;
 for (const id of IDS) {
   const quic = `[[listener]]\nname = "https"\naddress = "127.0.1.${id}:443"\ntls = true\nhttp3 = true\nconnections_max = 1024`;
-  writeNode(id, { LISTENER_KEYS: `name = "public"\nconnections_max = 1024\n${quic}\n[cache]\nmemory = "2MiB"\n[audit_log]\npath = "audit${id}.jsonl"` });
+  writeNode(id, { LISTENER_KEYS: `name = "public"\nconnections_max = 1024\n${quic}\n[cache]\nmemory = "2MiB"\n[audit_log]\npath = "audit${id}.jsonl"\n${tracing}` });
   nodes.set(id, startNode(id));
 }
 for (const id of IDS) await until(`node ${id} is ready`, async () => (await fetch(`${admin(id)}/readyz/control`)).ok);
@@ -52,7 +65,17 @@ const source = `
 const page = 'x'.repeat(16 * 1024);
 // A page's tag is the last two digits of its URL.
 const pages = await serve((request, response) => response.writeHead(200, { 'cache-control': 'max-age=3600', 'cache-tag': request.url.slice(-2) }).end(page));
+// Starts a version of the service that is deployed. Its POSTs take a second.
+async function startVersion() {
+  const server = http.createServer((request, response) => setTimeout(request.method === 'POST' ? 1000 : 0).then(() => response.end())).listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  return { address: `127.0.0.1:${server.address().port}`, kill: () => server.close().closeAllConnections() };
+}
+let version = await startVersion();
+const mirror = await serve(async (request, response) => response.setHeader('x-length', request.headers['content-length'] ?? 'none').end(await buffer(request)));
 apply([
+  service('deployed', version.address),
+  service('buffered', mirror, { buffering: {} }),
   service('echo', await startEcho()),
   service('pages', pages),
   service('broken', await serve((_, response) => response.writeHead(500).end('broken'))),
@@ -65,6 +88,8 @@ apply([
   route('open', [], 'pages'),
   route('tried', [], 'echo'),
   route('judged', [], 'echo'),
+  route('deployed', [], 'deployed'),
+  route('buffered', [], 'buffered'),
   policy('plan', { authentication: { apiKey: {} }, quota: { limit: 1e9 } }),
   route('metered', ['plan'], 'echo'),
 ]);
@@ -73,6 +98,7 @@ const start = performance.now();
 const elapsed = () => (performance.now() - start) / 1000;
 const nodeFor = (number) => IDS[number % IDS.length];
 const activities = ['writes', 'cache hits', 'cache misses', 'purges', 'scripts', 'logins', 'logouts', 'metered requests', 'API keys', 'verdicts', 'closed HTTP/3 connections', 'abandoned HTTP/3 connections'];
+activities.push('deploys', 'migrations', 'requests during deploys', 'buffered bodies', 'exported traces');
 const counts = Object.fromEntries([...activities, 'encryption keys', 'repeated reads', 'repeated hits', 'promoted trials', 'aborted trials', 'responses of broken trials'].map((name) => [name, 0]));
 const countsInWords = () => Object.entries(counts).map(([name, count]) => `${count} ${name}`).join(', ');
 // The counts at the start of each third.
@@ -197,7 +223,7 @@ async function logInAndOut(number) {
   counts.logouts++;
 }
 
-const run = (program, words, env) => promisify(execFile)(program, words, { env: { ...process.env, ...env }, timeout: TIMEOUT_MS });
+const run = (program, words, env, timeout = TIMEOUT_MS) => promisify(execFile)(program, words, { env: { ...process.env, ...env }, timeout });
 
 async function connectAndClose(number) {
   const options = ['--exit-on-all-streams-close', '--no-quic-dump', '--no-http-dump'];
@@ -240,6 +266,40 @@ async function judgeChange(number) {
   const verdict = await call(number, 'GET', `/v1/revisions/${revision}/verdict`);
   assert.equal(verdict.result, result, verdict.summary);
   counts.verdicts++;
+}
+
+async function requestDeployed(number) {
+  await expect([200], nodeFor(number), '/deployed', { body: number % 8 === 0 ? 'slow' : undefined });
+  counts['requests during deploys']++;
+}
+
+// Switches to a new version and kills the old one. Then it lets the requests wait for a migration of a second.
+async function deploy(number) {
+  const deployWith = (...words) => run(process.env.PROGRAM, ['deploy', 'deployed', ...words], { RAFTGATE_SERVER: admin(nodeFor(number)) }, DEPLOY_TIMEOUT_MS);
+  const next = await startVersion();
+  await deployWith('--to', next.address);
+  version.kill();
+  version = next;
+  counts.deploys++;
+  await deployWith('--all', '--', 'sleep', '1');
+  counts.migrations++;
+}
+
+// Uploads in chunks. The smaller body stays in memory, and the larger one goes to a file.
+async function sendBuffered(number) {
+  const body = randomBytes(number % 2 ? 1 << 20 : 1 << 14);
+  const { bytes, headers } = await expect([200], nodeFor(number), '/buffered', { body, headers: { 'transfer-encoding': 'chunked' } });
+  assert.equal(headers['x-length'], String(body.length), 'the upload was not buffered');
+  assert.ok(bytes.equals(body), 'the body has changed');
+  counts['buffered bodies']++;
+}
+
+async function trace(number) {
+  const id = randomBytes(16).toString('hex');
+  awaitedTraces.add(id);
+  await expect([200], nodeFor(number), '/open', { headers: { traceparent: `00-${id}-${id.slice(16)}-01` } });
+  await until(`the collector has the trace ${id}`, () => !awaitedTraces.has(id), TIMEOUT_MS / 1000);
+  counts['exported traces']++;
 }
 
 // Restarts each node with a new encryption key. The secrets are then encrypted again under load.
@@ -324,6 +384,10 @@ for (let client = 0; client < 12; client++) every(400, requestTried);
 every(1000, tryChange);
 every(5000, meter);
 every(10_000, judgeChange);
+for (let client = 0; client < 4; client++) every(200, requestDeployed);
+every(15_000, deploy);
+every(500, sendBuffered);
+every(1000, trace);
 await Promise.all(Array.from({ length: WRITERS }, (_, first) => writeFrom(first)));
 
 const problems = Object.keys(counts).filter((name) => counts[name] === 0).map((name) => `there were no ${name}`);
