@@ -33,13 +33,15 @@ async fn check_requests(cluster: &Cluster, place: &str, token: &str) {
     let client = reqwest::Client::builder().no_proxy();
     let client = client.redirect(reqwest::redirect::Policy::none());
     let client = client.build().unwrap();
-    for (method, model, token, status) in [
-        (Method::PUT, "large", token, 301),
-        (Method::PUT, "small", token, 302),
-        (Method::PATCH, "large", token, 302),
-        (Method::PUT, "large", "wrong", 401),
+    for (method, prefix, model, token, status) in [
+        (Method::PUT, "/", "large", token, 301),
+        (Method::PUT, "/", "small", token, 302),
+        (Method::PATCH, "/", "large", token, 302),
+        // The service has no endpoints, so a request that is allowed through gets a 503.
+        (Method::PUT, "/signed-", "large", token, 503),
+        (Method::PUT, "/signed-", "large", "wrong", 401),
     ] {
-        let request = client.request(method, cluster.nodes[0].proxy(&format!("/{place}")));
+        let request = client.request(method, cluster.nodes[0].proxy(&format!("{prefix}{place}")));
         let request = request.body(json!({"model": model}).to_string());
         let response = request.bearer_auth(token).send().await.unwrap();
         assert_eq!(response.status(), status, "{place}");
