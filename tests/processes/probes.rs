@@ -80,7 +80,11 @@ async fn a_proxy_is_live_while_it_cannot_find_the_voters() {
     );
     edit(node, "data_dir =", "insecure = true\ndata_dir =");
     cluster.nodes[index].start();
-    wait_until_ok(&cluster, index, "/livez").await;
+    eventually("the search for a route fails", || async {
+        let log = cluster.nodes[index].log();
+        log.contains("cannot find a route").then_some(())
+    })
+    .await;
+    assert_eq!(status(&cluster, index, "/livez").await, Some(200));
     assert_eq!(status(&cluster, index, "/readyz").await, Some(503));
-    assert!(cluster.nodes[index].log().contains("cannot find a route"));
 }
