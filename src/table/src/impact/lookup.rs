@@ -1,5 +1,6 @@
 //! Finds the rule for a shape, whose values and parts of whose path are missing.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use raftgate_model::Name;
 use raftgate_model::hostname::intersect;
 use raftgate_model::spec::{
-    ListenerRole, PathMatch, PathMatchType, RouteMatch, StreamMode, Subject, ValueMatch,
+    Files, ListenerRole, PathMatch, PathMatchType, RouteMatch, StreamMode, Subject, ValueMatch,
 };
 
 use super::shape::{Met, Shape, conditions, masked};
@@ -17,7 +18,9 @@ use crate::index::accepts;
 use crate::index::conditions::Failure;
 use crate::index::key::ANY_HOST;
 use crate::index::rule::Candidate;
-use crate::{AcceptedRoutes, CompiledRule, Matched, OpenListener, RequestView, Snapshot};
+use crate::{
+    AcceptedRoutes, CompiledRule, Matched, OpenListener, RequestView, Service, Snapshot, aliases,
+};
 
 /// The rule that a shape finds, if it matches none of the doubtful candidates before it.
 #[derive(Debug, Default)]
@@ -25,20 +28,22 @@ pub(super) struct Found<'t> {
     pub(super) matched: Option<Matched>,
     /// The candidates that test a value that was not kept, each with a description of that value.
     pub(super) doubts: Vec<(&'t Candidate, String)>,
-    /// The matches for other readings of the path, each with the guard that would make it ambiguous. It is
-    /// empty unless the winner among them depends on a value that was not kept.
+    /// The matches for other readings of the path and other paths of its file, each with the guard that would
+    /// make it ambiguous. It is empty unless the winner among them depends on a value that was not kept.
     pub(super) rivals: Vec<(&'t RouteMatch, Option<Name>)>,
 }
 
 impl Found<'_> {
     /// Returns true if the shape looks ambiguous, although its request was not refused for that.
     pub(super) fn is_misread(&self, shape: &Shape) -> bool {
-        shape.status != 400
-            && !self.rivals.is_empty()
-            && self
-                .matched
-                .iter()
-                .any(|matched| matched.bypass(&Known::of(shape).view()).is_some())
+        let is_ambiguous = |matched: &Matched| {
+            let known = Known::of(shape);
+            let (request, services) = (known.view(), services_of(matched));
+            matched.bypass(&request).is_some()
+                || files_of(matched)
+                    .any(|files| matched.guarded_alias(&request, files, &services).is_some())
+        };
+        shape.status != 400 && !self.rivals.is_empty() && self.matched.iter().any(is_ambiguous)
     }
 
     pub(super) fn rule(&self) -> Option<&CompiledRule> {
@@ -154,10 +159,10 @@ fn rivals<'t>(
 ) -> Vec<(&'t RouteMatch, Option<Name>)> {
     let mut rivals = Vec::new();
     let mut is_doubtful = false;
-    for path in spellings(request.path)
-        .iter()
-        .filter(|path| *path != request.path)
-    {
+    let mut paths = spellings(request.path);
+    let aliases = files_of(matched).flat_map(|files| aliases::of(request.path, files));
+    paths.extend(aliases.map(Cow::Owned));
+    for path in paths.iter().filter(|path| *path != request.path) {
         let _ = table.index.walk(request.host, path, &mut |candidate| {
             let conditions = candidate.route_match();
             let failure = table.failure(candidate, matched.routes, request);
@@ -180,6 +185,24 @@ fn rivals<'t>(
     }
     rivals.retain(|_| is_doubtful);
     rivals
+}
+
+/// Returns the services that a rule can reach, including fallbacks.
+fn services_of(matched: &Matched) -> Vec<&Service> {
+    let table = &matched.snapshot;
+    let backends = matched.rule.rule.backend_refs.iter();
+    backends
+        .filter_map(|backend| table.service(&backend.name))
+        .flat_map(|first| table.with_fallbacks(first))
+        .collect()
+}
+
+/// Returns the settings of the rule's services that serve files.
+fn files_of(matched: &Matched) -> impl Iterator<Item = &Files> {
+    services_of(matched).into_iter().filter_map(|service| {
+        let options = matched.snapshot.service_options(&service.id.name)?;
+        options.files.as_ref()
+    })
 }
 
 /// Tests the conditions on headers and the query. The error describes a value that was not kept.

@@ -329,6 +329,21 @@ fn a_refused_file_is_uncertain_if_a_fallback_serves_missing_ones() {
 }
 
 #[test]
+fn a_guard_on_another_path_of_a_file_is_uncertain_if_it_tests_an_unkept_value() {
+    let beta = json!([{"name": "x-beta", "value": "yes"}]);
+    let guarded = route(with(path("Exact", "/site/a.html"), "headers", beta), "site");
+    let change = json!({
+        "Service/site": {"files": {"root": "www", "extensions": ["html"]}},
+        "Route/new": with(guarded, "policies", json!(["keys"])),
+    });
+    for (text, is_uncertain) in [("/site/a x-beta: 7", true), ("/site/b x-beta: 7", false)] {
+        let lines = assess(&change, &[(request(&table(&shop()), text).0, ONCE)]).lines;
+        let is_unknown = |line: &Line| matches!(line.effect, Effect::Unknown(..));
+        assert_eq!(lines.iter().any(is_unknown), is_uncertain, "{text}");
+    }
+}
+
+#[test]
 fn a_request_that_failed_anyway_is_not_harmed() {
     let shape = request(&table(&shop()), "/admin x-api-key: wrong").0;
     for (status, source, count) in [
