@@ -345,14 +345,20 @@ async fn a_data_directory_of_level_14_opens_with_its_shared_secret() {
     check(&mut cluster, &expected).await;
     let table = cluster.get(0, "/v1/table").await.unwrap();
     assert_eq!(table["notCompiled"], json!([]));
-    let client = reqwest::Client::builder().no_proxy();
-    let client = client.redirect(reqwest::redirect::Policy::none());
-    let request = client.build().unwrap().get(cluster.nodes[0].proxy("/"));
-    let request = request.header("host", "shop_web.example");
-    let token = expected["token"].as_str().unwrap();
-    let response = request.bearer_auth(token).send().await.unwrap();
-    // The rule redirects the requests that pass its policy.
-    assert_eq!(response.status(), 302);
+    // The fixture's only rule redirects, and a redirect comes before the guards.
+    cluster
+        .put(0, "/v1/services/empty", &json!({"endpoints": []}))
+        .await;
+    let guarded = json!({"policies": ["p"], "rules": [{"backendRefs": [{"name": "empty"}]}]});
+    cluster
+        .put(0, "/v1/routes/guarded?wait=live", &guarded)
+        .await;
+    // The service has no endpoints, so a request that is allowed through gets a 503.
+    for (token, status) in [(expected["token"].as_str().unwrap(), 503), ("wrong", 401)] {
+        let request = cluster.client.get(cluster.nodes[0].proxy("/"));
+        let response = request.bearer_auth(token).send().await.unwrap();
+        assert_eq!(response.status(), status);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
