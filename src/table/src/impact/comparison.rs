@@ -11,7 +11,9 @@ use raftgate_model::{Kind, Name, ResourceKey};
 
 use super::effect::Effect;
 use super::forecast::{Branch, Forecaster, id, is_revoked};
-use super::lookup::{Found, depends_on_hidden, find, is_identifier, tests_identifiers};
+use super::lookup::{
+    Found, depends_on_hidden, find, gains_precedent, is_identifier, tests_identifiers,
+};
 use super::shape::{ResponseOrigin, RouteId, Shape, Transport};
 use crate::decision::Gate;
 use crate::{AttachedPolicy, CompiledRule, Snapshot};
@@ -130,8 +132,9 @@ impl<'t> Comparison<'t> {
                 rules != self.new.rules_of(&key) || chains(self.old) != chains(self.new)
             })
         };
-        let is_affected =
-            !difference.effects.is_empty() || shape.route.as_ref().is_some_and(has_changed);
+        let is_affected = !difference.effects.is_empty()
+            || shape.route.as_ref().is_some_and(has_changed)
+            || gains_precedent(self.old, self.new, shape);
         let route = [&shape.route, &difference.new_route, &difference.old_route]
             .into_iter()
             .flatten()

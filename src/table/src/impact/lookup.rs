@@ -12,6 +12,7 @@ use raftgate_model::spec::{
     Files, ListenerRole, PathMatch, PathMatchType, RouteMatch, StreamMode, Subject, ValueMatch,
 };
 
+use super::forecast::id;
 use super::shape::{Met, Shape, conditions, masked};
 use crate::decision::{CALL_TYPE, spellings};
 use crate::index::accepts;
@@ -185,6 +186,26 @@ fn rivals<'t>(
     }
     rivals.retain(|_| is_doubtful);
     rivals
+}
+
+/// Returns true if a further match for the shape's host and path precedes the rule that its request has found.
+/// That match may take a preflight, whose announced method is not kept.
+pub(super) fn gains_precedent(old: &Snapshot, new: &Snapshot, shape: &Shape) -> bool {
+    let [before, after] = [old, new].map(|table| {
+        let mut precedents = Vec::new();
+        let _ = table
+            .index
+            .walk(&shape.host, &shape.path, &mut |candidate| {
+                let rule = &candidate.rule;
+                if rule.rule_index == shape.rule && shape.route == Some(id(shape, rule)) {
+                    return ControlFlow::Break(());
+                }
+                precedents.push((&rule.route, candidate.route_match()));
+                ControlFlow::Continue(())
+            });
+        precedents
+    });
+    after.iter().any(|precedent| !before.contains(precedent))
 }
 
 /// Returns the services that a rule can reach, including fallbacks.

@@ -141,6 +141,11 @@ fn a_fallback_that_loses_its_response_is_predicted_although_the_files_are_refuse
 }
 
 #[test]
+fn a_rule_that_takes_a_preflight_from_another_is_reported() {
+    run(66, &mut Counts::new());
+}
+
+#[test]
 fn rare_seeds_show_their_situations() {
     for (seed, situation) in [
         // A wider rule gets another spelling of a place.
