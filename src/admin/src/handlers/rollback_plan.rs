@@ -265,11 +265,15 @@ fn of_revision(
     if changed_since.is_empty() {
         return Ok(changes);
     }
+    let named = changed_since.iter().take(NAMES_MAX);
     Err(Problem::conflict(format!(
         "later revisions changed {}; undo those first, or discard them with `raftgate rollback {} \
-         KIND/NAME`",
+         {}`, which deletes a resource that did not exist before revision {revision}",
         names(&changed_since),
-        revision.0 - 1
+        revision.0 - 1,
+        named
+            .map(|key| format!("{}/{}", key.kind, key.name))
+            .join(" ")
     )))
 }
 

@@ -84,7 +84,8 @@ async fn undo_and_a_partial_rollback_keep_other_changes() {
     assert_problem(
         &teams.call(admin, "POST /v1/rollback", &undo).await,
         409,
-        "Route \"a\"",
+        "Route \"a\"; undo those first, or discard them with `raftgate rollback 1 Route/a`, which \
+         deletes",
     );
 
     let partial = json!({"toRevision": 1, "resources": ["Route/a"]});
