@@ -218,7 +218,7 @@ async fn every_write_can_wait_and_says_what_may_be_stopped() {
         ),
         ("endpoint set twin a --address 127.0.0.1:1", 0, "registered"),
         (
-            "deploy twin --to 127.0.0.1:2",
+            "deploy twin --to 127.0.0.1:2 --wait --drain",
             1,
             "registered or discovered",
         ),

@@ -168,8 +168,8 @@ pub struct DeployArguments {
     #[arg(long, short, value_enum, default_value_t = Output::Table)]
     pub output: Output,
     /// Implied: a deploy always waits for all nodes, and drains
-    #[arg(long = "drain", visible_alias = "wait", action = clap::ArgAction::Count)]
-    pub implied: u8,
+    #[arg(long = "drain", visible_alias = "wait", overrides_with = "implied")]
+    pub implied: bool,
     /// Command that restarts one drained endpoint, and returns only after the old process has ended. It runs here,
     /// without a shell; {host}, {port} and {address} are replaced, and are also in RAFTGATE_ENDPOINT_HOST, _PORT and
     /// _ADDRESS
