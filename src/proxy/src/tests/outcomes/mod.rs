@@ -155,6 +155,9 @@ fn rare_seeds_show_their_situations() {
         (814, "found file"),
         // A refused call gets a weaker guard.
         (868, "loss"),
+        // The body is not read for the sake of another spelling's rule.
+        (1032, "explain agrees"),
+        (1102, "found endpoint"),
     ] {
         let mut counts = Counts::new();
         run(seed, &mut counts);

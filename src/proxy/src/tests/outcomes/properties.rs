@@ -81,11 +81,11 @@ impl Exchange<'_> {
     }
 
     fn matched(&self) -> Option<Matched> {
-        self.table.find(&self.request.view())
+        self.table.find(&self.request.view(self.table))
     }
 
     fn decisions<'m>(&self, matched: &'m Matched) -> Vec<Decision<'m>> {
-        let choices = matched.resolve_all(&self.request.view(), &Facts::default());
+        let choices = matched.resolve_all(&self.request.view(self.table), &Facts::default());
         choices
             .into_iter()
             .flat_map(|choice| choice.decisions)
@@ -94,7 +94,7 @@ impl Exchange<'_> {
 
     fn is_weighted(&self, table: &Arc<Snapshot>) -> bool {
         table
-            .find(&self.request.view())
+            .find(&self.request.view(table))
             .is_some_and(|matched| matched.rule.rule.backend_refs.len() > 1)
     }
 
@@ -203,7 +203,7 @@ impl Exchange<'_> {
 
     /// Checks that the prediction from the request's shape names exactly the harm that it has suffered.
     pub(super) fn prediction(&self, edit: &Edit<'_>, before: &Observed) -> Checked {
-        let view = self.request.view();
+        let view = self.request.view(edit.old);
         let mut shape = Shape::of_request(
             edit.old,
             AcceptedRoutes::All,
@@ -371,6 +371,29 @@ impl Exchange<'_> {
             .collect()
     }
 
+    /// Returns true if the edited service has gained its first endpoint, and only its fallback had refused the
+    /// request. That guard has never applied to the service's own endpoints, which can appear without a revision.
+    fn has_found_endpoint(&self, edit: &Edit<'_>, former: &Exchange<'_>) -> bool {
+        let Some(old) = former.matched() else {
+            return false;
+        };
+        let decisions = former.decisions(&old);
+        let has_refused = |decision| !former.refusers(&old, decision).is_empty();
+        let is_empty = |decision: &Decision<'_>| {
+            let service = decision.target.map(|target| target.service);
+            service.is_some_and(|service| {
+                service.id.name == edit.key.name && service.endpoints().is_empty()
+            })
+        };
+        let Some(index) = decisions.iter().position(is_empty) else {
+            return false;
+        };
+        let (passed, fallbacks) = decisions.split_at(index + 1);
+        self.header("x-service") == Some(edit.key.name.as_str())
+            && !passed.iter().any(has_refused)
+            && fallbacks.iter().any(has_refused)
+    }
+
     /// Returns true if an edit of the files has found one, whose policies are the same as before. The
     /// refusal was then that of the fallback, and no table knows which files exist.
     fn has_found_file(&self, edit: &Edit<'_>, former: &Exchange<'_>) -> bool {
@@ -460,6 +483,8 @@ impl Exchange<'_> {
             Ok("call with the same guards")
         } else if self.has_found_file(edit, &former) {
             Ok("found file")
+        } else if self.has_found_endpoint(edit, &former) {
+            Ok("found endpoint")
         } else if self.had_only_optional_authentication(&former) {
             Ok("optional authentication")
         } else {
@@ -473,7 +498,10 @@ impl Exchange<'_> {
     /// Checks that an open template or expression which takes a request from a guarded rule for the same
     /// backend is a hole, if it also matches paths outside that rule.
     pub(super) fn hole(&self, edit: &Edit<'_>, before: &Observed) -> Checked {
-        let both = edit.old.find(&self.request.view()).zip(self.matched());
+        let both = edit
+            .old
+            .find(&self.request.view(edit.old))
+            .zip(self.matched());
         let Some((guarded, open)) = both.filter(|(guarded, _)| {
             self.has_opened(before)
                 && guarded.rule.route != edit.key.name

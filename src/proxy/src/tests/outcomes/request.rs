@@ -6,7 +6,8 @@ use fastrand::Rng;
 use http::{HeaderMap, Method};
 use itertools::Itertools as _;
 use raftgate_model::spec::Subject;
-use raftgate_table::RequestView;
+use raftgate_table::body::WantedFields;
+use raftgate_table::{AcceptedRoutes, RequestView, Snapshot};
 
 use crate::tests::gateway::{Backend, Gateway, field, status};
 use crate::tests::http3::is_relayed;
@@ -38,8 +39,10 @@ pub(super) struct Request {
     pub(super) path: &'static str,
     pub(super) query: Option<&'static str>,
     pub(super) headers: HeaderMap,
-    /// The same headers, and those that the gateway computes.
-    matched_headers: HeaderMap,
+    /// The same headers, and those that the gateway computes without reading the body.
+    described_headers: HeaderMap,
+    /// The described headers, and the field of the body.
+    examined_headers: HeaderMap,
 }
 
 /// The end of a request, as its client sees it.
@@ -145,7 +148,8 @@ impl Request {
                     path,
                     query,
                     headers: HeaderMap::new(),
-                    matched_headers: HeaderMap::new(),
+                    described_headers: HeaderMap::new(),
+                    examined_headers: HeaderMap::new(),
                 };
                 let own = [
                     ("host", host),
@@ -166,13 +170,14 @@ impl Request {
                     request.address().parse().ok(),
                     method == Method::POST,
                 );
+                request.described_headers = headers.clone();
                 if method == Method::POST {
                     headers.insert(
                         Subject::name_of_field("/a").unwrap(),
                         Subject::encode(Some("1")),
                     );
                 }
-                request.matched_headers = headers;
+                request.examined_headers = headers;
                 all.push(request);
             }
         }
@@ -187,14 +192,23 @@ impl Request {
         }
     }
 
-    pub(super) fn view(&self) -> RequestView<'_> {
-        RequestView {
+    /// Returns the request as the proxy and `explain` see it. They read its body only if a rule of `table`
+    /// needs that.
+    pub(super) fn view(&self, table: &Snapshot) -> RequestView<'_> {
+        let described = RequestView {
             listener: "default",
             host: self.host,
             path: self.path,
             query: self.query,
             method: &self.method,
-            headers: &self.matched_headers,
+            headers: &self.described_headers,
+        };
+        match WantedFields::of(table, AcceptedRoutes::All, &described, None) {
+            Some(_) => RequestView {
+                headers: &self.examined_headers,
+                ..described
+            },
+            None => described,
         }
     }
 
