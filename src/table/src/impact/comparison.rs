@@ -283,6 +283,9 @@ impl<'t> Comparison<'t> {
                         served(&before).next().is_none() && branch.response.is_none();
                     let passed = if is_first_time { &[][..] } else { former };
                     changes = self.new_guards(passed, &branch.chain);
+                    if changes.is_empty() {
+                        changes = self.guards_of_former_fallback(&before, branch);
+                    }
                 }
                 let tests_address = |attached: &AttachedPolicy| {
                     attached.spec().is_some_and(|spec| spec.addresses.is_some())
@@ -363,6 +366,14 @@ impl<'t> Comparison<'t> {
         (400..500).contains(&shape.status)
             && shape.route == rule.map(|rule| id(shape, rule))
             && is_unrelated()
+    }
+
+    /// Returns the guards that the request now always meets, and formerly met only at a fallback.
+    fn guards_of_former_fallback(&self, before: &[Branch], after: &Branch) -> Vec<Effect> {
+        let certain = before.iter().flat_map(|branch| branch.first_chain.clone());
+        let mut effects = self.new_guards(&certain.collect_vec(), &after.first_chain);
+        effects.retain(|effect| matches!(effect, Effect::Guarded(_)));
+        effects
     }
 
     /// Returns the guards that the request gains, and a new cache.

@@ -29,6 +29,8 @@ pub(super) struct Branch {
     pub(super) service: Option<Name>,
     /// The policies whose guards the request may meet.
     pub(super) chain: Vec<AttachedPolicy>,
+    /// The policies whose guards the request meets even if it needs no fallback.
+    pub(super) first_chain: Vec<AttachedPolicy>,
     /// The gateway's own response, if it is certain.
     pub(super) response: Option<Effect>,
     /// Whether a missing file leads to another service.
@@ -151,15 +153,18 @@ impl<'t> Forecaster<'t> {
                 .concat(),
                 _ => String::new(),
             };
-            let is_guarded = first.meets_guards;
+            let chain = |decision: &Decision<'_>| {
+                if first.meets_guards {
+                    decision.policies.clone()
+                } else {
+                    Vec::new()
+                }
+            };
             Some(Branch {
                 share: choice.share,
                 service: first.target.map(|target| target.reference.name.clone()),
-                chain: if is_guarded {
-                    last.policies.clone()
-                } else {
-                    Vec::new()
-                },
+                chain: chain(last),
+                first_chain: chain(first),
                 response: response(first),
                 has_fallback: !fallbacks.is_empty(),
                 if_missing: fallbacks.iter().copied().find_map(response),

@@ -158,6 +158,10 @@ fn rare_seeds_show_their_situations() {
         // The body is not read for the sake of another spelling's rule.
         (1032, "explain agrees"),
         (1102, "found endpoint"),
+        // A guard of the fallback now applies to a file that exists.
+        (1175, "prediction is unknown, because a guard has changed"),
+        // Only a path with a doubled slash loses its guard.
+        (1276, "loss"),
     ] {
         let mut counts = Counts::new();
         run(seed, &mut counts);

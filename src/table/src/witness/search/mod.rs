@@ -301,8 +301,8 @@ impl<'a> Search<'a> {
         Some(())
     }
 
-    /// Records the losses of the borders in upper case. A place covers that spelling too, and `area`
-    /// gets it even if a narrower rule takes the path as it is written.
+    /// Records the losses of the borders in upper case, and with a doubled slash. A place covers those
+    /// spellings too, and `area` gets them even if a narrower rule takes the path as it is written.
     fn try_spellings(
         &mut self,
         area: &Area<'_>,
@@ -312,9 +312,12 @@ impl<'a> Search<'a> {
         let rests = borders
             .iter()
             .filter_map(|border| border.value.strip_prefix(area.start));
-        for rest in rests.filter(|rest| rest.contains(char::is_lowercase)) {
+        let spellings = rests
+            .filter(|rest| rest.contains(char::is_lowercase))
+            .flat_map(|rest| [rest.to_ascii_uppercase(), format!("/{rest}")]);
+        for rest in spellings {
             self.solver.spend(WITNESS_COST)?;
-            witness.path = [area.start, &rest.to_ascii_uppercase()].concat();
+            witness.path = [area.start, &rest].concat();
             let both = self.old.receive(&witness).zip(self.new.receive(&witness));
             if let Some((before, after)) = both {
                 for loss in after.losses(&after.decisions(), &before, self.solver) {
