@@ -1,9 +1,12 @@
 # Upgrades three voters and two learners under load, and checks that no request fails and that every admin credential keeps
 # its rights. Then an ephemeral node joins and leaves. Needs curl, haproxy, jq and python3.
-# Node N listens on 127.0.1.N, and `./old` and `./new` are the two programs.
+# Node N listens on 127.0.1.N, and `./old` and `./new` are the two programs. From 0.6.0 on, nodes restart in place.
 # Nodes 1 to 3 are voters, 4 and 5 are learners, and 6 is ephemeral.
 set -Eeuo pipefail
 trap 'echo "failed at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND"' ERR
+# shellcheck source=tests/cluster.sh
+. "$HERE/../cluster.sh"
+leave_first_process
 ip link set lo up
 ln -s "${OLD:?set it to the earlier program}" old
 ln -s "$PROGRAM" new
@@ -11,9 +14,8 @@ SERVERS=127.0.1.1:9081,127.0.1.2:9081,127.0.1.3:9081
 NODES=(1 2 3 4 5)
 FIRST_EPHEMERAL_ID=4294967296
 CLIENTS=(get-new get-reused post-new post-reused writes)
+FIRST_LEVEL_WITH_RESTART=45
 declare -a client_pids
-# shellcheck source=tests/cluster.sh
-. "$HERE/../cluster.sh"
 
 # Usage: ctl old|new ARGUMENT...
 ctl() { RAFTGATE_SERVER=$SERVERS RAFTGATE_CA=certs/ca.pem RAFTGATE_TOKEN=full-secret "./$1" "${@:2}"; }
@@ -82,10 +84,16 @@ check_rights() {
 upgrade_node() {
     local leader
     leader=$(admin "$1" /v1/cluster | jq .leader)
-    echo "result: node $1 is stopped while node $leader leads"
-    kill -TERM "${node_pids[$1]}"
-    wait "${node_pids[$1]}"
-    start_node "$1" ./new
+    ln -sfn new "program$1"
+    if ((old_level >= FIRST_LEVEL_WITH_RESTART)); then
+        echo "result: node $1 restarts in place while node $leader leads"
+        ./new restart --unsupervised --config "node$1.toml" | grep -F "$(./new --version | cut -d' ' -f2)"
+    else
+        echo "result: node $1 is stopped while node $leader leads"
+        kill -TERM "${node_pids[$1]}"
+        wait "${node_pids[$1]}"
+        start_node "$1" "./program$1"
+    fi
     within 30 admin "$1" /readyz
     within 30 all_are_up
     within 30 is_live_on "${NODES[@]}"
@@ -104,6 +112,7 @@ wait $!
 ./old certs ca --dir other-certs
 ./old certs client operator --dir other-certs
 for n in "${NODES[@]}"; do
+    ln -s old "program$n"
     ./old certs node "$n" --host "127.0.1.$n"
     files="cert = 'certs/node$n.pem', key = 'certs/node$n-key.pem'"
     TOP_KEYS='shutdown_delay = "3s"' CLUSTER_KEYS="tls = { ca = 'certs/ca.pem', $files }" LISTENER_KEYS='proxy_protocol = true' \
@@ -115,10 +124,10 @@ tokens = [
 ]" write_node "$n"
 done
 sha256sum node?.toml certs/* > files.sha256
-for n in 1 2 3; do start_node $n ./old; done
+for n in 1 2 3; do start_node $n ./program$n; done
 for n in 1 2 3; do within 30 admin $n /readyz/control; done
 for n in 4 5; do
-    start_node $n ./old
+    start_node $n ./program$n
     within 30 admin $n /readyz/control
 done
 old_level=$(admin 1 /v1/cluster | jq -e .featureLevel)
