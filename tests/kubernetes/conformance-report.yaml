@@ -1,5 +1,5 @@
 apiVersion: gateway.networking.k8s.io/v1
-date: "2027-01-05T04:11:32Z"
+date: "2027-01-05T10:18:50Z"
 gatewayAPIChannel: experimental
 gatewayAPIVersion: v1.7.0
 implementation:
@@ -8,7 +8,7 @@ implementation:
   organization: raftgate
   project: raftgate
   url: https://raftgate.internal
-  version: 0.6.0
+  version: 0.7.0
 kind: ConformanceReport
 mode: default
 profiles:
