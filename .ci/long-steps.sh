@@ -357,8 +357,8 @@ step_instructions() {
     after release
     needs valgrind nginx-light nghttp2-client
     local real=(env PATH="$PATH:$PWD/target/release" benches/real_instructions.py target/release/raftgate)
-    check "${real[@]}" browser --recorded 98797
-    check "${real[@]}" http2-both-sides --recorded 135243
+    check "${real[@]}" browser --recorded 96045
+    check "${real[@]}" http2-both-sides --recorded 134721
     check env RECORDED=34283 RATE=250 benches/instructions.sh target/release/raftgate
     check env RECORDED=559138 RATE=20 WRITES=1 benches/instructions.sh target/release/raftgate
 }
