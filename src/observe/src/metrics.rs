@@ -66,7 +66,10 @@ impl fmt::Debug for Sampling {
 ///
 /// A new family is marked `hidden`, because the released API of [`Metrics`] must not grow.
 macro_rules! families {
-    ($( $(#[doc = $doc:literal])+ $field:ident : $type:ident = $name:literal $([$($label:literal),+])? $(, $hidden:ident)? ; )+) => {
+    ($(
+        $(#[doc = $doc:literal])+
+        $field:ident : $type:ident = $name:literal $([$($label:literal),+])? $(, $hidden:ident)? ;
+    )+) => {
         /// Handles to all metric families of this node. Clones share the families.
         #[derive(Debug, Clone)]
         pub struct Metrics {
