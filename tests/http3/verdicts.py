@@ -7,10 +7,11 @@ import json
 import ssl
 import sys
 
-from aioquic.asyncio import QuicConnectionProtocol, connect
+from aioquic.asyncio import QuicConnectionProtocol
 from aioquic.h3.connection import H3Connection
 from aioquic.h3.events import HeadersReceived
 from aioquic.quic.configuration import QuicConfiguration
+from aioquic.quic.connection import QuicConnection
 from aioquic.quic.events import ConnectionTerminated, StreamReset
 
 
@@ -35,8 +36,16 @@ class Client(QuicConnectionProtocol):
 async def main():
     settings = QuicConfiguration(alpn_protocols=["h3"], server_name="a.example", verify_mode=ssl.CERT_NONE)
     for stream in json.load(sys.stdin):
-        async with connect(sys.argv[1], int(sys.argv[2]), configuration=settings, create_protocol=Client) as client:
-            print(await client.send(bytes(stream)))
+        # aioquic's `connect` binds a wildcard address, which can take the UDP port of another test's gateway.
+        transport, client = await asyncio.get_running_loop().create_datagram_endpoint(
+            lambda: Client(QuicConnection(configuration=settings)), local_addr=("127.0.0.1", 0)
+        )
+        client.connect((sys.argv[1], int(sys.argv[2])))
+        await client.wait_connected()
+        print(await client.send(bytes(stream)))
+        client.close()
+        await client.wait_closed()
+        transport.close()
 
 
 asyncio.run(main())

@@ -10,7 +10,7 @@ mod relay;
 mod repeated;
 
 use std::cell::Cell;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 
 use raftgate_config::ListenerTlsConfig;
 use raftgate_model::Kind::{Certificate, Route, Service};
@@ -52,14 +52,18 @@ fn with_http3(http3: bool) -> ListenerRole {
 }
 
 /// Switches HTTP/3 on. The listeners move to their own address, because a port that is free for TCP may
-/// be in use for UDP, by a client or by an earlier gateway that is still draining.
+/// be in use for UDP, by a client or by an earlier gateway that is still draining. A UDP socket on a wildcard
+/// address occupies its port there too, so the port must be free for both protocols.
 pub(super) fn enable(bound: &mut BoundListener) {
     use std::sync::atomic::{AtomicU16, Ordering};
 
     static NEXT: AtomicU16 = AtomicU16::new(1);
     let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     let address = SocketAddr::from(([127, 3, high, low], 0));
-    let mut moved = bind(bound.options.clone(), address, bound.sockets.len()).unwrap();
+    let mut moved = (0..100)
+        .map(|_| bind(bound.options.clone(), address, bound.sockets.len()).unwrap())
+        .find(|candidate| UdpSocket::bind(candidate.address()).is_ok())
+        .unwrap();
     let all = std::iter::once(&bound.options).chain(&bound.sharing);
     let roles = all.map(|options| {
         let former = bound.roles.iter().find(|it| it.name() == options.name);
