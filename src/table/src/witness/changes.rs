@@ -63,6 +63,13 @@ impl<'t> Area<'t> {
         &self.conditions.path
     }
 
+    /// Returns true if the match also requires a method, a header or a query parameter.
+    pub(super) fn has_conditions(&self) -> bool {
+        self.conditions.method.is_some()
+            || !self.conditions.headers.is_empty()
+            || !self.conditions.query_params.is_empty()
+    }
+
     /// Returns false if none of its paths starts with this text.
     pub(super) fn may_start_with(&self, text: &str) -> bool {
         self.start.starts_with(text) || text.starts_with(self.start)

@@ -162,6 +162,8 @@ fn rare_seeds_show_their_situations() {
         (1175, "prediction is unknown, because a guard has changed"),
         // Only a path with a doubled slash loses its guard.
         (1276, "loss"),
+        // That path is refused as ambiguous, except with the query of another rule.
+        (1438, "loss"),
     ] {
         let mut counts = Counts::new();
         run(seed, &mut counts);

@@ -213,8 +213,11 @@ impl<'a> Search<'a> {
         let changes = self.changes;
         let has_outer_guards = changes.has_outer_guards();
         // A rewrite can lead into a place, so such a rule's guards differ from those of its neighbours.
+        // A rule's conditions can decide whether a neighbour gets another spelling of a place.
         let is_special = |area: &Area<'_>| {
-            changes.is_guarded(area.rule) || (has_outer_guards && rewrites(area).next().is_some())
+            changes.is_guarded(area.rule)
+                || (has_outer_guards && rewrites(area).next().is_some())
+                || (!changes.places.is_empty() && area.has_conditions())
         };
         let mut special = ByHost::default();
         let mut plain = ByHost::default();
@@ -293,9 +296,11 @@ impl<'a> Search<'a> {
                     &mut witness,
                 )?;
             }
-            if let [area] = areas {
+            if areas.len() == 1 || areas.iter().any(Area::has_conditions) {
                 witness.method.clone_from(&request.method);
-                self.try_spellings(area, &borders, witness)?;
+                for area in areas {
+                    self.try_spellings(area, &borders, &mut witness)?;
+                }
             }
         }
         Some(())
@@ -307,7 +312,7 @@ impl<'a> Search<'a> {
         &mut self,
         area: &Area<'_>,
         borders: &[PathMatch],
-        mut witness: Witness,
+        witness: &mut Witness,
     ) -> Option<()> {
         let rests = borders
             .iter()
@@ -318,10 +323,10 @@ impl<'a> Search<'a> {
         for rest in spellings {
             self.solver.spend(WITNESS_COST)?;
             witness.path = [area.start, &rest].concat();
-            let both = self.old.receive(&witness).zip(self.new.receive(&witness));
+            let both = self.old.receive(witness).zip(self.new.receive(witness));
             if let Some((before, after)) = both {
                 for loss in after.losses(&after.decisions(), &before, self.solver) {
-                    self.record(loss, &witness)?;
+                    self.record(loss, witness)?;
                 }
             }
         }
