@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use http::header::{ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE, ORIGIN};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use itertools::Itertools as _;
 use raftgate_model::Name;
 use raftgate_model::hostname::intersect;
 use raftgate_model::spec::{
@@ -205,7 +206,12 @@ pub(super) fn gains_precedent(old: &Snapshot, new: &Snapshot, shape: &Shape) -> 
             });
         precedents
     });
-    after.iter().any(|precedent| !before.contains(precedent))
+    let before = before.into_iter().into_group_map();
+    after.iter().any(|(route, conditions)| {
+        before
+            .get(route)
+            .is_none_or(|all| !all.contains(conditions))
+    })
 }
 
 /// Returns the services that a rule can reach, including fallbacks.
