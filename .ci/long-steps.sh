@@ -334,6 +334,12 @@ step_bad-links() {
     check benches/bad_links.py "$PROGRAM"
 }
 
+step_slow-links() {
+    after build
+    needs nginx-light
+    check tests/run listeners slow_links
+}
+
 step_restarts() {
     before_faults
     check "$suite" test --workload traffic --nemesis in-place --time 40 --seed 1

@@ -2,6 +2,7 @@
 
 import socket
 import sys
+import time
 
 
 def udp() -> socket.socket:
@@ -10,12 +11,12 @@ def udp() -> socket.socket:
     return own
 
 
-def echo(port: int) -> None:
-    """Returns the sender's port for `who`, and every other datagram unchanged."""
+def echo(port: int, network: int = 0) -> None:
+    """Returns the sender's port for `who`, and every other datagram unchanged. It listens on 127.0.`network`.1."""
     server = udp()
     server.settimeout(None)
     server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
-    server.bind(("127.0.0.1", port))
+    server.bind((f"127.0.{network}.1", port))
     while True:
         datagram, sender = server.recvfrom(65536)
         server.sendto(str(sender[1]).encode() if datagram == b"who" else datagram, sender)
@@ -52,6 +53,22 @@ def flood(port: int, count: int) -> None:
             sender.sendto(b"x", ("127.0.1.1", port))
 
 
+def largest(port: int, network: int) -> None:
+    """Sends the largest datagram from 127.0.`network`.1, and expects it back."""
+    with udp() as sender:
+        sender.bind((f"127.0.{network}.1", 0))
+        sender.sendto(bytes(65507), ("127.0.1.1", port))
+        assert sender.recv(65536) == bytes(65507)
+
+
+def overrun(port: int) -> None:
+    """Sends 2.4 MB in one flow, at up to 50 Mbit/s."""
+    with udp() as sender:
+        for _ in range(2000):
+            sender.sendto(bytes(1200), ("127.0.1.1", port))
+            time.sleep(0.0002)
+
+
 def broadcast(port: int) -> None:
     with udp() as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
@@ -60,11 +77,4 @@ def broadcast(port: int) -> None:
 
 
 NUMBERS = [int(word) for word in sys.argv[2:]]
-if sys.argv[1] == "echo":
-    echo(*NUMBERS)
-elif sys.argv[1] == "ask":
-    ask(*NUMBERS)
-elif sys.argv[1] == "broadcast":
-    broadcast(*NUMBERS)
-else:
-    flood(*NUMBERS)
+{command.__name__: command for command in (echo, ask, flood, largest, overrun, broadcast)}[sys.argv[1]](*NUMBERS)
