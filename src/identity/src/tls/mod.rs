@@ -68,7 +68,7 @@ pub use files::FileError;
 pub use names::{ANY_EPHEMERAL, node_of};
 pub use names::{CallerName, Validity};
 pub use peer::{Accepted, PeerFiles, PeerTls};
-pub use signer::{Signer, SigningKey, to_pem};
+pub use signer::{LastRenewal, Signer, SigningKey, to_pem};
 pub use ticket::{InvitationCode, InvitationCodeError};
 
 /// Returns the cryptography of clients, keys and certificates.

@@ -121,6 +121,15 @@ impl SigningKey {
     }
 }
 
+/// The result of the last completed renewal, or the state of the files before the first one.
+#[derive(Debug, Clone, Default)]
+pub struct LastRenewal {
+    /// The CA that the renewal has used. [`Signer::key`] already changes while the node has its old private key.
+    pub key: Option<Arc<SigningKey>>,
+    /// The reason why the renewal has failed.
+    pub problem: Option<String>,
+}
+
 /// The owner of a node's certificate files. Methods that return a `Result` block on the disk.
 #[derive(Debug)]
 pub struct Signer {
@@ -131,7 +140,7 @@ pub struct Signer {
     /// Whether the admin API uses only one of the two files, so that a new key would break it.
     is_pair_split: bool,
     key: watch::Sender<Option<Arc<SigningKey>>>,
-    problem: watch::Sender<Option<String>>,
+    last_renewal: Mutex<LastRenewal>,
     writing: Mutex<()>,
 }
 
@@ -144,10 +153,11 @@ impl Signer {
             hosts: Vec::new(),
             is_pair_split: false,
             key: watch::Sender::default(),
-            problem: watch::Sender::default(),
+            last_renewal: Mutex::default(),
             writing: Mutex::default(),
         };
-        signer.read_key()?;
+        let key = signer.read_key()?;
+        signer.last_renewal.lock().key = key;
         Ok(signer)
     }
 
@@ -183,7 +193,12 @@ impl Signer {
 
     /// Returns the reason why the last renewal has failed.
     pub fn problem(&self) -> Option<String> {
-        self.problem.borrow().clone()
+        self.last_renewal().problem
+    }
+
+    /// Returns the CA and the problem of the same renewal.
+    pub fn last_renewal(&self) -> LastRenewal {
+        self.last_renewal.lock().clone()
     }
 
     /// Completes once a rotation has retired the certificate `leaf`.
@@ -207,11 +222,11 @@ impl Signer {
         // During a restart in place, two processes sign. Some network file systems cannot lock.
         let directory = File::open(self.files.cert.with_file_name("."));
         let _ = directory.as_ref().map(File::lock);
-        self.problem.send_replace(
-            self.sign(now, is_forced)
-                .err()
-                .map(|error| error.to_string()),
-        );
+        let result = self.sign(now, is_forced);
+        *self.last_renewal.lock() = LastRenewal {
+            key: self.key(),
+            problem: result.err().map(|error| error.to_string()),
+        };
     }
 
     fn sign(&self, now: SystemTime, is_forced: bool) -> Result<(), FileError> {

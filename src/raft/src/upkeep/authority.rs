@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftgate_base::pb::peer as pb;
-use raftgate_identity::tls::{FileError, PeerTls, Signer, SigningKey};
+use raftgate_identity::tls::{FileError, LastRenewal, PeerTls, Signer, SigningKey};
 use raftgate_model::upkeep::{NewAuthority, Rotation, SoleAuthority};
 use raftgate_model::{NodeId, Stored as _};
 
@@ -106,12 +106,11 @@ impl ClusterCa {
         if id != core.node_id() {
             return core.member_reports.report(id)?.signing().cloned();
         }
-        let signer = self.signer()?;
-        let key = signer.key();
+        let LastRenewal { key, problem } = self.signer()?.last_renewal();
         Some(pb::Signing {
             is_rotating: key.as_ref().is_some_and(|key| key.is_rotating()),
             authority: key.map_or_else(Bytes::new, |key| Bytes::copy_from_slice(&key.id.0)),
-            replaces_key: signer.problem().is_none(),
+            replaces_key: problem.is_none(),
         })
     }
 

@@ -210,6 +210,28 @@ fn a_key_that_cannot_be_replaced_is_certified_and_stays_a_problem() {
 }
 
 #[test]
+fn a_new_ca_is_not_reported_before_its_renewal_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let signer = signer(dir.path());
+    chain_at(&signer, dir.path(), SystemTime::now());
+    let old = signer.key().unwrap();
+    let new = Authority::create_lasting(Some(&old.authority)).unwrap();
+    let text = [new.key.as_str(), &new.certificate].concat();
+    // The second call reads the file that the first has written, as a renewal does at its start.
+    signer.adopt(&text).unwrap();
+    signer.adopt(&text).unwrap();
+    let new_id = signer.key().unwrap().id;
+    assert_ne!(new_id, old.id);
+    assert_eq!(signer.last_renewal().key.unwrap().id, old.id);
+
+    fs::create_dir(dir.path().join("key.next.new")).unwrap();
+    signer.refresh(SystemTime::now(), false);
+    let renewal = signer.last_renewal();
+    assert_eq!(renewal.key.unwrap().id, new_id);
+    assert!(renewal.problem.unwrap().contains("cannot be replaced"));
+}
+
+#[test]
 fn a_certificate_gains_the_present_hosts() {
     let dir = tempfile::tempdir().unwrap();
     let signer = signer(dir.path()).for_node(&node_file(dir.path(), "node"));
