@@ -45,7 +45,8 @@ step_build-next() {
 step_release() { must cargo build --locked --release -p raftgate -p raftgate-load; }
 
 # Usage: build_old COMMIT NAME. The program is target/NAME/bin/raftgate.
-build_old() { must cargo install --locked --debug --git "file://$PWD" --rev "$1" --root "target/$2" raftgate; }
+# The releases share one build folder, so that they compile their common dependencies once.
+build_old() { must cargo install --locked --debug --git "file://$PWD" --rev "$1" --root "target/$2" --target-dir target/old raftgate; }
 step_format-1() { build_old 37aaf08 format-1; }
 step_level-11() { build_old a0c6888 level-11; }
 step_level-18() { build_old 108c8a2b level-18; }
