@@ -209,8 +209,8 @@ fn without_harm(
         ),
         Coverage::Unknown => (
             "unjudged",
-            "it was not judged, or no longer is: a node follows its recent revisions for an hour, \
-             and until it restarts"
+            "it was not judged, or no longer is: a node follows a revision for up to an hour, \
+             unless it restarts or thousands of other resources change"
                 .to_owned(),
         ),
         Coverage::Partial => (

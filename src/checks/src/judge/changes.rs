@@ -1,6 +1,6 @@
 //! Finds the recent revisions that have changed a resource on which a request depends.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::BuildHasher as _;
 use std::ops::Range;
 use std::time::Instant;
@@ -8,7 +8,7 @@ use std::time::Instant;
 use raftgate_model::schema::walk::references_in;
 use raftgate_model::{Digest, Kind, Name, ResourceKey, Revision, State};
 
-/// The number of changed resources that are kept.
+/// The number of changed resources that are kept, both for the latest revisions and for the followed ones.
 const CHANGES_MAX: usize = 4_096;
 /// The number of resources whose references are kept.
 const RESOURCES_MAX: usize = 1_024;
@@ -87,16 +87,32 @@ impl Changes {
     }
 
     /// Forgets the revisions that are too old or too many.
-    pub(super) fn expire(&mut self, is_old: impl Fn(Instant) -> bool) {
-        while let Some(oldest) = self
-            .revisions
-            .first_entry()
-            .filter(|oldest| self.by_resource.len() > CHANGES_MAX || is_old(oldest.get().live_at))
-        {
-            let (revision, entry) = oldest.remove_entry();
-            for id in entry.changed {
-                self.by_resource.remove(&(id, revision));
+    ///
+    /// The `followed` revisions have room of their own, so that writes to other resources do not end their verdicts.
+    pub(super) fn expire(
+        &mut self,
+        is_old: impl Fn(Instant) -> bool,
+        followed: &HashSet<Revision>,
+    ) {
+        let mut all_changes = 0;
+        let mut followed_changes = 0;
+        let mut expired = Vec::new();
+        for (revision, entry) in self.revisions.iter().rev() {
+            all_changes += entry.changed.len();
+            let mut has_room = all_changes <= CHANGES_MAX;
+            if followed.contains(revision) {
+                followed_changes += entry.changed.len();
+                has_room |= followed_changes <= CHANGES_MAX;
             }
+            if !has_room || is_old(entry.live_at) {
+                expired.push(*revision);
+                for id in &entry.changed {
+                    self.by_resource.remove(&(*id, *revision));
+                }
+            }
+        }
+        for revision in expired {
+            self.revisions.remove(&revision);
         }
     }
 

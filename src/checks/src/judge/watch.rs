@@ -124,7 +124,9 @@ impl Watch {
 
     fn expire(&mut self, now: Instant) {
         let is_old = |time: Instant| time + LIFETIME < now;
-        self.changes.expire(is_old);
+        let cases = self.tracks.values().flat_map(|track| &track.cases);
+        let followed = cases.flat_map(|case| [case.revision, case.through]);
+        self.changes.expire(is_old, &followed.collect());
         self.tracks.retain(|_, track| {
             track.cases.retain(|case| !is_old(case.live_at));
             track

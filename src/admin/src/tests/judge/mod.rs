@@ -518,3 +518,27 @@ async fn the_slow_failures_of_a_new_endpoint_are_not_blamed_on_a_revision() {
     assert!(world.all_harms()[0].endpoints.is_some());
     assert_eq!(world.blamed(), []);
 }
+
+#[tokio::test]
+async fn writes_to_other_resources_do_not_end_a_verdict() {
+    let mut world = shop(1, 0.0).await;
+    let broken = world.change(&edit(1)).await;
+    let mut unrelated = Vec::new();
+    for batch in 0..5 {
+        let service = json!({"endpoints": [{"address": "127.0.0.1:7"}]});
+        let ids = (0..1_000).map(|index| format!("Service/other-{batch}-{index}"));
+        let services = Value::from_iter(ids.map(|id| (id, service.clone())));
+        unrelated.push(world.change(&services).await);
+        world.run(3.0, "", FAILS, 1.0);
+    }
+    let coverage = |world: &World, revision| world.cases(&[revision].into())[&revision].coverage;
+    assert_eq!(coverage(&world, broken), Coverage::Complete);
+    assert_eq!(world.blamed(), [broken]);
+    // The memory stays bounded, because revisions without requests still make room.
+    assert_eq!(coverage(&world, unrelated[0]), Coverage::Unknown);
+    assert_eq!(coverage(&world, unrelated[1]), Coverage::Complete);
+
+    world.now += Duration::from_secs(3_600);
+    world.tick();
+    assert_eq!(coverage(&world, broken), Coverage::Unknown);
+}
