@@ -234,25 +234,57 @@ pub(super) fn an_idle_connection_is_closed() {
     });
 }
 
-#[test]
-fn the_gateway_learns_to_close_before_the_backends_idle_timeout() {
+/// Returns a function that sends a request through a new gateway, and returns the backend's end of the connection.
+fn idle_connections(response: String) -> impl Fn() -> std::net::TcpStream {
     let (sender, connections) = std::sync::mpsc::channel();
     let backend = Backend::raw(move |mut stream| {
         super::gateway::read_message(&mut stream, &mut Vec::new());
-        stream.write_all(OK.as_bytes()).unwrap();
+        stream.write_all(response.as_bytes()).unwrap();
         sender.send(stream).unwrap();
     });
     let gateway = Gateway::to(&backend);
-    let idle_connection = || {
+    move || {
+        let _keeps_running = &backend;
         assert_eq!(status(&gateway.get("/")), 200);
         let stream = connections.recv().unwrap();
         stream.set_nonblocking(true).unwrap();
         stream
-    };
-    let is_closed = |stream: &std::net::TcpStream| match stream.peek(&mut [0]) {
+    }
+}
+
+fn is_closed(stream: &std::net::TcpStream) -> bool {
+    match stream.peek(&mut [0]) {
         Err(error) => error.kind() != std::io::ErrorKind::WouldBlock,
         Ok(_) => true,
-    };
+    }
+}
+
+#[test]
+fn the_gateway_closes_before_the_idle_timeout_that_a_backend_announces() {
+    for (value, is_announced) in [
+        ("timeout=5", true),
+        ("max=100, Timeout = 5", true),
+        ("max=5", false),
+        ("timeout=soon", false),
+        ("timeout=18446744073709551615", false),
+    ] {
+        let response = OK.replacen("\r\n", &format!("\r\nKeep-Alive: {value}\r\n"), 1);
+        let idle_connection = idle_connections(response);
+        let stream = idle_connection();
+        pass(1500);
+        assert!(!is_closed(&stream), "{value}");
+        pass(3400);
+        if is_announced {
+            block_until("the gateway's close", || is_closed(&stream));
+        } else {
+            assert!(!is_closed(&stream), "{value}");
+        }
+    }
+}
+
+#[test]
+fn the_gateway_learns_to_close_before_the_backends_idle_timeout() {
+    let idle_connection = idle_connections(OK.to_owned());
     let first = idle_connection();
     pass(5000);
     assert!(!is_closed(&first));

@@ -22,6 +22,12 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(2300);
 /// The time for which a backend's timeout is remembered. The close may only have been a restart.
 const TIMEOUT_MEMORY: Duration = Duration::from_secs(600);
 
+/// Returns the idle time after which the gateway closes a connection, so that it precedes the backend's `timeout`.
+fn limit_below(timeout: Duration) -> Duration {
+    let limit = timeout.saturating_sub(TIMEOUT_MARGIN);
+    limit.clamp(Duration::from_millis(800), IDLE_MAX)
+}
+
 impl Endpoint {
     /// Learns the backend's idle timeout from a connection that it has closed. A POST that is sent at the
     /// moment of such a close fails, because it cannot be repeated.
@@ -29,8 +35,7 @@ impl Endpoint {
     fn note_idle_close(&self, since: Instant, now: Instant) {
         let idle_time = now.saturating_duration_since(since);
         if idle_time >= TIMEOUT_MIN {
-            let limit = idle_time.saturating_sub(TIMEOUT_MARGIN);
-            let limit = limit.clamp(Duration::from_millis(800), IDLE_MAX);
+            let limit = limit_below(idle_time);
             self.idle_limit.set(Some((limit, now + TIMEOUT_MEMORY)));
         }
     }
@@ -52,7 +57,8 @@ impl Endpoint {
             if !is_open {
                 self.note_idle_close(*since, now);
             }
-            is_open && now.duration_since(*since) < limit
+            let announced = connection.idle_timeout().map_or(IDLE_MAX, limit_below);
+            is_open && now.duration_since(*since) < limit.min(announced)
         });
         self.budget.remove(before - idle.len());
         self.shared.sweep(now, IDLE_MAX);

@@ -3,6 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use http::{Request, Response, StatusCode};
@@ -12,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::super::body::RequestBody;
 use super::error::Http1Error;
 use super::framing::{Content, Piece};
+use super::head::announced_timeout;
 use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::wire::{IdleInput, Wire};
@@ -34,6 +36,8 @@ pub(crate) struct Http1 {
     is_between_exchanges: bool,
     /// True if the connection carried an earlier exchange.
     is_reused: bool,
+    /// The idle time after which the backend closes the connection, if its first response has announced one.
+    idle_timeout: Option<Duration>,
     /// A 101 response that arrived before the request body was sent.
     switching: Option<Box<Response<()>>>,
     /// True if the connection has switched to another protocol, which handles its own shutdown.
@@ -54,6 +58,7 @@ impl Http1 {
             is_kept: false,
             is_between_exchanges: true,
             is_reused: false,
+            idle_timeout: None,
             switching: None,
             is_switched: false,
             write_error: None,
@@ -103,6 +108,9 @@ impl Http1 {
             if let Some(head) = head {
                 self.content = head.content;
                 self.is_kept = head.is_kept;
+                if !self.is_reused {
+                    self.idle_timeout = announced_timeout(head.response.headers());
+                }
                 if head.response.status() == StatusCode::SWITCHING_PROTOCOLS && !outgoing.is_done()
                 {
                     if !outgoing.has_content() {
@@ -243,6 +251,11 @@ impl Http1 {
     /// Returns true if the connection carried an earlier exchange.
     pub(crate) fn is_reused(&self) -> bool {
         self.is_reused
+    }
+
+    /// Returns the idle time after which the backend has announced to close the connection.
+    pub(crate) fn idle_timeout(&self) -> Option<Duration> {
+        self.idle_timeout
     }
 
     /// Checks whether any input has arrived since the last exchange. If so, the connection cannot

@@ -1,6 +1,7 @@
 //! Writes the request line and headers, and parses the status line and headers of the response.
 
 use std::mem::MaybeUninit;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::header::{
@@ -189,6 +190,16 @@ pub(super) fn parse(
         is_kept,
         rest: bytes.slice(length..),
     }))
+}
+
+/// Returns the timeout in a header such as `Keep-Alive: timeout=5, max=100`.
+#[cold]
+pub(super) fn announced_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let parameters = headers.get("keep-alive")?.to_str().ok()?.split(',');
+    let (_, seconds) = parameters
+        .filter_map(|parameter| parameter.split_once('='))
+        .find(|(name, _)| name.trim().eq_ignore_ascii_case("timeout"))?;
+    seconds.trim().parse().ok().map(Duration::from_secs)
 }
 
 /// Converts a parser error. httparse reports a folded header (RFC 9112 §5.2) as an invalid name.
