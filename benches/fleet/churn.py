@@ -21,6 +21,8 @@ WRITE_RATE = 5
 CHECK_INTERVAL = 0.25
 EPHEMERAL_TIMEOUT = 60
 GRACE_TIME = 20
+# The state remembers a killed node for this long, because a drain must know that it may still proxy.
+SILENCED_RETENTION = 600
 OPERATIONS_MAX = 10_000
 # The positions of `History`, `LargeRevision` and `Message` in `StateRecord`.
 HISTORY_RECORDS = {2, 7, 10}
@@ -218,6 +220,7 @@ async def churn(cluster: Cluster, options: Namespace, report: Report) -> None:
     members = await member_count(cluster)
     report.figure("members at the start, at most, and at the end", f"{cluster.size}, {outcomes.members_max}, {members}")
     report.at_most("difference between members and running nodes", abs(members - len(outcomes.remaining())), 0)
+    await asyncio.sleep(SILENCED_RETENTION + GRACE_TIME)
     records, size = await state_size(leader)
     report.at_most(f"growth of the state's {records_before} records", records - records_before, 0)
     report.at_most(f"growth of the state's {bytes_before} bytes", size - bytes_before, HEADER_GROWTH_MAX)

@@ -363,11 +363,7 @@ impl Node {
     /// Returns true if the voters confirm the time of [`raftgate_base::clock::now`].
     #[doc(hidden)]
     pub fn is_clock_confirmed(&self) -> bool {
-        raftgate_base::clock::is_agreed()
-            || self
-                .shared()
-                .wall_clock
-                .is_clock_undisputed(&self.shared().core)
+        self.shared().is_clock_confirmed()
     }
 
     /// Returns true once a leader has reached this process, and it has applied that leader's log.

@@ -94,6 +94,9 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: Waiting) {
                 (Some(term), Some((known, _))) if term == known && !has_stalled => leading,
                 (term, _) => term.map(|term| (term, now)),
             };
+            if let Err(error) = forget_silenced(&shared).await {
+                tracing::debug!(%error, "cannot forget the removed ephemeral nodes yet");
+            }
             let (mut changes, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
             let expired = leading.map(|(_, since)| shared.roster.expired(core, since));
             if let Some(expired) = expired.filter(|expired| !expired.is_empty()) {
@@ -143,21 +146,27 @@ impl Roster {
 async fn note_silenced(shared: &Arc<Shared>, ids: &[NodeId]) -> Result<(), MemberError> {
     let core = &shared.core;
     let now = raftgate_base::clock::now();
-    let state = core.state();
-    let old = Silenced::all(state.status()).filter(|(_, node)| !node.is_recent(now));
-    let mut documents = Vec::from_iter(old.map(|(id, _)| Silenced::remove(id)));
     let membership = core.tiers.membership();
-    documents.extend(ids.iter().filter_map(|id| {
+    let documents = ids.iter().filter_map(|id| {
         let address = membership.get_node(id)?.peer_address.clone();
         Some(Silenced { address, at: now }.put(&id.to_string()))
-    }));
-    write_documents(
-        shared,
-        None,
-        documents,
-        Instant::now() + core.timing.for_commit(BATCH_TIMEOUT),
-    )
-    .await
+    });
+    let deadline = Instant::now() + core.timing.for_commit(BATCH_TIMEOUT);
+    write_documents(shared, None, documents.collect(), deadline).await
+}
+
+/// Deletes the records of [`note_silenced`] that no drain needs any more, if this node leads.
+async fn forget_silenced(shared: &Arc<Shared>) -> Result<(), MemberError> {
+    let core = &shared.core;
+    let now = raftgate_base::clock::now();
+    let state = core.state();
+    let old = Silenced::all(state.status()).filter(|(_, node)| !node.is_recent(now));
+    let documents = Vec::from_iter(old.map(|(id, _)| Silenced::remove(id)));
+    if documents.is_empty() || !core.leads_with_quorum() || !shared.is_clock_confirmed() {
+        return Ok(());
+    }
+    let deadline = Instant::now() + core.timing.for_commit(BATCH_TIMEOUT);
+    write_documents(shared, None, documents, deadline).await
 }
 
 /// Returns the age of the last message that a member has acknowledged. A node that waits for a

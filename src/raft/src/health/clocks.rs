@@ -81,6 +81,13 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     core.stopping.run_until_cancelled(ticking).await;
 }
 
+impl Shared {
+    /// Returns true if the voters confirm the time of [`clock::now`].
+    pub(crate) fn is_clock_confirmed(&self) -> bool {
+        clock::is_agreed() || self.wall_clock.is_clock_undisputed(&self.core)
+    }
+}
+
 impl WallClock {
     /// Returns what a member's clock shows now, if the member has reported it recently.
     fn clock_of(&self, core: &Core, id: NodeId) -> Option<Timestamp> {

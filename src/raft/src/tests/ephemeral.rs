@@ -1,11 +1,13 @@
 //! Tests of ephemeral nodes: their IDs, their removal and the rights of their certificate.
 
 use raftgate_identity::tls::pki::Pki;
-use raftgate_model::EPHEMERAL_IDS;
+use raftgate_model::drain::Silenced;
+use raftgate_model::{EPHEMERAL_IDS, Stored as _};
 
 use super::secured::client_with;
 use super::*;
 use crate::start;
+use crate::upkeep::write_documents;
 
 const FIRST: NodeId = EPHEMERAL_IDS.start;
 
@@ -110,6 +112,32 @@ async fn a_silent_node_blocks_nothing_and_a_new_leader_restarts_its_timer() {
     (1..=3).for_each(|id| cluster.node(id).set_ephemeral_timeout(TIMEOUT));
     until("it is removed", || member_ids(&node) == [1, 2, 3]).await;
     assert!(started.elapsed() >= TIMEOUT);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_for_silence_is_forgotten_after_ten_minutes_without_a_further_removal() {
+    let mut cluster = Cluster::start(3).await;
+    (1..=3).for_each(|id| {
+        cluster
+            .node(id)
+            .set_ephemeral_timeout(Duration::from_secs(4))
+    });
+    cluster.add_ephemeral(10).await;
+    cluster.kill(10).await;
+    let node = cluster.node(cluster.leader().await);
+    until("it is removed", || member_ids(&node) == [1, 2, 3]).await;
+    let read = |id: &str| Silenced::read(node.state().status(), id);
+    let recent = read(&FIRST.to_string()).unwrap();
+    let old = Silenced {
+        at: Timestamp(recent.at.0 - 601_000),
+        ..recent.clone()
+    };
+    write_documents(node.shared(), None, vec![old.put("old")], soon())
+        .await
+        .unwrap();
+    until("the old removal is forgotten", || read("old").is_none()).await;
+    assert_eq!(read(&FIRST.to_string()), Some(recent));
     cluster.stop().await;
 }
 
