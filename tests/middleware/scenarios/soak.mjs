@@ -24,6 +24,9 @@ const WRITERS = 30;
 const NAMES = 120;
 // The share by which the last third may exceed the second.
 const MARGIN = 0.1;
+// The mean size of sled's file, in snapshots. The log keeps at most two snapshots' worth of entries, and sled reuses a segment when half of it is free.
+// The file is not compared with its own past, because one busy segment at its end can keep it a fifth longer for many minutes.
+const LOG_SNAPSHOTS_MAX = 4;
 // The minimum share of repeated reads that must be hits. It is below 1, because a purge by tag can fall between two reads.
 const MIN_HIT_SHARE = 0.9;
 // The number of logins for each logout. The cluster stores a logout for more than an hour, so logouts cannot level off
@@ -340,10 +343,17 @@ async function tryChange(number) {
   counts[`${state} trials`]++;
 }
 
-// The measurements of a node. Disk space is counted in blocks, because the log's file may have holes.
+// Returns the disk space of a node's files in MiB. It counts blocks, because the log's file may have holes.
+function diskSpace(id, isCounted) {
+  const names = readdirSync(`data${id}`, { recursive: true }).filter(isCounted);
+  return names.reduce((sum, name) => sum + (statSync(`data${id}/${name}`, { throwIfNoEntry: false })?.blocks ?? 0), 0) / 2048;
+}
+
+// The measurements of a node.
 const gauges = {
   'memory (MiB)': (id) => Number(/RssAnon:\s*(\d+)/.exec(readFileSync(`/proc/${nodes.get(id).pid}/status`, 'utf8'))[1]) / 1024,
-  'disk (MiB)': (id) => readdirSync(`data${id}`, { recursive: true }).reduce((sum, name) => sum + (statSync(`data${id}/${name}`, { throwIfNoEntry: false })?.blocks ?? 0), 0) / 2048,
+  'log (MiB)': (id) => diskSpace(id, (name) => name === 'log/db'),
+  'other files (MiB)': (id) => diskSpace(id, (name) => name !== 'log/db'),
   'snapshot (MiB)': (id) => Math.max(0, ...readdirSync(`data${id}/snapshots`).map((name) => statSync(`data${id}/snapshots/${name}`, { throwIfNoEntry: false })?.size ?? 0)) / 2 ** 20,
   descriptors: (id) => readdirSync(`/proc/${nodes.get(id).pid}/fd`).length,
 };
@@ -356,13 +366,13 @@ function printProgress() {
 }
 
 // Returns the maximum of each third. A value must last for two samples, because a sample only sometimes catches a
-// snapshot that is being written. Each third spans several compactions of the log, so it includes the top of that sawtooth.
+// snapshot that is being written.
 function peaksOf(samples) {
   const lasting = samples.slice(1).map((value, index) => Math.min(value, samples[index]));
   return [0, 1, 2].map((third) => Math.max(...lasting.slice((third * lasting.length) / 3, ((third + 1) * lasting.length) / 3)));
 }
 
-// Returns the mean of each third. The top of the disk's sawtooth varies by more than the margin, in both directions.
+// Returns the mean of each third.
 function meansOf(samples) {
   const thirds = [0, 1, 2].map((third) => samples.slice((third * samples.length) / 3, ((third + 1) * samples.length) / 3));
   return thirds.map((values) => values.reduce((sum, value) => sum + value) / values.length);
@@ -401,13 +411,19 @@ for (const third of [0, 1, 2]) {
 const isJudged = SECONDS >= FULL_SECONDS;
 const stalled = Object.keys(counts).filter((name) => name !== 'encryption keys' && countInThird(name, 2) === 0);
 if (isJudged && stalled.length > 0) problems.push(`the last third had no ${stalled.join(', no ')}`);
-const printRow = (title, cells) => console.log(`result: ${title.padEnd(24)}${cells.map((it) => it.padStart(9)).join('')}`);
-printRow('maximum; mean for disks', ['first', 'second', 'last', 'growth']);
+const printRow = (title, cells) => console.log(`result: ${title.padEnd(28)}${cells.map((it) => it.padStart(9)).join('')}`);
+printRow('maximum; mean for files', ['first', 'second', 'last', 'growth']);
 for (const { name, id, samples } of series) {
-  const levels = name.startsWith('disk') ? meansOf(samples) : peaksOf(samples);
+  const levels = ['log (MiB)', 'other files (MiB)'].includes(name) ? meansOf(samples) : peaksOf(samples);
   const growth = levels[2] / levels[1] - 1;
   printRow(`${name}, node ${id}`, [...levels.map(rounded), `${rounded(100 * growth)}%`]);
-  if (isJudged && growth > MARGIN) problems.push(`${name} of node ${id} grew by more than ${100 * MARGIN}%`);
+  if (!isJudged) continue;
+  if (name === 'log (MiB)') {
+    const snapshots = levels[2] / gauges['snapshot (MiB)'](id);
+    if (!(snapshots > 0 && snapshots <= LOG_SNAPSHOTS_MAX)) problems.push(`the log of node ${id} is ${rounded(snapshots)} times as large as its snapshot`);
+  } else if (growth > MARGIN) {
+    problems.push(`${name} of node ${id} grew by more than ${100 * MARGIN}%`);
+  }
 }
 console.log(`result: in ${elapsed().toFixed(0)} s, ${countsInWords()}, ${failures} failures`);
 for (const id of IDS) {
@@ -418,5 +434,5 @@ for (const id of IDS) {
 }
 for (const problem of problems) console.log(`result: FAILED: ${problem}`);
 if (!isJudged) console.log(`result: NOT JUDGED whether memory, disk and descriptors level off, because that takes ${FULL_SECONDS} s`);
-else if (problems.length === 0) console.log(`result: memory, disk and descriptors level off within ${100 * MARGIN}%`);
+else if (problems.length === 0) console.log(`result: memory, disk and descriptors level off within ${100 * MARGIN}%, and each log stays within ${LOG_SNAPSHOTS_MAX} snapshots`);
 process.exit(problems.length > 0 ? 1 : 0);
