@@ -37,7 +37,7 @@ const TIMEOUT_MS = 15_000;
 const DEPLOY_TIMEOUT_MS = 60_000;
 const IDS = [1, 2, 3];
 const HOST = 'wiki.localhost';
-assert.ok(SECONDS >= 40, 'SOAK_SECONDS must be a number of at least 40, so that both kinds of trial can end');
+assert.ok(SECONDS >= 70, 'SOAK_SECONDS must be a number of at least 70, so that both kinds of trial can end');
 
 // The IDs of the traces that the collector has yet to receive.
 const awaitedTraces = new Set();
