@@ -133,7 +133,7 @@ async fn a_removal_for_silence_is_forgotten_after_ten_minutes_without_a_further_
         at: Timestamp(recent.at.0 - 601_000),
         ..recent.clone()
     };
-    write_documents(node.shared(), None, vec![old.put("old")], soon())
+    write_documents(&node.shared(), None, vec![old.put("old")], soon())
         .await
         .unwrap();
     until("the old removal is forgotten", || read("old").is_none()).await;
