@@ -152,8 +152,21 @@ const OFFLOAD_BYTES_MIN: usize = 64 * 1024;
 /// CPU time away from Raft and the proxy.
 pub(crate) const OFFLOADED_MAX: usize = 2;
 
-/// One permit per offloaded task.
-static OFFLOAD_PERMITS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);
+/// Returns the semaphore that has one permit per offloaded task.
+#[cfg(not(test))]
+fn offload_permits() -> &'static Semaphore {
+    static PERMITS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);
+    &PERMITS
+}
+
+/// Returns the permits of this test's thread. A paused clock would jump while a call waits for another test.
+#[cfg(test)]
+fn offload_permits() -> &'static Semaphore {
+    thread_local! {
+        static PERMITS: &'static Semaphore = Box::leak(Box::new(Semaphore::new(OFFLOADED_MAX)));
+    }
+    PERMITS.with(|permits| *permits)
+}
 
 /// Runs `work` inline if the input size (`bytes`) is small. Otherwise, queues the work for a
 /// blocking thread.
@@ -173,7 +186,7 @@ pub(crate) async fn offload<T: Send + 'static>(
 
 /// Runs `work` on a blocking thread. It is not generic, so all callers share tokio's code.
 async fn run_blocking(work: Box<dyn FnOnce() + Send>) -> Result<(), Problem> {
-    let permit = OFFLOAD_PERMITS
+    let permit = offload_permits()
         .acquire()
         .await
         .map_err(|error| Problem::internal(error.to_string()))?;
