@@ -1,8 +1,11 @@
 //! Tests with wrong wall clocks.
 
+use raftgate_model::Stored as _;
+use raftgate_model::drain::Silenced;
 use raftgate_model::limits::CLOCK_LEVEL;
 
 use super::*;
+use crate::upkeep::write_documents;
 
 const DAY: i64 = 86_400_000;
 
@@ -103,5 +106,30 @@ async fn a_clock_is_disputed_unless_a_majority_responds_and_agrees() {
         !shared.wall_clock.is_clock_undisputed(&shared.core)
     })
     .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_a_disputed_clock_forgets_no_silenced_node() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let node = cluster.node(leader);
+    let shared = node.shared();
+    cluster.skew(leader, DAY);
+    until("the clock is disputed", || !node.is_clock_confirmed()).await;
+    let old = Silenced {
+        address: "gone:7000".to_owned(),
+        at: Timestamp(0),
+    };
+    write_documents(&shared, None, vec![old.put("old")], Instant::now() + SOON)
+        .await
+        .unwrap();
+    let read = || Silenced::read(node.state().status(), "old");
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(cluster.leader().await, leader);
+    assert_eq!(read(), Some(old));
+
+    cluster.skew(leader, 0);
+    until("the node is forgotten", || read().is_none()).await;
     cluster.stop().await;
 }
