@@ -11,8 +11,9 @@ faketime -f -2d openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -n
 raftgate certificate set old --cert old.pem --key old-key.pem
 first=$(serial shop.n1.test) second=$(serial shop.n2.test)
 prints 'ca:shop.n2.test' curl -fs http://127.0.1.2:9081/metrics
-within 60 is_renewed shop.n1.test "$first"
-within 20 is_renewed shop.n2.test "$second"
+# Each renewal has its own random time within the lifetime.
+are_renewed() { is_renewed shop.n1.test "$first" && is_renewed shop.n2.test "$second"; }
+within 60 are_renewed
 
 fault '{"path": "/", "status": 502}'
 first=$(serial shop.n1.test)
