@@ -23,8 +23,9 @@ const ALPN_HTTP3: &[u8] = b"h3";
 const UNIDIRECTIONAL_STREAMS_MAX: u32 = 8;
 /// The bytes that a client may send ahead on one stream.
 const STREAM_WINDOW_BYTES: u32 = 1536 * 1024;
-/// The bytes that a client may send ahead on all streams, until its first valid request.
-const FIRST_WINDOW_BYTES: u32 = 512 * 1024;
+/// The bytes that a client may send ahead on all streams, until its first valid request. A new connection
+/// cannot send this much in the round trip that widens the window, so no upload waits.
+const FIRST_WINDOW_BYTES: u32 = 128 * 1024;
 /// The maximum number of bytes of responses that a client has not acknowledged.
 const SEND_BUFFER_BYTES: u64 = 2 * 1024 * 1024;
 /// The assumed round-trip time, as in browsers. With quinn's, a lost first packet would cost a second.

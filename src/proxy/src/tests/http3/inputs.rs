@@ -154,6 +154,23 @@ fn floods_end_the_connection() {
 }
 
 #[test]
+fn the_window_is_small_until_the_first_valid_request() {
+    let gateway = gateway(&Backend::responding(OK));
+    let oversized = [start(HEADERS, 1 << 30), vec![0; 2 << 20]].concat();
+    block_on(async {
+        let client = Client::connect(gateway.address).await;
+        let sent_ahead = async || {
+            let (mut sending, _receiving) = client.quic.open_bi().await.unwrap();
+            sending.write(&oversized).await.unwrap()
+        };
+        let first = sent_ahead().await;
+        assert!(first <= 128 * 1024, "{first}");
+        assert_eq!(client.get("/").await, Status(200));
+        assert_eq!(sent_ahead().await, 1536 * 1024);
+    });
+}
+
+#[test]
 fn slow_headers_end_only_their_stream() {
     let options = ListenerOptions {
         header_read_timeout: Duration::from_secs(1),
