@@ -35,7 +35,7 @@ pub(super) struct Planner {
     arrivals: Arrivals,
     /// The state's revision when earlier leaders lost the ability to write.
     fenced_at: Option<Revision>,
-    /// The sealing key's fingerprint and the number of keys when the secrets were last resealed.
+    /// The sealing key's ID and the number of keys when the secrets were last resealed.
     sealed_with: (Option<String>, usize),
 }
 
@@ -125,7 +125,7 @@ impl Planner {
     /// job is running, because a job may replace the same document.
     async fn reseal(&mut self) -> Result<(), WriteError> {
         let keyring = self.context.live.keyring();
-        let keys = (keyring.fingerprint(&[]), keyring.key_ids().count());
+        let keys = (keyring.sealing_id(), keyring.key_ids().count());
         if keys == self.sealed_with || !self.running.is_empty() {
             return Ok(());
         }
