@@ -115,7 +115,7 @@ step_verdict-seeds() {
     seeds JUDGE_SEEDS=10000 admin tests::judge::harmless
 }
 
-step_outcome-seeds() { seeds OUTCOME_SEEDS=0..1400 proxy tests::outcomes; }
+step_outcome-seeds() { seeds OUTCOME_SEEDS=0..1500 proxy tests::outcomes; }
 step_link-seeds() { seeds LINK_SEEDS=0..200 raft random_links; }
 step_voter-seeds() { seeds VOTER_SEEDS=0..100 raft random_partitions; }
 step_acme-seeds() { seeds ACME_SEEDS=0..200 controllers acme; }

@@ -152,6 +152,8 @@ fn rare_seeds_show_their_situations() {
         (172, "loss"),
         (300, "call with the same guards"),
         (678, "optional authentication"),
+        // The service has a further guard, but only for other paths.
+        (778, "call with the same guards"),
         (814, "found file"),
         // A refused call gets a weaker guard.
         (868, "loss"),

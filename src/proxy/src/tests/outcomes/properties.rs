@@ -327,8 +327,8 @@ impl Exchange<'_> {
             && self.observed.outcome == Outcome::Reached
     }
 
-    /// Returns true if the request's route or service has each guard of the gRPC route and of its
-    /// service, in all places.
+    /// Returns true if the request's route or service has, in all places, each guard that the gRPC
+    /// route and its service apply to this call.
     fn meets_guards_of_calls(&self) -> bool {
         let Some((matched, service)) = self.matched().zip(self.header("x-service")) else {
             return false;
@@ -338,9 +338,13 @@ impl Exchange<'_> {
         let calls = self.document("calls");
         let of_service = calls["rules"][0]["backendRefs"][0]["name"].as_str();
         let of_service = of_service.map(|name| &self.document(name)["policies"]);
+        let guards_call = |policy: &Value| {
+            refuses_stranger(policy)
+                && covers(&policy["appliesTo"], self.request.host, self.request.path)
+        };
         let mut guards = texts(&calls["policies"])
             .chain(of_service.into_iter().flat_map(texts))
-            .filter(|name| refuses_stranger(self.document(name)))
+            .filter(|name| guards_call(self.document(name)))
             .peekable();
         guards.peek().is_some()
             && guards.all(|name| {
