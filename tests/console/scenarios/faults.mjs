@@ -32,7 +32,7 @@ async function after(fault, action, text) {
 const rule = `table inet cut { chain out { type filter hook output priority 0; meta skgid ${groupOf(3)} tcp dport ${addresses[1].split(':')[1]} reject with tcp reset; }; }`;
 await after('an endpoint cut off from node 3', () => execFileSync('nft', [rule]), 'An endpoint of search is down on node 3');
 await view.click('Compare nodes');
-await view.shows('Mean latency Node 1 Node 2 Node 3');
+await view.shows('Mean latency Open Node 1 Node 2 Node 3');
 assert.match(await view.text('tbody tr'), new RegExp(`^${addresses[1]} .*healthy .*healthy .*unreachable`));
 
 await view.click('Overview');
