@@ -90,6 +90,9 @@ def harmful_revision():
     within(15, lambda: "httproute/busy" in kube.kubectl("get", "events", "-n", "shop", "--field-selector", "reason=ChangeHarmful"))
     delete(kube, "HTTPRoute", "shop/busy")
     within(30, has_notice, False)
+    # The deletion is the repair, and gets no notice of its own.
+    for _ in range(15):
+        assert not has_notice()
 
 
 def status():

@@ -448,6 +448,8 @@ impl Track {
             previous.filter(|previous| failures(previous).value() < failures(case).value())
         {
             case.counts.before.clone_from(&previous.counts.before);
+            // Requests that leave a failing service for their former one have not moved.
+            case.target = case.target.and(previous.target);
         }
     }
 

@@ -342,6 +342,29 @@ async fn a_mistake_right_after_an_undo_is_named() {
 }
 
 #[tokio::test]
+async fn deleting_a_broken_route_moves_its_requests_only_if_their_former_service_differs() {
+    for (former, is_moved) in [("a-site", false), ("a-api", true)] {
+        let mut world = World::new(&catalogue()["base"], 3).await;
+        let send_to = |service| json!({"Route/a-api": {"rule": {"backendRefs": [service]}}});
+        world.change(&send_to("a-green")).await;
+        world.change(&send_to(former)).await;
+        world.run(10.0, "", "", 0.0);
+        let broken = world.change(&send_to("a-dead")).await;
+        world.run(3.0, "", "502 gateway", 1.0);
+        assert_eq!(world.reported(), [(broken, true)], "{former}");
+        // The route `a-site` takes over.
+        let deletion = world.change(&json!({"Route/a-api": null})).await;
+        world.run(5.0, "", "", 0.0);
+        assert_eq!(
+            world.reported().contains(&(deletion, true)),
+            is_moved,
+            "{former}"
+        );
+        assert!(is_moved || world.reported().is_empty());
+    }
+}
+
+#[tokio::test]
 async fn an_outage_that_outlasts_an_undo_is_not_blamed_on_the_next_change() {
     let mut world = shop(1, 0.0).await;
     for (seconds, length, errors) in [(1, 10.0, 0.0), (2, 5.0, 1.0), (1, 0.5, 1.0), (3, 5.0, 1.0)] {
