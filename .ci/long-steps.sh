@@ -177,7 +177,7 @@ step_middleware() {
 step_verdicts() {
     after build
     needs browser
-    check tests/run middleware catalogue busy-judge frontend
+    check tests/run middleware catalogue busy-judge frontend busy-frontend
     RATE=1 check tests/run middleware catalogue
 }
 

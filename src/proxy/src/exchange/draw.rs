@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
-use http::header::{ACCEPT, CACHE_CONTROL, COOKIE, SET_COOKIE};
-use http::{HeaderMap, HeaderValue};
+use http::header::{ACCEPT, CACHE_CONTROL, COOKIE, REFERER, SET_COOKIE};
+use http::{HeaderMap, HeaderValue, Uri};
 use raftgate_base::time;
 use raftgate_model::header_value;
 use raftgate_model::trial::{COOKIE_PREFIX, Group, Seat, TrialId};
 use raftgate_table::impact::Cohort;
+use raftgate_table::trial::FIRST_SHARE;
 use raftgate_table::{AcceptedRoutes, CompiledRule, Matched, RequestView, Snapshot};
 
 use super::exchange_record::ExchangeRecord;
@@ -81,6 +82,21 @@ fn loads_page(headers: &HeaderMap) -> bool {
     }
 }
 
+/// Returns the page that needs a file, if both have the same host. API calls are not files.
+fn page_of(request: &RequestView<'_>) -> Option<Uri> {
+    let has = |name, value| request.headers.get(name).is_some_and(|own| own == value);
+    if has("sec-fetch-dest", "empty") {
+        return None;
+    }
+    match request.headers.get(REFERER) {
+        Some(referer) => Uri::try_from(referer.as_bytes())
+            .ok()
+            .filter(|page| page.host() == Some(request.host)),
+        // A page that hides its address is taken to be the home page.
+        None => has("sec-fetch-site", "same-origin").then(|| Uri::from_static("/")),
+    }
+}
+
 /// Adds the cookies of trials to a response, which shared caches must then not store.
 #[cold]
 pub(super) fn set_cookies(cookies: &[HeaderValue], headers: &mut HeaderMap) {
@@ -121,12 +137,30 @@ pub(super) fn find_among_trials(
         }
         let is_page = loads_page(request.headers);
         let sent = Ticket::of_cookie(request.headers, tried.trial.id);
+        let affects = |page: Uri| {
+            let page = RequestView {
+                path: page.path(),
+                query: page.query(),
+                ..*request
+            };
+            let found =
+                [table, &tried.table].map(|own| Arc::clone(own).answer_among(routes, &page));
+            tried.affects(table, found.each_ref().map(rule_of), request.listener)
+        };
+        let share = match sent {
+            // Any node may get the page's files, so all must serve the trial.
+            _ if is_page && share == FIRST_SHARE => 0,
+            Some(sent) if !is_page => sent.share,
+            // The file's page has set no cookie, so it came from the current table.
+            None if !is_page && page_of(request).is_some_and(affects) => 0,
+            _ => share,
+        };
         let ticket = Ticket {
             number: sent.map_or_else(
                 || drawn(record.trial_seed, tried.trial.id),
                 |sent| sent.number,
             ),
-            share: sent.filter(|_| !is_page).map_or(share, |sent| sent.share),
+            share,
         };
         if ticket.group().is_none() && !is_page && !has_sessions && !tried.has_sessions() {
             continue;

@@ -14,7 +14,7 @@ use raftgate_model::{
     Chunk, Command, CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges,
     Stored as _, Timestamp,
 };
-use raftgate_table::trial::Trial;
+use raftgate_table::trial::{FIRST_SHARE, Trial};
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
@@ -128,13 +128,17 @@ impl Tried {
 
     /// Sends `count` requests with the `headers` while each group gets half of them.
     fn send(&self, count: usize, target: &str, headers: &str) -> Vec<String> {
+        self.send_at(50, count, target, headers)
+    }
+
+    fn send_at(&self, share: u8, count: usize, target: &str, headers: &str) -> Vec<String> {
         let send = |_| {
             let now = time::now();
             self.gateway
                 .live
                 .trials()
                 .request(ID, SLOW_AFTER, now)
-                .grant(50, u64::MAX, now);
+                .grant(share, u64::MAX, now);
             self.gateway.request(&format!(
                 "GET {target} HTTP/1.1\r\nHost: a.example\r\n{headers}\r\n"
             ))
@@ -527,6 +531,53 @@ fn a_client_that_loads_a_page_stays_in_its_group_and_still_uses_the_cache() {
         .send(1, "/", &format!("{outside}Accept: text/html\r\n"))
         .concat();
     assert!(page.ends_with("new") && page.contains("=20.50;"), "{page}");
+}
+
+#[test]
+fn a_page_from_before_step_2_gets_its_files_from_the_current_version() {
+    let [old, new] = ["old", "new"].map(|body| responding(body, ""));
+    let other = json!({"rules": [{
+        "matches": [{"path": {"type": "PathPrefix", "value": "/other"}}],
+        "backendRefs": [{"name": "other"}],
+    }]});
+    let tried = Tried::start(
+        &[
+            (Service, "s", service(&[old.address])),
+            (Service, "other", service(&[old.address])),
+            (Route, "r", route_to("s")),
+            (Route, "other", other),
+        ],
+        &[(Service, "s", service(&[new.address]))],
+    );
+    for (headers, takes_part) in [
+        ("", [true, true]),
+        ("Accept: text/html\r\n", [false, true]),
+        (
+            "Accept: text/html\r\nReferer: http://a.example/\r\n",
+            [false, true],
+        ),
+        ("Referer: http://a.example:81/a?b\r\n", [false, false]),
+        ("Sec-Fetch-Site: same-origin\r\n", [false, false]),
+        // These pages never get a cookie, so their files would never be tried.
+        ("Referer: http://a.example/other\r\n", [true, true]),
+        ("Referer: http://b.example/\r\n", [true, true]),
+        ("Referer: no address\r\n", [true, true]),
+        (
+            "Referer: http://a.example/\r\nSec-Fetch-Dest: empty\r\n",
+            [true, true],
+        ),
+        // This page came from a node that has got the larger share first.
+        (
+            "Referer: http://a.example/\r\nCookie: raftgate-trial-00000007=0.10\r\n",
+            [true, true],
+        ),
+    ] {
+        let is_tried = |share| {
+            let mut responses = (0..500).flat_map(|_| tried.send_at(share, 1, "/", headers));
+            responses.any(|response| response.ends_with("new"))
+        };
+        assert_eq!([FIRST_SHARE, 10].map(is_tried), takes_part, "{headers}");
+    }
 }
 
 #[test]

@@ -29,6 +29,8 @@ use super::{Service, ServiceId, Snapshot};
 
 /// The time for which a grant lasts.
 pub const GRANT_TIME: Duration = Duration::from_secs(3);
+/// The percentage that each group gets until all nodes serve the trial.
+pub const FIRST_SHARE: u8 = 5;
 /// The time without a query after which a node forgets a trial.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -17,7 +17,7 @@ use raftgate_model::trial::{
     Cause, ExcessResponse, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings,
     Symptom, Tally, TrialId, Verdict,
 };
-use raftgate_table::trial::GRANT_TIME;
+use raftgate_table::trial::{FIRST_SHARE, GRANT_TIME};
 
 use super::conclusion::Decision;
 use super::member::Order;
@@ -28,7 +28,7 @@ const COMPILE_TIMEOUT: Duration = Duration::from_secs(10);
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
 const POINTS_MAX: usize = 60;
 /// The percentage of each group in each step.
-const SHARES: [u8; 4] = [0, 5, 10, 50];
+const SHARES: [u8; 4] = [0, FIRST_SHARE, 10, 50];
 
 /// A member that was ordered to compile the trial.
 #[derive(Debug)]
@@ -53,6 +53,8 @@ pub(super) struct Run {
     leader_from: Instant,
     /// The time at which the first member was ready.
     began_at: Option<Instant>,
+    /// Whether all members have been ready after step 1. The share grows only then, so that it grows on all together.
+    is_everywhere: bool,
     parts: BTreeMap<NodeId, Part>,
     /// The counts of the members that have drained.
     departed: Tally,
@@ -70,6 +72,7 @@ impl Run {
             created_at: now,
             leader_from: now,
             began_at: None,
+            is_everywhere: false,
             parts: BTreeMap::new(),
             departed: Tally::default(),
             points: Vec::new(),
@@ -98,7 +101,11 @@ impl Run {
 
     pub(super) fn order(&self, node: NodeId, now: Instant) -> Order {
         let part = self.parts.get(&node);
-        let share = SHARES[usize::from(self.step(now))];
+        let share = if self.is_everywhere {
+            SHARES[usize::from(self.step(now))]
+        } else {
+            FIRST_SHARE
+        };
         Order {
             trial: self.id,
             slow_after: self.settings.slow_after,
@@ -192,6 +199,8 @@ impl Run {
                 self.parts.insert(node, part);
             }
         }
+        self.is_everywhere |=
+            self.step(now) > 1 && self.parts.values().all(|part| part.counted_until.is_some());
         failure
     }
 

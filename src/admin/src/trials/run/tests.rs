@@ -119,6 +119,24 @@ fn a_trial_begins_on_the_busiest_follower_and_grows_in_steps() {
 }
 
 #[test]
+fn the_share_grows_only_once_all_members_are_ready() {
+    let mut script = Script::new(false);
+    assert_eq!(script.play_well(42), None);
+    assert_eq!(script.run.step(script.now()), 2);
+    assert_eq!(script.shares(), [None, None, Some(5)]);
+    let compiles = |node, mut report: Report| {
+        if node == 2 {
+            report.state = MemberState::Compiling;
+        }
+        Some(report)
+    };
+    assert_eq!(script.play(4, compiles), None);
+    assert_eq!(script.shares(), [Some(5), None, Some(5)]);
+    assert_eq!(script.play_well(1), None);
+    assert_eq!(script.shares(), [Some(10); 3]);
+}
+
+#[test]
 fn a_trial_that_cannot_judge_does_not_pass() {
     for (if_quiet, good, bad, expected) in [
         (false, 0, 0, "abort quiet: no request was affected"),
