@@ -15,14 +15,14 @@ const build = (prefix) => serve(({ url }, response) => response.writeHead(url ==
 // Each request goes to a random node.
 async function get(path, headers) {
   const url = proxy(1 + Math.floor(3 * Math.random())) + path;
-  const response = await new Promise((resolve) => http.get(url, { headers }, resolve));
+  const response = await new Promise((resolve) => http.get(url, { headers: { host: 'app.test', ...headers } }, resolve));
   return { status: response.statusCode, cookies: response.headers['set-cookie'] ?? [], body: await text(response) };
 }
 
 async function load() {
   const page = await get('/', { accept: 'text/html' });
   await sleep(100 + 200 * Math.random());
-  const headers = { referer: `${proxy(1)}/`, cookie: page.cookies.map((cookie) => cookie.split(';')[0]).join('; ') };
+  const headers = { referer: 'http://app.test/', cookie: page.cookies.map((cookie) => cookie.split(';')[0]).join('; ') };
   const files = await Promise.all([1, 2, 3, 4, 5].map((number) => get(`${page.body}${number}.js`, headers)));
   return { version: page.body, isBroken: files.some((file) => file.status !== 200), endedAt: performance.now() };
 }

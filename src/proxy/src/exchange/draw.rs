@@ -88,12 +88,14 @@ fn page_of(request: &RequestView<'_>) -> Option<Uri> {
     if has("sec-fetch-dest", "empty") {
         return None;
     }
+    // A CDN may replace the host, and browsers send this header only over HTTPS.
+    let is_same_origin = has("sec-fetch-site", "same-origin");
     match request.headers.get(REFERER) {
         Some(referer) => Uri::try_from(referer.as_bytes())
             .ok()
-            .filter(|page| page.host() == Some(request.host)),
+            .filter(|page| is_same_origin || page.host() == Some(request.host)),
         // A page that hides its address is taken to be the home page.
-        None => has("sec-fetch-site", "same-origin").then(|| Uri::from_static("/")),
+        None => is_same_origin.then(|| Uri::from_static("/")),
     }
 }
 

@@ -558,6 +558,10 @@ fn a_page_from_before_step_2_gets_its_files_from_the_current_version() {
         ),
         ("Referer: http://a.example:81/a?b\r\n", [false, false]),
         ("Sec-Fetch-Site: same-origin\r\n", [false, false]),
+        (
+            "Sec-Fetch-Site: same-origin\r\nReferer: https://cdn.example/\r\n",
+            [false, false],
+        ),
         // These pages never get a cookie, so their files would never be tried.
         ("Referer: http://a.example/other\r\n", [true, true]),
         ("Referer: http://b.example/\r\n", [true, true]),
