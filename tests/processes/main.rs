@@ -43,6 +43,7 @@ mod issuers;
 mod key_types;
 mod listeners;
 mod liveness;
+mod local_users;
 mod logins;
 mod machines;
 mod manual;

@@ -343,7 +343,8 @@ families! {
     raft_peer_refusals: CounterVec = "raftgate_raft_peer_refusals_total" ["reason"];
     /// Failed TLS handshakes between nodes and on the admin API. `place` is peer_in, peer_out or
     /// admin; `reason` is certificate, alert (from the other side), clear_text, tls (peer uses TLS,
-    /// this node does not), protocol, deadline, crowded or broken.
+    /// this node does not), user (another local user, without TLS), protocol, deadline, crowded or
+    /// broken.
     node_tls_failures: CounterVec = "raftgate_node_tls_failures_total" ["place", "reason"];
     /// Expiry of this node's peer certificate, as Unix time; 0 without TLS.
     peer_certificate_expiry: Gauge = "raftgate_peer_certificate_expiry_timestamp_seconds";

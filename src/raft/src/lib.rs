@@ -37,6 +37,7 @@ mod ephemeral;
 mod error;
 mod health;
 mod inspection;
+pub mod local_user;
 mod membership;
 mod node;
 mod node_core;

@@ -40,7 +40,8 @@ impl Storage {
         if config.cluster.ephemeral {
             check_unused(config)?;
             let path = config.data_dir.clone();
-            let lock = fs::create_dir_all(&path).and_then(|()| DirectoryLock::take(&path));
+            let lock =
+                store::make_private_directory(&path).and_then(|()| DirectoryLock::take(&path));
             let lock = lock
                 .map_err(file_error(&path))?
                 .ok_or(OpenError::Locked { path })?;

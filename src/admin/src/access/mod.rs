@@ -10,6 +10,7 @@ pub(super) mod audit;
 pub(crate) mod budget;
 pub(super) mod callers;
 pub(crate) mod identities;
+pub(crate) mod local_users;
 pub(crate) mod nodes;
 pub(super) mod oidc;
 mod principal;

@@ -18,6 +18,7 @@ use axum::routing::get;
 use http::StatusCode;
 use http::request::Parts;
 use raftgate_api::Readiness;
+use raftgate_api::openapi::Right;
 use raftgate_model::{Kind, Name, Revision};
 use raftgate_raft::ClusterStatus;
 use raftgate_raft::Node;
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 use super::registries;
 use crate::Shared;
 use crate::access::accounts::{Refresh, authenticate};
+use crate::access::local_users;
 use crate::cluster::Phase;
 use crate::listeners::Listener;
 use crate::protocol::render::json_at;
@@ -204,7 +206,9 @@ async fn proxy_readiness(shared: &Shared, parts: &Parts, obstacle: Option<&str>)
 
 async fn may_read(shared: &Shared, parts: &Parts) -> bool {
     let client = authenticate(shared, &parts.headers, &parts.extensions, Refresh::Never).await;
-    client.is_ok_and(|client| client.sees_all())
+    client.is_ok_and(|client| {
+        client.sees_all() && local_users::check(&client, Right::Read, &parts.extensions).is_ok()
+    })
 }
 
 /// Removes the details after the colon unless the client has read permission, because the details

@@ -27,9 +27,9 @@ use super::headers::{CLUSTER, CallOptions, REVISION, TIMEOUT_DEFAULT};
 use super::problem::{Problem, unreadable};
 use super::query::Parameters;
 use crate::Shared;
-use crate::access::Principal;
 use crate::access::accounts::{self, Refresh};
 use crate::access::audit::Trail;
+use crate::access::{Principal, local_users};
 use crate::cluster::Phase;
 
 /// The names of a call's query parameters.
@@ -163,6 +163,9 @@ pub(crate) async fn admit(
         Ok(principal) => principal,
         Err(problem) => return problem.into_response(),
     };
+    if let Err(problem) = local_users::check(&principal, right, request.extensions()) {
+        return problem.into_response();
+    }
     if let Some(trail) = request.extensions().get::<Trail>() {
         trail.client(&principal);
     }

@@ -2,7 +2,8 @@
 //!
 //! Each TLS handshake runs in its connection's task, so it does not delay other connections. If too
 //! many handshakes are in progress, the oldest is aborted ([`HandshakeLimit`]). The address and the name in the
-//! client certificate are attached to each request for use by [`super::protocol::call`].
+//! client certificate are attached to each request for use by [`super::protocol::call`]. On loopback,
+//! so is the finding that the client is another local user.
 
 pub(super) mod connections;
 pub(super) mod origin;
@@ -23,6 +24,7 @@ use raftgate_base::descriptors;
 use raftgate_base::stream::BoxedStream;
 use raftgate_identity::tls::{AdminTls, HandshakeLimit, HandshakePermit};
 use raftgate_observe::{Counter, CounterVec};
+use raftgate_raft::local_user;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -88,6 +90,7 @@ pub async fn serve(
     let mut tracker = Connections::default();
     let mut shutdown = pin!(shutdown);
     let mut stop_from = Instant::now();
+    let is_local = local_user::is_local(&listener);
     loop {
         let accepted = tokio::select! {
             () = &mut shutdown => break,
@@ -105,6 +108,7 @@ pub async fn serve(
                 let secured = secured.clone().map(|secured| (secured, handshakes.begin()));
                 let serving = connection(
                     stream,
+                    is_local,
                     secured,
                     router.clone(),
                     tracker.join(),
@@ -154,17 +158,27 @@ async fn make_room(
     }
 }
 
+/// Returns the facts about a connection's client that are known before any handshake.
+async fn describe_client(stream: &TcpStream, is_local: bool) -> Extensions {
+    let mut client = Extensions::new();
+    if let Ok(address) = stream.peer_addr() {
+        client.insert(ClientAddress(address));
+    }
+    if is_local && let Err(stranger) = local_user::check(stream).await {
+        client.insert(stranger);
+    }
+    client
+}
+
 async fn connection(
     stream: TcpStream,
+    is_local: bool,
     secured: Option<(Secured, HandshakePermit)>,
     router: Router,
     activity: Arc<Activity>,
     stopping: CancellationToken,
 ) {
-    let mut client = Extensions::new();
-    if let Ok(address) = stream.peer_addr() {
-        client.insert(ClientAddress(address));
-    }
+    let mut client = describe_client(&stream, is_local).await;
     let Some((Secured { tls, failures }, handshake_permit)) = secured else {
         return calls(Box::new(stream), false, client, router, activity, stopping).await;
     };
@@ -260,5 +274,24 @@ async fn calls(
     };
     if let Err(error) = result {
         debug!(%error, "admin connection ended");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgate_raft::local_user::Stranger;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_closed_socket_is_a_stranger_on_loopback() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await;
+        let stream = accept(&listener).await.unwrap();
+        let stranger = async |is_local| describe_client(&stream, is_local).await.remove();
+        assert_eq!(stranger(true).await, None);
+        drop(client);
+        assert_eq!(stranger(true).await, Some(Stranger::Unknown));
+        assert_eq!(stranger(false).await, None);
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A connection is pending until it has completed its handshake or, without TLS, has sent a byte. A
 //! new connection evicts the oldest pending one, so silent clients cannot lock out a peer.
+//!
+//! Without TLS, a port on loopback admits only the node's own user and root.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,6 +24,7 @@ use super::handshakes::HANDSHAKE_TIMEOUT;
 use super::plaintext;
 use super::rejected_peers::RejectedPeers;
 use super::transport::Connection;
+use crate::local_user;
 
 /// The maximum number of established connections that can be queued for the server.
 const QUEUE_MAX: usize = 16;
@@ -34,6 +37,8 @@ pub(crate) type Applicants = mpsc::Sender<Accepted>;
 struct Port {
     applicants: Option<Applicants>,
     tls: Option<Arc<PeerTls>>,
+    /// Whether the port is on loopback.
+    is_local: bool,
     rejected_peers: Arc<RejectedPeers>,
     refused: Counter,
     /// The permits for connections with an ordinary descriptor.
@@ -55,6 +60,7 @@ pub(super) fn incoming(
     let port = Arc::new(Port {
         applicants,
         tls,
+        is_local: local_user::is_local(&listener),
         rejected_peers: Arc::new(RejectedPeers::new("peer_in", metrics)),
         refused: metrics
             .connections_refused
@@ -148,12 +154,56 @@ impl Port {
                 Connection::of(node, accepted.stream).until(distrusted),
             ));
         }
-        // After an error, the server's first read ends the connection.
-        let _ = stream.peek(&mut [0]).await;
+        if !matches!(stream.peek(&mut [0]).await, Ok(1..)) {
+            return Ok(None);
+        }
+        if self.is_local
+            && let Err(stranger) = local_user::check(&stream).await
+        {
+            let why = format!(
+                "without `cluster.tls`, a peer port on loopback admits only this node's user and \
+                 root, but {stranger}; run all nodes as one user, or set `cluster.tls` on all"
+            );
+            self.rejected_peers.record(&address, "user", &why);
+            return Ok(None);
+        }
         Ok(Some(plaintext::checked(
             stream,
             address.to_string(),
             Arc::clone(&self.rejected_peers),
         )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use raftgate_testing::wait::Deadline;
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_loopback_port_without_tls_refuses_an_unknown_user() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let send = |bytes: &[u8]| {
+            let mut client = std::net::TcpStream::connect(address).unwrap();
+            client.write_all(bytes).unwrap();
+            client
+        };
+        drop(send(b"closed"));
+        let _open = send(b"open");
+        let metrics = Metrics::new();
+        let mut connections = incoming(listener, None, &metrics, None);
+
+        let mut admitted = connections.next().await.unwrap().unwrap();
+        assert_eq!(admitted.read_u8().await.unwrap(), b'o');
+        let failures = &metrics.node_tls_failures;
+        let deadline = Deadline::default();
+        while failures.with_label_values(&["peer_in", "user"]).get() == 0 {
+            deadline.pause("the closed socket was not refused").await;
+        }
     }
 }

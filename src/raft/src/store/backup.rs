@@ -180,7 +180,7 @@ impl Backup {
     ) -> Result<ClusterId, BackupError> {
         let failed = |source| PathError::of("data directory", dir)(source);
         let existed = dir.exists();
-        fs::create_dir_all(dir).map_err(failed)?;
+        super::make_private_directory(dir).map_err(failed)?;
         check_unused(dir)?;
         let lock =
             DirectoryLock::take(dir)

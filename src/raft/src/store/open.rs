@@ -3,7 +3,7 @@
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use raftgate_model::{NodeId, State};
 use raftgate_observe::Metrics;
@@ -123,7 +123,7 @@ pub fn open(options: StoreOptions) -> Result<Opened, OpenError> {
 }
 
 fn make_directory(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir).map_err(|error| match dir.exists() && !dir.is_dir() {
+    super::make_private_directory(dir).map_err(|error| match dir.exists() && !dir.is_dir() {
         true => io::Error::new(
             io::ErrorKind::NotADirectory,
             "it is a file; data_dir must be a directory used only by this node",

@@ -75,7 +75,8 @@ pub(super) fn begin(dir: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> 
     write(&new)?;
     sync_directory(&work)?;
     sync_directory(dir)?;
-    fs::create_dir(&old)?;
+    // This directory may end up next to the data directory, outside its protection.
+    super::make_private_directory(&old)?;
     sync_directory(&work)
 }
 

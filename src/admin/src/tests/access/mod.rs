@@ -2,6 +2,7 @@
 
 mod accounts;
 mod limits;
+mod local_users;
 mod overlaps;
 mod reach;
 mod reading;

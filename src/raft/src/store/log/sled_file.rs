@@ -63,7 +63,7 @@ fn open_unlocked(config: &sled::Config) -> io::Result<Db> {
 impl SledFile {
     /// Opens or creates the database in `path`. Blocks.
     pub(crate) fn open(path: &Path) -> io::Result<SledFile> {
-        fs::create_dir_all(path)?;
+        crate::store::make_private_directory(path)?;
         remove_unfinished_snapshots(path)?;
         let config = sled::Config::new()
             .path(path)

@@ -65,7 +65,7 @@ impl SnapshotDirectory {
     /// Opens or creates the directory, removes leftovers from a crash, and loads the newest valid
     /// snapshot. Damaged files are kept for inspection. Blocks.
     pub(crate) fn open(path: &Path) -> io::Result<Result<Loaded, AllDamaged>> {
-        fs::create_dir_all(path)?;
+        crate::store::make_private_directory(path)?;
         let mut paths = Vec::new();
         for entry in fs::read_dir(path)? {
             let path = entry?.path();
