@@ -355,11 +355,19 @@ async fn client_certificates_can_be_limited_to_accounts() {
         soon raftgate get routes
         raftgate access init > admin.token 2> /dev/null
         by bob account set readers --role viewer --certificate ada
+        refused 403 by ada route set a --to 127.0.0.1:1
+        refused 'would become an admin' as admin account delete readers
+        as admin account set nodes --role viewer --certificate node-1
+        raftgate_on_node() { env -u RAFTGATE_CERT -u RAFTGATE_KEY raftgate --node-config node1.toml "$@"; }
+        raftgate_on_node whoami | grep 'role: *admin'
         kill $!; wait $!
         RAFTGATE_ADMIN__TLS__CLIENTS=accounts raftgate serve --config node1.toml 2> node.log &
         soon by ada get routes
         refused 403 by ada route set a --to 127.0.0.1:1
         refused 'no account has "bob"' by bob get routes
+        raftgate_on_node whoami | grep 'role: *admin'
+        as admin account delete readers
+        refused 'no account has "ada"' by ada get routes
         as admin whoami"#;
     let cluster = Cluster::prepare_light();
     cluster

@@ -152,16 +152,12 @@ fn of_entries(account: &AccountDocument) -> Findings {
     found
 }
 
-/// Finds the entries that have no effect on a node with these ways to authenticate.
-pub fn unusable(account: &AccountDocument, has_oidc: bool, has_certificates: bool) -> Findings {
+/// Finds the entries that have no effect on a node without an OpenID provider.
+pub fn unusable(account: &AccountDocument, has_oidc: bool) -> Findings {
     let spec = &account.spec;
     let needs_oidc =
         spec.subjects.len() + spec.groups.len() + account.options.subject_patterns.len() > 0;
     let mut found = Findings::default();
     found.add((needs_oidc && !has_oidc).then(codes::account_needs_oidc));
-    found.add(
-        (!spec.certificates.is_empty() && !has_certificates)
-            .then(codes::account_needs_certificates),
-    );
     found
 }

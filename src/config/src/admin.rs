@@ -82,8 +82,8 @@ pub struct AdminTlsConfig {
     /// certificate if there is no common name). Other callers need a token, except for `/livez` and
     /// `/readyz`.
     pub client_ca: Option<PathBuf>,
-    /// Whether a certificate has the rights of the account that lists it (`clients = "accounts"`),
-    /// instead of the role `admin`.
+    /// Whether a certificate that no account lists is refused (`clients = "accounts"`), instead of
+    /// having the role `admin`.
     pub clients_need_account: bool,
 }
 

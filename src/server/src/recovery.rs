@@ -303,13 +303,7 @@ fn add_token(
         Timestamp::of(SystemTime::now()),
         lifetime,
     );
-    let needs_token = config.renewal.is_none()
-        || !config.shares_cluster_ca()
-        || config
-            .admin
-            .tls
-            .as_ref()
-            .is_some_and(|tls| tls.clients_need_account);
+    let needs_token = config.renewal.is_none() || !config.shares_cluster_ca();
     let admin = needs_token
         .then(|| backup.add_admin_token(token))
         .flatten()

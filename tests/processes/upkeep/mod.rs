@@ -1,5 +1,6 @@
 //! Tests clusters that were set up with `cluster create` and `join`.
 
+mod accounts;
 mod addresses;
 mod backups;
 mod invitations;

@@ -3,13 +3,16 @@
 //! Most calls first bring the node's copy of the accounts up to date, so that a new token or right
 //! works on every node immediately. Without a leader the local copy is used, which may lack a
 //! revocation. That is safe for writes, because the state machine checks their credential again.
+//!
+//! A client certificate acts as the account that lists it. One that no account lists is an admin,
+//! unless the node's file demands an account. A member's certificate is always an admin, because its
+//! key can change everything through the peer port.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Extensions, HeaderMap};
-use raftgate_identity::tls::CallerName;
-use raftgate_model::access::{Access, Account, AccountDocument, Credential};
+use raftgate_model::access::{Access, AccessRefusal, Account, AccountDocument, Credential, Role};
 use raftgate_model::{Digest, State, Timestamp};
 use raftgate_observe::KnownBug;
 use tokio::time::Instant;
@@ -36,7 +39,7 @@ pub(crate) enum Refresh {
     Always,
 }
 
-/// Authenticates a request. `certificate` is the name in the connection's client certificate.
+/// Authenticates a request. `connection` has the client certificate, if there is one.
 pub(crate) async fn authenticate(
     shared: &Shared,
     headers: &HeaderMap,
@@ -44,14 +47,7 @@ pub(crate) async fn authenticate(
     refresh: Refresh,
 ) -> Result<Principal, Problem> {
     let choice = identities::choice(headers);
-    let mut client = find_client(
-        shared,
-        headers,
-        connection.get(),
-        refresh,
-        choice.as_deref(),
-    )
-    .await?;
+    let mut client = find_client(shared, headers, connection, refresh, choice.as_deref()).await?;
     if let Proof::Certificate(_) = client.proof
         && let Some(certificate) = connection.get::<ClientCertificate>()
         && let Some(node) = certificate.node(shared)?
@@ -78,19 +74,26 @@ pub(crate) async fn authenticate(
 async fn find_client(
     shared: &Shared,
     headers: &HeaderMap,
-    certificate: Option<&CallerName>,
+    connection: &Extensions,
     refresh: Refresh,
     choice: Option<&str>,
 ) -> Result<Principal, Problem> {
     let callers = &shared.admin.callers;
     let local = shared.admin.cluster.state();
+    let certificate = connection.get();
     let claim = match callers.identify(headers, certificate, local.access().is_initialized())? {
         Identified::Principal(principal) => return Ok(principal),
         Identified::Claim(claim) => claim,
     };
     let verified = match claim {
         Claim::Token { id, sha256 } => Verified::Token { id, sha256 },
-        Claim::Certificate(name) => Verified::Certificate(name),
+        Claim::Certificate(name) if is_member(shared, connection)? => {
+            return Ok(Principal::of_certificate(name));
+        }
+        Claim::Certificate(name) => Verified::Certificate {
+            name,
+            is_admin_if_unlisted: callers.admits_unlisted_certificates(),
+        },
         Claim::Oidc(provider, token) => {
             Verified::Oidc(provider.verify(token, &shared.checks).await?)
         }
@@ -115,6 +118,53 @@ async fn find_client(
     }
 }
 
+/// Returns true if the connection has a node's certificate from the cluster's own CA.
+fn is_member(shared: &Shared, connection: &Extensions) -> Result<bool, Problem> {
+    match connection.get::<ClientCertificate>() {
+        Some(certificate) if shared.options.shares_cluster_ca => {
+            Ok(certificate.node(shared)?.is_some())
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Returns true if an account lists the certificate `name`, or may do so because this version
+/// cannot read it.
+fn is_listed(access: &Access, name: &str) -> bool {
+    let lists =
+        |document: &AccountDocument| document.spec.certificates.iter().any(|own| own == name);
+    let mut accounts = access.accounts_after(None);
+    accounts.any(|account| account.whole().is_none_or(lists))
+}
+
+/// Rejects a change of the accounts that makes a certificate an admin, because no account lists it
+/// afterwards.
+pub(crate) fn check_promotion(
+    shared: &Shared,
+    before: &Access,
+    after: &Access,
+) -> Result<(), Problem> {
+    if !shared.admin.callers.admits_unlisted_certificates() {
+        return Ok(());
+    }
+    let changed = before.accounts_after(None).filter(|account| {
+        let version = after.get(&account.name).map(|new| new.version);
+        version != Some(account.version)
+    });
+    let mut names = changed
+        .filter_map(Account::whole)
+        .filter(|document| document.spec.role != Role::Admin)
+        .flat_map(|document| &document.spec.certificates);
+    match names.find(|name| !is_listed(after, name)) {
+        None => Ok(()),
+        Some(name) => Err(Problem::conflict(format!(
+            "the certificate {name:?} would become an admin, because no account would list it; to \
+             refuse such certificates, first set `admin.tls.clients = \"accounts\"` on the nodes; \
+             to allow this one, first add it to an account with the role admin"
+        ))),
+    }
+}
+
 /// Returns an up-to-date state, unless that takes long.
 async fn latest(shared: &Shared) -> Option<State> {
     let _permit = shared.budgets.refreshes.try_acquire().ok()?;
@@ -129,6 +179,11 @@ pub(crate) fn check(principal: &Principal, state: &State) -> Result<(), Problem>
         return Ok(());
     }
     principal.node.map_or(Ok(()), |node| node.check(state))?;
+    if let Some(name) = principal.unlisted_certificate()
+        && is_listed(state.access(), name)
+    {
+        return Err(AccessRefusal::AccountChanged.into());
+    }
     Ok(state.access().check(&principal.credential)?)
 }
 
@@ -140,6 +195,7 @@ pub(crate) async fn confirm(
     deadline: Instant,
 ) -> Result<(), Problem> {
     let state = match principal.credential {
+        Credential::Node if principal.unlisted_certificate().is_some() => latest(shared).await,
         Credential::Node if !principal.is_other_node() => None,
         Credential::Anonymous => latest(shared).await,
         Credential::Node | Credential::Account { .. } => {
@@ -164,8 +220,14 @@ pub(crate) fn is_current(shared: &Shared, principal: &Principal) -> bool {
 
 /// A credential that only lacks its account.
 enum Verified<'a> {
-    Token { id: &'a str, sha256: Digest },
-    Certificate(Arc<str>),
+    Token {
+        id: &'a str,
+        sha256: Digest,
+    },
+    Certificate {
+        name: Arc<str>,
+        is_admin_if_unlisted: bool,
+    },
     Oidc(Identity),
 }
 
@@ -186,7 +248,13 @@ impl Verified<'_> {
                 }
                 principal(account, proof, Some(*sha256), token.expires_at)
             }
-            Verified::Certificate(name) => {
+            Verified::Certificate {
+                name,
+                is_admin_if_unlisted,
+            } => {
+                if *is_admin_if_unlisted && !is_listed(access, name) {
+                    return Ok(Principal::of_certificate(Arc::clone(name)));
+                }
                 let proof = Proof::Certificate(Arc::clone(name));
                 let lists =
                     |it: &AccountDocument| it.spec.certificates.iter().any(|it| **it == **name);

@@ -51,7 +51,7 @@ pub(crate) enum Identified<'a> {
     Claim(Claim<'a>),
 }
 
-/// A credential that is valid only if an account lists it.
+/// A credential whose rights depend on the accounts.
 #[derive(Debug)]
 pub(crate) enum Claim<'a> {
     Token {
@@ -130,7 +130,7 @@ impl Callers {
             let lists = [&spec.subjects, &spec.groups, &options.subject_patterns];
             let has_subject = lists.iter().any(|list| !list.is_empty());
             (self.provider.is_some() && has_subject)
-                || (self.certificates_need_account && !spec.certificates.is_empty())
+                || (self.by_certificate && !spec.certificates.is_empty())
         };
         account.has_token(now) || account.whole().is_some_and(lists_identity)
     }
@@ -148,8 +148,7 @@ impl Callers {
     /// Returns true if replacing the tokens with `tokens` would remove the last credential that the
     /// node accepts without an account.
     pub fn would_lose_all(&self, tokens: &[AdminToken]) -> bool {
-        let has_certificates = self.by_certificate && !self.certificates_need_account;
-        tokens.is_empty() && !self.tokens.read().is_empty() && !has_certificates
+        tokens.is_empty() && !self.tokens.read().is_empty() && !self.admits_unlisted_certificates()
     }
 
     /// Returns the source of the OpenID provider's keys, which the node has to fetch.
@@ -162,8 +161,9 @@ impl Callers {
         self.provider.as_ref().map(Provider::tokens)
     }
 
-    pub(crate) fn certificates_need_account(&self) -> bool {
-        self.certificates_need_account
+    /// Returns true if a client certificate that no account lists has the role `admin`.
+    pub(crate) fn admits_unlisted_certificates(&self) -> bool {
+        self.by_certificate && !self.certificates_need_account
     }
 
     /// Returns true if the node's file has an admin's token with this [fingerprint](Proof::fingerprint).
@@ -214,16 +214,7 @@ impl Callers {
         }
         match certificate {
             _ if is_open => Ok(Identified::Principal(Principal::anonymous())),
-            Some(CallerName(name)) if self.certificates_need_account => {
-                Ok(Identified::Claim(Claim::Certificate(Arc::clone(name))))
-            }
-            Some(CallerName(name)) => {
-                let proof = Proof::Certificate(Arc::clone(name));
-                Ok(Identified::Principal(Principal::admin(
-                    Arc::clone(name),
-                    proof,
-                )))
-            }
+            Some(CallerName(name)) => Ok(Identified::Claim(Claim::Certificate(Arc::clone(name)))),
             None if !self.by_certificate => {
                 Err(Problem::unauthorized("header authorization is missing"))
             }
@@ -345,6 +336,7 @@ mod tests {
         ) -> Result<Arc<str>, Problem> {
             match self.identify(headers, name, false)? {
                 Identified::Principal(principal) => Ok(principal.name),
+                Identified::Claim(Claim::Certificate(name)) => Ok(name),
                 Identified::Claim(claim) => panic!("{claim:?}"),
             }
         }

@@ -90,6 +90,20 @@ impl Principal {
         }
     }
 
+    /// Creates the admin of a certificate that acts as no account.
+    pub(super) fn of_certificate(name: Arc<str>) -> Principal {
+        Principal::admin(Arc::clone(&name), Proof::Certificate(name))
+    }
+
+    /// Returns the name in the client's certificate, if the client is an admin only because no
+    /// account lists that name.
+    pub(super) fn unlisted_certificate(&self) -> Option<&str> {
+        match (&self.proof, &self.credential, self.node) {
+            (Proof::Certificate(name), Credential::Node, None) => Some(name),
+            _ => None,
+        }
+    }
+
     /// Returns the client of an open API.
     pub(super) fn anonymous() -> Principal {
         Principal {

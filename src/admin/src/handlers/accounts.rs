@@ -144,11 +144,7 @@ pub(crate) async fn put(
     let document = new.stored().map_err(invalid)?;
     let state = call.read(&shared).await?;
     let callers = &shared.admin.callers;
-    let mut warnings = checks::accounts::unusable(
-        &new,
-        callers.oidc_keys().is_some(),
-        callers.certificates_need_account(),
-    );
+    let mut warnings = checks::accounts::unusable(&new, callers.oidc_keys().is_some());
     let own_name = name.clone();
     let search = move || Ok(checks::accounts::of(&own_name, &new, &state));
     warnings.append(offload(usize::MAX, search).await?);
@@ -276,7 +272,7 @@ impl<'a> Write<'a> {
             change,
             idempotency: self.options.idempotency,
         };
-        check_lockout(self.shared, self.call, &body)?;
+        check_effects(self.shared, self.call, &body)?;
         let (revision, changed) = match propose(self.shared, self.call, body).await? {
             Outcome::Applied {
                 revision, changed, ..
@@ -298,14 +294,16 @@ impl<'a> Write<'a> {
     }
 }
 
-/// Rejects a change by an account after which no client could use an admin account at this node.
-fn check_lockout(shared: &Shared, call: &Call, body: &CommandBody) -> Result<(), Problem> {
+/// Rejects a change that makes a certificate an admin, and a change by an account after which no
+/// client could use an admin account at this node.
+fn check_effects(shared: &Shared, call: &Call, body: &CommandBody) -> Result<(), Problem> {
     let before = shared.admin.cluster.state();
     let (_, after) = before.preview(&Command {
         proposed_at: now(),
         actor: call.principal.actor(),
         body: body.clone(),
     });
+    crate::access::accounts::check_promotion(shared, before.access(), after.access())?;
     let has_admin = |state: &State| {
         let mut admins = state.access().admins();
         admins.any(|admin| shared.admin.callers.can_reach(admin, now()))

@@ -11,6 +11,7 @@ use raftgate_identity::tls::pki::Pki;
 use raftgate_identity::tls::{AdminTls, client_config};
 use raftgate_model::Revision;
 use raftgate_observe::Metrics;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -110,6 +111,62 @@ async fn connections_without_a_request_are_closed_in_any_protocol() {
             start.elapsed()
         );
     }
+}
+
+#[tokio::test]
+async fn an_account_that_lists_a_certificate_decides_its_role() {
+    let served = Served::start(Callers::new([], true)).await;
+    super::certificates::raise(&served.api, raftgate_model::limits::FEATURE_LEVEL_MAX);
+    let [alice, bob] = ["alice", "bob"].map(|name| served.client(Some(name)));
+    let call = async |client: &reqwest::Client, call: &str, body: Value| {
+        let (method, path) = call.split_once(' ').unwrap();
+        let request = client.request(method.parse().unwrap(), served.url(path));
+        let request = request.header(header::CONTENT_TYPE, "application/json");
+        let response = request.body(body.to_string()).send().await.unwrap();
+        (response.status().as_u16(), response.text().await.unwrap())
+    };
+    let expect = async |client, request: &str, body, status: u16, part: &str| {
+        let (found, text) = call(client, request, body).await;
+        assert!(
+            found == status && text.contains(part),
+            "{request}: {found} {text}"
+        );
+    };
+    let first =
+        json!({"account": "admin", "tokenId": "0123456789abcdef", "sha256": "a".repeat(64)});
+    expect(&alice, "POST /v1/access", first, 200, "").await;
+    expect(&bob, "PUT /v1/services/a", service(9000), 201, "").await;
+
+    let viewer = json!({"role": "viewer", "certificates": ["bob"]});
+    let (status, text) = call(&alice, "PUT /v1/accounts/bob", viewer).await;
+    assert!(status < 300 && !text.contains("admin.tls"), "{text}");
+    expect(&bob, "GET /v1/services/a", Value::Null, 200, "").await;
+    expect(
+        &bob,
+        "PUT /v1/services/a",
+        service(9001),
+        403,
+        "role viewer",
+    )
+    .await;
+    expect(&bob, "GET /v1/backup", Value::Null, 403, "role viewer").await;
+    expect(&alice, "PUT /v1/services/a", service(9001), 200, "").await;
+
+    // Neither way to drop the certificate may turn it into an admin.
+    let promotion = "would become an admin";
+    let without = json!({"role": "viewer"});
+    expect(&alice, "PUT /v1/accounts/bob", without, 409, promotion).await;
+    expect(
+        &alice,
+        "DELETE /v1/accounts/bob",
+        Value::Null,
+        409,
+        promotion,
+    )
+    .await;
+    let admin = json!({"role": "admin", "certificates": ["bob"]});
+    expect(&alice, "PUT /v1/accounts/admin", admin, 200, "").await;
+    expect(&alice, "DELETE /v1/accounts/bob", Value::Null, 200, "").await;
 }
 
 #[tokio::test]

@@ -124,8 +124,8 @@ pub fn document(calls: &[Description]) -> Value {
                 },
                 "clientCertificate": {
                     "type": "mutualTLS",
-                    "description": "A client certificate, which has the role `admin` unless \
-                        `admin.tls.clients` is `accounts`.",
+                    "description": "A client certificate, which acts as the account that lists it. \
+                        Otherwise it has the role `admin`, unless `admin.tls.clients` is `accounts`.",
                 },
             },
         },

@@ -116,10 +116,10 @@ pub fn run(command: &CertsCommand) -> anyhow::Result<()> {
                 *days,
             )?;
             out(for_caller(&common.dir, &pair));
-            crate::print_advice(
-                "this certificate is a full admin, and only a new CA revokes it; to limit it, set \
-                 `admin.tls.clients = \"accounts\"` on the nodes",
-            );
+            crate::print_advice(&format!(
+                "this certificate is a full admin until an account lists it; to limit it, run \
+                 `raftgate account set {name} --role viewer --certificate {name}`"
+            ));
             Ok(())
         }
     }

@@ -85,8 +85,7 @@ pub struct AccountSpec {
     /// The groups in tokens of the OpenID provider that act as this account.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// The names in client certificates that act as this account, on nodes with
-    /// `admin.tls.clients = "accounts"`.
+    /// The names in client certificates that act as this account.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<String>,
 }
