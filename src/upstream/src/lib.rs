@@ -54,6 +54,7 @@ pub use self::body::client_body::{ClientBody, ClientBodyError, GoAhead, Remainde
 pub use self::body::replay::{Keep, Replay};
 pub use self::body::store::{Cursor, Store};
 pub use self::endpoint::connection::Connection;
+pub use self::endpoint::logins::{Logins, logs_connection_in};
 pub use self::endpoint::response_body::UpstreamBody;
 pub use self::endpoint::socket::MissingSocket;
 pub use self::endpoint::stream::proxy_header;

@@ -33,7 +33,7 @@ mod streams;
 pub(super) mod tunnel;
 mod websocket;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::future::{Future, poll_fn};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -44,7 +44,7 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Response};
 use raftgate_table::policy::Grant;
-use raftgate_upstream::{BodyProgress, BodyState};
+use raftgate_upstream::{BodyProgress, BodyState, Logins};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::io::Watched;
@@ -99,6 +99,8 @@ pub(super) struct Downstream {
     waker: RefCell<Option<Waker>>,
     /// The rate check, if the listener sets a minimum rate.
     min_rate: Option<Box<MinRate>>,
+    /// The logins that last for this connection. A stream uses those of its parent.
+    logins: OnceCell<Rc<Logins>>,
     http1: Http1State,
     http2: Http2State,
     exchange: ExchangeState,
@@ -173,6 +175,7 @@ impl Downstream {
             is_closed: Cell::new(false),
             exchanges_ended: Cell::new(0),
             waker: RefCell::new(None),
+            logins: OnceCell::new(),
             http1: Http1State {
                 is_flushed: Cell::new(true),
                 ..Http1State::default()
@@ -189,6 +192,12 @@ impl Downstream {
             Protocol::Http1,
             None,
         ))
+    }
+
+    /// Returns the owner of the backend connections on which this client has logged in.
+    pub(super) fn logins(&self) -> &Rc<Logins> {
+        let socket = self.parent.as_deref().unwrap_or(self);
+        socket.logins.get_or_init(Rc::default)
     }
 
     pub(super) fn worker(&self) -> &Rc<Worker> {

@@ -13,6 +13,7 @@ mod cache;
 mod cache_fetches;
 mod clock;
 mod compression;
+mod connection_logins;
 mod connections;
 mod dialogue;
 mod drains;

@@ -2,7 +2,7 @@
 
 use std::future::{Future, poll_fn};
 use std::mem;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::Poll;
 
 use futures_util::future::Either;
@@ -10,6 +10,7 @@ use http::uri::Scheme;
 use http::{Request, Response, StatusCode};
 
 use super::Endpoint;
+use super::logins::{Binding, Logins, binds_connection, logs_connection_in};
 use super::response_body::UpstreamBody;
 use crate::body::RequestBody;
 use crate::error::{ExchangeError, SendError};
@@ -42,8 +43,21 @@ impl Connection {
 
     /// Sends `request` and waits for the response headers, without a timeout. `inform` receives the
     /// interim responses (RFC 9110 §15.2) except `100 Continue`, which releases the body.
+    ///
+    /// If the exchange logs an HTTP/1.1 connection in, the connection is closed afterwards.
     pub fn send(
         self,
+        endpoint: &Rc<Endpoint>,
+        request: Box<Request<RequestBody>>,
+        inform: impl FnMut(Response<()>),
+    ) -> impl Future<Output = Result<Response<UpstreamBody>, SendError>> {
+        self.send_for(Weak::new(), endpoint, request, inform)
+    }
+
+    /// Like [`Connection::send`], but keeps a connection that is logged in for `client`.
+    pub fn send_for(
+        self,
+        client: Weak<Logins>,
         endpoint: &Rc<Endpoint>,
         request: Box<Request<RequestBody>>,
         inform: impl FnMut(Response<()>),
@@ -51,8 +65,19 @@ impl Connection {
         // Hand the request over before awaiting, so that the future does not store it as well.
         match self.0 {
             Channel::Http1(mut connection) => {
+                if logs_connection_in(request.headers()) {
+                    connection.binding = Some(Binding {
+                        client: Weak::clone(&client),
+                        is_challenged: false,
+                    });
+                }
                 connection.begin(request);
-                Either::Left(http1_response(connection, Rc::clone(endpoint), inform))
+                Either::Left(http1_response(
+                    connection,
+                    Rc::clone(endpoint),
+                    client,
+                    inform,
+                ))
             }
             Channel::Http2(slot) => {
                 let scheme = if endpoint.is_secured() {
@@ -101,6 +126,7 @@ async fn http2_response(
 async fn http1_response(
     mut connection: Box<Http1>,
     endpoint: Rc<Endpoint>,
+    client: Weak<Logins>,
     mut inform: impl FnMut(Response<()>),
 ) -> Result<Response<UpstreamBody>, SendError> {
     let (is_alone, _counted) = AWAITING.with(|all| (Rc::strong_count(all) == 1, Rc::clone(all)));
@@ -114,6 +140,15 @@ async fn http1_response(
     });
     match received.await {
         Ok(response) => {
+            if connection.binding.is_some() || binds_connection(response.headers()) {
+                if let Some(logins) = client.upgrade() {
+                    logins.note(&endpoint);
+                }
+                connection.binding = Some(Binding {
+                    client,
+                    is_challenged: response.status() == StatusCode::UNAUTHORIZED,
+                });
+            }
             let is_switched = response.status() == StatusCode::SWITCHING_PROTOCOLS;
             Ok(response.map(|()| UpstreamBody::of_http1(connection, endpoint, is_switched)))
         }

@@ -9,6 +9,7 @@
 //! | `counted_stream` | counts a connection as long as it is open |
 //! | `connection` | sends a request over an idle, new or shared connection |
 //! | `idle` | limits the idle HTTP/1.1 connections of a worker |
+//! | `logins` | keeps a connection that is logged in for its client |
 //! | `pending_connections`, `wait_queue` | which request gets which connection |
 //! | `pool` | keeps and closes an endpoint's idle connections |
 //! | `response_body` | returns the connection when both bodies are complete |
@@ -18,6 +19,7 @@ pub(super) mod connection;
 mod counted_stream;
 mod datagrams;
 pub(super) mod idle;
+pub(super) mod logins;
 pub(super) mod pending_connections;
 mod pool;
 pub(super) mod response_body;
@@ -26,10 +28,9 @@ pub(super) mod stream;
 pub(super) mod wait_queue;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -45,6 +46,7 @@ use tokio::time::timeout;
 use self::connection::{Channel, Connection};
 use self::idle::IdleBudget;
 use self::pending_connections::{Opening, Spare};
+use self::pool::IdleConnections;
 use self::wait_queue::WaitQueue;
 use super::addresses::{EndpointId, ResolvedEndpoint, Target};
 use super::balance::{PeakLatency, stable_hash};
@@ -100,7 +102,11 @@ pub struct Endpoint {
     announces: Cell<Option<ProxyVersion>>,
     protocol: Protocol,
     pub(super) tls: Option<Secured>,
-    idle: RefCell<VecDeque<(Instant, Box<Http1>)>>,
+    idle: IdleConnections,
+    /// The idle connections that only one client may use.
+    bound: IdleConnections,
+    /// The HTTP/2 pools that only one client may use.
+    bound_pools: RefCell<Vec<Weak<Http2Pool>>>,
     /// The idle time that is safely below the backend's own timeout, and the time until which that applies.
     idle_limit: Cell<Option<(Duration, Instant)>>,
     waiting: Rc<WaitQueue<Box<Http1>>>,
@@ -144,6 +150,8 @@ impl Endpoint {
             tls: client.map(|client| Secured::new(client, &id.address)),
             id: id.clone(),
             idle: RefCell::default(),
+            bound: RefCell::default(),
+            bound_pools: RefCell::default(),
             idle_limit: Cell::new(None),
             waiting: Rc::default(),
             spare: Spare::default(),
@@ -241,20 +249,6 @@ impl Endpoint {
         self.load
             .as_ref()
             .is_some_and(|load| load.wants_connections())
-    }
-
-    /// Closes the idle connections if a request is waiting because of `maxConnections`.
-    pub(super) fn make_room(&self) {
-        if self.is_crowded() {
-            self.close_all_idle();
-        }
-    }
-
-    pub(super) fn close_all_idle(&self) {
-        while self.oldest().is_some() {
-            self.close_oldest();
-        }
-        self.shared.sweep(time::now(), Duration::ZERO);
     }
 
     /// Returns true if the balancer prefers the service's other endpoints to this one.
@@ -403,27 +397,16 @@ impl Endpoint {
             }
             Protocol::Http1 | Protocol::Https => {
                 // The new connection replaces an idle one. Otherwise the pool would keep growing.
-                self.close_oldest();
+                self.close_oldest_of(&self.idle);
                 Channel::Http1(
                     self.open_and_record(connect_timeout, |slot| self.open_http1(slot))
                         .await?,
                 )
             }
-            Protocol::H2c | Protocol::H2 => {
-                let open = || Rc::clone(self).open_http2(connect_timeout);
-                let slot =
-                    timeout(connect_timeout, self.shared.slot(reuse == Reuse::No, open)).await;
-                let slot = slot.unwrap_or_else(|_| {
-                    if self.is_crowded() {
-                        return Err(SendFailure::ConnectionLimit {
-                            address: self.label.clone(),
-                        });
-                    }
-                    self.give_up(connect_timeout);
-                    Err(self.not_in_time())
-                });
-                Channel::Http2(slot?.0)
-            }
+            Protocol::H2c | Protocol::H2 => Channel::Http2(
+                self.http2_slot(&self.shared, connect_timeout, reuse)
+                    .await?,
+            ),
         }))
     }
 
@@ -595,5 +578,6 @@ impl Endpoint {
 impl Drop for Endpoint {
     fn drop(&mut self) {
         self.budget.remove(self.idle.get_mut().len());
+        self.budget.remove(self.bound.get_mut().len());
     }
 }

@@ -1,13 +1,22 @@
 //! Keeps and closes the idle connections of one endpoint.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use raftgate_base::time;
 use tokio::task::{spawn_local, yield_now};
+use tokio::time::timeout;
 
-use super::{Endpoint, IDLE_MAX};
+use super::{Endpoint, IDLE_MAX, Reuse};
 use crate::addresses::Target;
+use crate::error::SendFailure;
 use crate::http1::{Http1, IdleInput};
+use crate::http2::{self, Http2Pool};
+
+/// Connections with the time at which each became idle, oldest first.
+pub(super) type IdleConnections = RefCell<VecDeque<(Instant, Box<Http1>)>>;
 
 /// How long connection reuse is suspended after an endpoint sends bytes beyond the end of a
 /// response. Such bytes could arrive just after the next request has taken the connection, and be
@@ -40,37 +49,82 @@ impl Endpoint {
         }
     }
 
+    /// Returns true if the endpoint is a Unix socket that the node's file no longer allows.
+    pub(super) fn is_forbidden(&self) -> bool {
+        matches!(&self.target, Target::Socket(socket) if !socket.is_allowed())
+    }
+
     /// Drops the connections that were idle for too long or were closed by the backend.
     pub(crate) fn sweep(&self, now: Instant) {
-        if matches!(&self.target, Target::Socket(socket) if !socket.is_allowed()) {
+        if self.is_forbidden() {
             // Busy connections must not return to the pool either.
             self.distrusted_since.set(Some(now));
-            self.budget.remove(self.idle.take().len());
-            self.shared.release_all();
+            self.release_all();
         }
         let mut idle = self.idle.borrow_mut();
         let before = idle.len();
         let learned = self.idle_limit.get().filter(|(_, end)| now < *end);
         let limit = learned.map_or(IDLE_MAX, |(limit, _)| limit);
-        idle.retain_mut(|(since, connection)| {
+        let is_usable = |since: Instant, connection: &mut Http1| {
             let is_open = connection.listen() == IdleInput::Nothing;
             if !is_open {
-                self.note_idle_close(*since, now);
+                self.note_idle_close(since, now);
             }
             let announced = connection.idle_timeout().map_or(IDLE_MAX, limit_below);
-            is_open && now.duration_since(*since) < limit.min(announced)
-        });
+            is_open && now.duration_since(since) < limit.min(announced)
+        };
+        idle.retain_mut(|(since, connection)| is_usable(*since, connection));
         self.budget.remove(before - idle.len());
-        self.shared.sweep(now, IDLE_MAX);
+        self.retain_bound(is_usable);
+        self.for_each_pool(|pool| pool.sweep(now, IDLE_MAX));
     }
 
     /// Removes the endpoint from use. Idle connections close now, and busy ones when their requests
     /// finish.
     pub(crate) fn retire(&self) {
         self.is_retired.set(true);
-        let idle = std::mem::take(&mut *self.idle.borrow_mut());
-        self.budget.remove(idle.len());
-        self.shared.release_all();
+        self.release_all();
+    }
+
+    fn release_all(&self) {
+        self.budget.remove(self.idle.take().len());
+        self.budget.remove(self.bound.take().len());
+        self.for_each_pool(|pool| pool.release_all());
+    }
+
+    /// Closes the idle connections if a request is waiting because of `maxConnections`.
+    pub(crate) fn make_room(&self) {
+        if self.is_crowded() {
+            self.close_all_idle();
+        }
+    }
+
+    pub(crate) fn close_all_idle(&self) {
+        while self.oldest().is_some() {
+            self.close_oldest();
+        }
+        self.for_each_pool(|pool| pool.sweep(time::now(), Duration::ZERO));
+    }
+
+    /// Returns a stream of a connection in `pool`, which opens one if necessary.
+    pub(super) async fn http2_slot(
+        self: &Rc<Self>,
+        pool: &Rc<Http2Pool>,
+        connect_timeout: Duration,
+        reuse: Reuse,
+    ) -> Result<http2::Slot, SendFailure> {
+        let open = || Rc::clone(self).open_http2(connect_timeout);
+        let slot = timeout(connect_timeout, pool.slot(reuse == Reuse::No, open)).await;
+        let slot = slot.unwrap_or_else(|_| {
+            if self.is_crowded() {
+                return Err(SendFailure::ConnectionLimit {
+                    address: self.label.clone(),
+                });
+            }
+            self.give_up(connect_timeout);
+            Err(self.not_in_time())
+        });
+        Ok(slot?.0)
     }
 
     pub(super) fn take_idle(&self) -> Option<Box<Http1>> {
@@ -100,6 +154,9 @@ impl Endpoint {
 
     /// Hands `connection` to a waiting request, or stores it for the next one.
     pub(crate) fn keep(self: &Rc<Self>, mut connection: Box<Http1>) {
+        if connection.binding.is_some() {
+            return self.keep_bound(connection);
+        }
         if self.waiting.is_empty() {
             return self.set_aside(connection);
         }
@@ -146,7 +203,7 @@ impl Endpoint {
             return;
         }
         if self.budget.is_full(self.idle.borrow().len()) {
-            self.close_oldest();
+            self.close_oldest_of(&self.idle);
         }
         self.budget.add();
         self.idle
@@ -154,14 +211,27 @@ impl Endpoint {
             .push_back((self.budget.now(), connection));
     }
 
-    /// Returns the time when the oldest idle connection became idle.
-    pub(crate) fn oldest(&self) -> Option<Instant> {
-        self.idle.borrow().front().map(|(since, _)| *since)
+    /// Returns the time when the oldest idle connection became idle, and the list that has it.
+    fn oldest_list(&self) -> Option<(Instant, &IdleConnections)> {
+        let lists = [&self.idle, &self.bound].into_iter();
+        let oldest = lists.filter_map(|list| Some((list.borrow().front()?.0, list)));
+        oldest.min_by_key(|(since, _)| *since)
     }
 
-    /// Closes the oldest idle connection.
+    /// Returns the time when the oldest idle connection became idle.
+    pub(crate) fn oldest(&self) -> Option<Instant> {
+        self.oldest_list().map(|(since, _)| since)
+    }
+
+    /// Closes the oldest idle connection, whether it is shared or bound.
     pub(crate) fn close_oldest(&self) {
-        if let Some((_, connection)) = self.idle.borrow_mut().pop_front() {
+        if let Some((_, list)) = self.oldest_list() {
+            self.close_oldest_of(list);
+        }
+    }
+
+    pub(super) fn close_oldest_of(&self, list: &IdleConnections) {
+        if let Some((_, connection)) = list.borrow_mut().pop_front() {
             // If every request opens a new connection, one connection per request is also closed
             // here, so avoid leaving sockets in `TIME_WAIT`.
             connection.spare_port();

@@ -17,6 +17,7 @@ use super::head::announced_timeout;
 use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::wire::{IdleInput, Wire};
+use crate::endpoint::logins::Binding;
 use crate::overload::Slot;
 
 /// An HTTP/1.1 connection to a backend.
@@ -44,6 +45,8 @@ pub(crate) struct Http1 {
     is_switched: bool,
     /// The error that interrupted sending the request. A response may have arrived before it.
     write_error: Option<io::ErrorKind>,
+    /// The only client that may use the connection, once it may be logged in.
+    pub(crate) binding: Option<Binding>,
     /// The connection's share of `maxConnections`, released on drop.
     _slot: Option<Slot>,
 }
@@ -62,6 +65,7 @@ impl Http1 {
             switching: None,
             is_switched: false,
             write_error: None,
+            binding: None,
             _slot: slot,
         })
     }

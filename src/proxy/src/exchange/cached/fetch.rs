@@ -115,15 +115,31 @@ impl Fetch<'_> {
             }
         };
         let present = HeaderSet::of(response.headers());
+        // This response, or another stream of the client, may have begun a login since the lookup.
+        let is_personal = self
+            .connection
+            .logins()
+            .includes(&self.backend.service.id.name);
         if let Some((_, old)) = self
             .stale
             .filter(|_| is_conditional && response.status() == StatusCode::NOT_MODIFIED)
         {
             remove_hop_by_hop(response.headers_mut(), present);
+            if is_personal {
+                flight.give_up();
+                return Ok(Fetched::Confirmed(
+                    updated(old, &response),
+                    old.body.clone(),
+                ));
+            }
             return Ok(self.confirm(old, &response, &origin, flight));
         }
         if !may_store {
             return Ok(Fetched::Unstored((response, deadline), "request"));
+        }
+        if is_personal {
+            flight.give_up();
+            return Ok(Fetched::Unstored((response, deadline), "identity"));
         }
         let bytes_max = self
             .lookup

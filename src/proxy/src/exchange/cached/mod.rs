@@ -23,7 +23,7 @@ use raftgate_model::header_value;
 use raftgate_observe::{AccessOptions, Counter};
 use raftgate_table::Matched;
 use raftgate_table::policy::cache_bypass;
-use raftgate_upstream::RequestBody;
+use raftgate_upstream::{RequestBody, logs_connection_in};
 
 use self::fetch::{
     Fetch, Fetched, has_signed_conditions, is_outage, remove_conditions, whole_range,
@@ -94,7 +94,13 @@ pub(super) async fn forward_cached(
         ..
     } = prepared;
     let has_body = !matches!(request.body(), RequestBody::Empty);
-    let bypasses = cache_bypass(request.method(), request.headers(), has_body).is_some();
+    // After the login of a connection, no header tells the user's requests from a stranger's.
+    let bypasses = cache_bypass(request.method(), request.headers(), has_body).is_some()
+        || logs_connection_in(request.headers())
+        || routed
+            .connection
+            .logins()
+            .includes(&backend.service.id.name);
     if !bypasses {
         lookup.remove_ignored(
             &mut request,

@@ -121,7 +121,12 @@ impl<'a> Attempts<'a> {
         let progress = request.body().progress();
         let attempt = self.begin(endpoint, progress.as_ref(), record);
         let deadline = attempt.deadline;
-        let opening = endpoint.connection(self.backend.service.spec.connect_timeout, reuse);
+        let opening = endpoint.connection_for(
+            Some(self.connection.logins()),
+            request.headers(),
+            self.backend.service.spec.connect_timeout,
+            reuse,
+        );
         let opened = within(self.connection, deadline, pin!(opening)).await;
         if endpoint.may_queue() {
             record.note_queue_time(attempt.client.started);
@@ -135,10 +140,11 @@ impl<'a> Attempts<'a> {
         // The client may leave at any time.
         let was_processed = std::mem::replace(&mut record.may_be_processed, true);
         let inform = |interim| self.send_interim(interim);
+        let client = Rc::downgrade(self.connection.logins());
         let sent = within(
             self.connection,
             deadline,
-            pin!(upstream.send(endpoint, request, inform)),
+            pin!(upstream.send_for(client, endpoint, request, inform)),
         )
         .await;
         match sent {

@@ -74,7 +74,10 @@ pub(super) async fn forward(
     }
     let mut tried: Vec<Rc<Endpoint>> = Vec::new();
     let mut may_reuse = true;
-    let mut pinned = session.as_ref().and_then(|session| session.endpoint());
+    let mut pinned = session
+        .as_ref()
+        .and_then(|session| session.endpoint())
+        .or_else(|| endpoint_of_login(destination));
     // The version of the service whose endpoints a further attempt uses.
     let mut newer = None;
     if record.has_buffered_upload() {
@@ -176,6 +179,21 @@ pub(super) async fn forward(
         may_reuse = next.may_reuse;
         request.body_mut().hold_anew();
     }
+}
+
+/// Returns the endpoint at which the client's connection has begun to log in, if it is still usable.
+#[inline]
+fn endpoint_of_login(
+    Destination {
+        connection,
+        backend,
+        ..
+    }: Destination<'_>,
+) -> Option<Rc<Endpoint>> {
+    let service = &backend.service;
+    let endpoint = connection.logins().endpoint(&service.id.name)?;
+    let upstreams = &connection.worker().upstreams;
+    upstreams.pinned(service, backend.certificate.as_ref(), endpoint.hash())
 }
 
 /// Returns the version of the service from which a further attempt chooses its endpoint.

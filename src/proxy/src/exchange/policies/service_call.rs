@@ -168,29 +168,32 @@ impl ServiceCall<'_> {
             let may_retry = |is_stale: bool| {
                 tried.len() < TRIES_MAX && (is_stale || upstreams.has_untried(service, &tried))
             };
-            let connection =
-                match timeout_at(deadline, endpoint.connection(connect_timeout, reuse)).await {
-                    Ok(Ok(connection)) => connection,
-                    Ok(Err(_)) if may_retry(false) => continue,
-                    Ok(Err(_)) => {
-                        unserved = Some(CallError::NoConnection);
-                        continue;
-                    }
-                    Err(_) => {
-                        endpoint.give_up(connect_timeout);
-                        return Err(CallError::TimedOut);
-                    }
-                };
-            let request = build();
-            *is_excused = request.is_none();
-            let mut request = request.ok_or(CallError::InvalidRequest)?;
+            let Some(mut request) = build().map(Box::new) else {
+                *is_excused = true;
+                return Err(CallError::InvalidRequest);
+            };
+            let opening = endpoint.connection_for(None, request.headers(), connect_timeout, reuse);
+            let opened = timeout_at(deadline, opening).await;
+            let connection = match opened {
+                Ok(Ok(connection)) => connection,
+                Ok(Err(_)) if may_retry(false) => continue,
+                Ok(Err(_)) => {
+                    unserved = Some(CallError::NoConnection);
+                    continue;
+                }
+                Err(_) => {
+                    endpoint.give_up(connect_timeout);
+                    return Err(CallError::TimedOut);
+                }
+            };
+            *is_excused = false;
             if names_endpoint(self.matched, service, [&[], &[]]) {
                 set_host(request.headers_mut(), &endpoint);
             }
             if let Some(traced) = self.traced {
                 traced.note_request(&mut request, endpoint.address());
             }
-            let sent = connection.send(&endpoint, Box::new(request), |_| {});
+            let sent = connection.send(&endpoint, request, |_| {});
             let error = match timeout_at(deadline, sent).await {
                 Ok(Ok(response)) => {
                     check.note_status(&endpoint, response.status());

@@ -222,7 +222,12 @@ impl MirroredRequest {
         let in_flight = Upstreams::begin_request(&self.service, &self.endpoint);
         let opened = self
             .endpoint
-            .connection(self.service.spec.connect_timeout, Reuse::Any)
+            .connection_for(
+                None,
+                request.headers(),
+                self.service.spec.connect_timeout,
+                Reuse::Any,
+            )
             .await;
         let Ok(upstream) = opened else {
             return "failed";
