@@ -24,6 +24,8 @@ mod client;
 mod handshake;
 mod hello;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod verifier;
 
 use http::HeaderValue;

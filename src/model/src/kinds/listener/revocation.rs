@@ -2,13 +2,17 @@
 //!
 //! rustls has its own check, but refuses the lists of version 1 that `openssl ca` writes without a `crlnumber`. A
 //! list with a wrong signature causes a warning and still applies, because it can only take access away.
+//!
+//! A tool may write a CA's name into a list with another string type, case or spacing than the CA's
+//! certificate has. Names are therefore compared as in OpenSSL, which folds only the case of ASCII letters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rustls::pki_types::CertificateDer;
+use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate, X509Error};
 use x509_parser::time::ASN1Time;
-use x509_parser::x509::ReasonCode;
+use x509_parser::x509::{ReasonCode, SubjectPublicKeyInfo, X509Name};
 
 use crate::{Timestamp, pem};
 
@@ -20,10 +24,11 @@ const CERTIFICATE_ISSUER: &str = "2.5.29.29";
 /// The revoked certificates of some CAs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RevocationLists {
-    /// The lists of each CA, by its name in DER.
-    by_issuer: BTreeMap<Vec<u8>, Revoked>,
-    /// The names of the trusted CAs that are revoked themselves.
-    distrusted: BTreeSet<Vec<u8>>,
+    /// The lists of each CA, by its name.
+    by_issuer: BTreeMap<CanonicalName, Revoked>,
+    /// The names of the trusted CAs that are revoked, or are below a revoked CA. Each has the public keys,
+    /// in DER, of the valid CAs with the same name.
+    distrusted: BTreeMap<CanonicalName, Vec<Vec<u8>>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,6 +41,68 @@ struct Revoked {
     is_trusted: bool,
     /// Whether a list has the name of a trusted CA, but the signature of another key.
     has_other_key: bool,
+}
+
+/// A distinguished name in a form that is equal for all its spellings. The order of its parts matters, but
+/// not the order of the attributes within a part.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct CanonicalName(Vec<Vec<Attribute>>);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Attribute {
+    oid: Vec<u8>,
+    value: Value,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Value {
+    /// Text in lower case, with single spaces between its words.
+    Text(String),
+    /// The tag and bytes of a value that is not valid text.
+    Other(u32, Vec<u8>),
+}
+
+impl CanonicalName {
+    fn of(name: &X509Name<'_>) -> CanonicalName {
+        let parts = name.iter().map(|part| {
+            let mut attributes = Vec::from_iter(part.iter().map(|attribute| Attribute {
+                oid: attribute.attr_type().as_bytes().to_vec(),
+                value: Value::of(attribute.attr_value()),
+            }));
+            attributes.sort();
+            attributes
+        });
+        CanonicalName(parts.filter(|part| !part.is_empty()).collect())
+    }
+}
+
+impl Value {
+    fn of(value: &Any<'_>) -> Value {
+        let Some(text) = decode(value) else {
+            return Value::Other(value.tag().0, value.data.to_vec());
+        };
+        let words = text.split([' ', '\t', '\n', '\x0b', '\x0c', '\r']);
+        let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
+        Value::Text(words.join(" ").to_ascii_lowercase())
+    }
+}
+
+/// Returns the text of a string of any type. OpenSSL reads the types with one byte per character as Latin-1.
+fn decode(value: &Any<'_>) -> Option<String> {
+    let width = match value.tag() {
+        Tag::Utf8String => return String::from_utf8(value.data.to_vec()).ok(),
+        Tag::PrintableString | Tag::TeletexString | Tag::Ia5String | Tag::VisibleString => 1,
+        Tag::BmpString => 2,
+        Tag::UniversalString => 4,
+        _ => return None,
+    };
+    let characters = value.data.chunks(width).map(|bytes| {
+        let code = bytes
+            .iter()
+            .fold(0, |code, byte| (code << 8) | u32::from(*byte));
+        char::from_u32(code).filter(|_| bytes.len() == width)
+    });
+    characters.collect()
 }
 
 fn unpadded(serial: &[u8]) -> &[u8] {
@@ -77,22 +144,37 @@ impl RevocationLists {
                 "there is no block `BEGIN X509 CRL`, as `openssl ca -gencrl` prints it".to_owned(),
             );
         }
-        let (revoked, valid): (Vec<_>, Vec<_>) = authorities
-            .iter()
-            .filter_map(parsed)
-            .partition(|authority| lists.names(authority));
-        lists.distrusted.extend(
-            revoked
-                .iter()
-                .map(|authority| authority.subject().as_raw().to_vec()),
-        );
-        for name in valid.iter().map(|authority| authority.subject().as_raw()) {
-            lists.distrusted.remove(name);
-            if let Some(own) = lists.by_issuer.get_mut(name) {
+        let mut valid = Vec::from_iter(authorities.iter().filter_map(parsed));
+        let mut revoked = Vec::new();
+        // A chain ends at its first trusted CA, so a handshake does not see the revoked CAs above that one.
+        while let Some(index) = valid.iter().position(|authority| lists.rejects(authority)) {
+            revoked.push(valid.swap_remove(index));
+            lists.distrust(&revoked, &valid);
+        }
+        for authority in &valid {
+            if let Some(own) = lists
+                .by_issuer
+                .get_mut(&CanonicalName::of(authority.subject()))
+            {
                 own.is_trusted = true;
             }
         }
         Ok(lists)
+    }
+
+    /// Records the `revoked` CAs, except those that also have a `valid` certificate for the same key.
+    fn distrust(&mut self, revoked: &[X509Certificate<'_>], valid: &[X509Certificate<'_>]) {
+        self.distrusted.clear();
+        for authority in revoked {
+            let name = CanonicalName::of(authority.subject());
+            let namesakes = valid
+                .iter()
+                .filter(|other| CanonicalName::of(other.subject()) == name);
+            let keys = Vec::from_iter(namesakes.map(|other| other.public_key().raw.to_vec()));
+            if !keys.iter().any(|key| key == authority.public_key().raw) {
+                self.distrusted.insert(name, keys);
+            }
+        }
     }
 
     fn add(
@@ -100,15 +182,13 @@ impl RevocationLists {
         list: &CertificateRevocationList<'_>,
         authorities: &[CertificateDer<'_>],
     ) -> Result<(), String> {
-        let own = self
-            .by_issuer
-            .entry(list.issuer().as_raw().to_vec())
-            .or_default();
+        let issuer = CanonicalName::of(list.issuer());
+        let own = self.by_issuer.entry(issuer.clone()).or_default();
         own.issuer = list.issuer().to_string();
         let namesakes = authorities
             .iter()
             .filter_map(parsed)
-            .filter(|own| own.subject() == list.issuer());
+            .filter(|own| CanonicalName::of(own.subject()) == issuer);
         let results = Vec::from_iter(namesakes.map(|own| list.verify_signature(own.public_key())));
         own.has_other_key |= !results.is_empty()
             && results
@@ -139,15 +219,22 @@ impl RevocationLists {
         Ok(())
     }
 
-    fn names(&self, certificate: &X509Certificate<'_>) -> bool {
-        let own = self.by_issuer.get(certificate.issuer().as_raw());
+    /// Returns true if a list names the certificate, or if a distrusted CA may have signed it.
+    fn rejects(&self, certificate: &X509Certificate<'_>) -> bool {
+        let issuer = CanonicalName::of(certificate.issuer());
+        let is_signed_by = |key: &Vec<u8>| {
+            SubjectPublicKeyInfo::from_der(key)
+                .is_ok_and(|(_, key)| certificate.verify_signature(Some(&key)).is_ok())
+        };
+        let own = self.by_issuer.get(&issuer);
+        let valid_keys = self.distrusted.get(&issuer);
         own.is_some_and(|own| own.serials.contains(unpadded(certificate.raw_serial())))
+            || valid_keys.is_some_and(|keys| !keys.iter().any(is_signed_by))
     }
 
     /// Returns true if a certificate or its CA is revoked, or if the certificate cannot be read.
     pub fn revokes(&self, certificate: &CertificateDer<'_>) -> bool {
-        parsed(certificate)
-            .is_none_or(|own| self.names(&own) || self.distrusted.contains(own.issuer().as_raw()))
+        parsed(certificate).is_none_or(|own| self.rejects(&own))
     }
 
     /// Returns a warning for each list that does not come from a trusted CA.
