@@ -59,7 +59,6 @@ step_level-45() { build_old 3f1cacf6 level-45; }
 
 # .ci/run lints the default features.
 step_lint() { check cargo clippy --locked --features known-bugs,crash-points --target-dir target/clippy --workspace --all-targets -- -D warnings; }
-step_released() { check .ci/released-tests a0c6888 108c8a2b bf99c33c b786f3c4 2245c0c5 3f1cacf6; }
 
 repeat() {
     after debug
