@@ -1,4 +1,4 @@
-//! Finds the commit that `--version` shows, and chooses how the program is linked.
+//! Refuses a build that could abort, finds the commit that `--version` shows, and chooses how the program is linked.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,7 +6,19 @@ use std::{env, fs};
 
 const MERGING: &str = "-Wl,--icf=all";
 
+/// The variable that keeps aws-lc from seeding itself from CPU jitter. aws-lc has no feature for that, and
+/// `cargo install --git` ignores `.cargo/config.toml`.
+const NO_JITTER: &str = "AWS_LC_SYS_NO_JITTER_ENTROPY";
+
 fn main() {
+    println!("cargo:rerun-if-env-changed={NO_JITTER}");
+    if env::var(NO_JITTER).as_deref() != Ok("1") {
+        println!(
+            "cargo::error=this build would seed its random numbers from CPU jitter, which aborts the program on some \
+             virtual machines; build it again with the environment variable {NO_JITTER}=1"
+        );
+        return;
+    }
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit());
     // Many instances of generic functions have the same machine code. GNU ld cannot merge them.
     if can_link_with(MERGING) {

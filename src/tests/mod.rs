@@ -1,5 +1,6 @@
 //! Tests of the repository as a whole.
 
+mod build_script;
 mod conversions;
 mod crash_points;
 mod docs;

@@ -118,13 +118,6 @@ fn serve(arguments: &ServeArguments, takeover: Option<Takeover>) -> anyhow::Resu
     if let Some(problem) = config.local.problem_of_kernel() {
         tracing::error!("{problem}");
     }
-    // aws-lc has no feature for this, and `cargo install --git` ignores `.cargo/config.toml`.
-    if option_env!("AWS_LC_SYS_NO_JITTER_ENTROPY").is_none() {
-        tracing::warn!(
-            "this build seeds its random numbers from CPU jitter, which aborts on some virtual \
-             machines; install it again with AWS_LC_SYS_NO_JITTER_ENTROPY=1"
-        );
-    }
     observe::arm_crash_points();
     let announce = if is_standalone {
         ctl::announce_standalone
