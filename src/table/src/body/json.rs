@@ -42,9 +42,11 @@ impl Place {
 }
 
 /// Returns a key as the most lenient parsers compare it. Go and .NET ignore the letter case, also of `ſ` and the
-/// Kelvin sign, and parsers in C end a key at a zero byte.
+/// Kelvin sign, and parsers in C end a key at a zero byte. Protobuf accepts `tool_name` for `toolName`, and Go's
+/// second JSON library ignores hyphens too.
 fn folded(key: &str) -> impl Iterator<Item = char> {
     let letters = key.chars().take_while(|letter| *letter != '\0');
+    let letters = letters.filter(|letter| !matches!(letter, '_' | '-'));
     letters.filter_map(|letter| letter.to_uppercase().next()?.to_lowercase().next())
 }
 
