@@ -224,6 +224,9 @@ spec:
                     description: Accepts the opaque tokens that a provider confirms (RFC 7662).
                     nullable: true
                     properties:
+                      acceptUntypedTokens:
+                        description: 'Whether a token passes if the response has neither `token_type` nor `exp`, so that it may be a refresh token. Default: `false`.'
+                        type: boolean
                       audiences:
                         description: The accepted audiences; `aud` must contain at least one of them. If omitted, any audience is accepted, and the write returns a warning.
                         items:
@@ -239,6 +242,9 @@ spec:
                           type: string
                         description: 'Headers that pass claims to the backend, such as `{X-User: sub}`. Values that the client sends in these headers are removed. Default: `{}`.'
                         type: object
+                      clientAsCaller:
+                        description: Whether `client_id` names the caller if the response points to no user. A new policy is stored with `false`. A stored policy without this field uses `true`.
+                        type: boolean
                       clientId:
                         description: The gateway's client at the provider.
                         type: string
@@ -1560,7 +1566,7 @@ spec:
         "spec.authentication.consumerJwt": "claim audiences maxLifetime leeway header cookie queryParam forward",
         "spec.authentication.consumerJwt.audiences": "",
         "spec.authentication.exemptAddresses": "",
-        "spec.authentication.introspection": "url clientId clientSecret issuer cacheFor tls audiences claimHeaders groupsClaim header cookie queryParam forward",
+        "spec.authentication.introspection": "url clientId clientSecret issuer cacheFor clientAsCaller acceptUntypedTokens tls audiences claimHeaders groupsClaim header cookie queryParam forward",
         "spec.authentication.introspection.audiences": "",
         "spec.authentication.introspection.claimHeaders": "*",
         "spec.authentication.introspection.clientSecret": "secretKeyRef",

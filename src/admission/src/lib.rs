@@ -8,6 +8,7 @@
 mod acme;
 mod consumers;
 mod discoveries;
+mod introspection;
 mod issuer_keys;
 mod placeholders;
 mod scripts;
@@ -214,6 +215,11 @@ fn admit(
     });
     if protected.is_none() && !secrets.is_empty() {
         protected = Some(sealer.seal_all(key, spec, &secrets)?);
+    }
+    // A policy with `introspection` always has a secret.
+    if let Some(policy) = protected.as_mut().filter(|_| key.kind == Kind::Policy) {
+        let stored = sealer.stored_document(key);
+        introspection::add_default(policy, stored.as_ref(), sealer.state.feature_level());
     }
     let stored = protected.as_ref().unwrap_or(spec);
     let bytes = canonical(stored).map_err(|error| vec![error])?;

@@ -139,3 +139,47 @@ fn a_spec_that_parses_but_cannot_work_is_refused() {
         assert_eq!(refused(&sealer(), kind, &spec), path);
     }
 }
+
+#[test]
+fn only_a_stored_policy_lets_the_client_name_the_caller_without_choosing_that() {
+    let policy = |choice: Option<bool>| {
+        let mut section =
+            json!({"url": "https://id.test/", "clientId": "a", "clientSecret": SECRET});
+        if let Some(choice) = choice {
+            section["clientAsCaller"] = choice.into();
+        }
+        json!({"authentication": {"introspection": section}})
+    };
+    for (level, before, written, expected) in [
+        (53, None, None, Some(false)),
+        (53, None, Some(true), Some(true)),
+        (53, Some(Some(true)), None, Some(false)),
+        (53, Some(None), None, None),
+        (52, None, None, None),
+    ] {
+        let mut sealer = sealer();
+        let put = before.map(|choice| Operation::Put {
+            key: key(Kind::Policy),
+            spec: stored(&sealer, Kind::Policy, &policy(choice))
+                .to_string()
+                .into(),
+        });
+        let transaction = Transaction {
+            operations: Vec::from_iter(put),
+            ..Transaction::default()
+        };
+        for body in [
+            CommandBody::RaiseFeatureLevel(level),
+            CommandBody::Transaction(transaction),
+        ] {
+            sealer.state.apply(&Command {
+                proposed_at: Timestamp(1),
+                actor: String::new(),
+                body,
+            });
+        }
+        let spec = stored(&sealer, Kind::Policy, &policy(written));
+        let choice = spec["authentication"]["introspection"]["clientAsCaller"].as_bool();
+        assert_eq!(choice, expected, "{level} {before:?} {written:?}");
+    }
+}

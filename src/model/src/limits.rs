@@ -61,11 +61,15 @@ use std::time::Duration;
 /// | 50 | a match's `methods`, `addresses` and `body`; `signingKeys`, `consumerJwt` and `introspection`; `clientCRL`; `setIfAbsent`; a cache's `unkeyedHeaders` |
 /// | 51 | an issuer's `routes.pointsTo`, and over 10,000 `routes.maxCertificates`; the hostname `*` in a scope |
 /// | 52 | `UDPRoute`, and the protocol UDP of listeners and services |
+/// | 53 | the fields that declare [`LEVEL_OF_0_8`] |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    53
+    LEVEL_OF_0_8 + 1
 } else {
-    52
+    LEVEL_OF_0_8
 };
+
+/// The feature level required for everything that a member of version 0.7.0 cannot read.
+pub const LEVEL_OF_0_8: u32 = 53;
 
 /// The feature level required for `UDPRoute`, and for the protocol UDP.
 pub const UDP_LEVEL: u32 = 52;

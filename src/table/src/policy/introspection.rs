@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use raftgate_base::time;
 use raftgate_model::Digest;
+use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_model::spec::{ClaimPath, Introspection, JwtMethod, Secret, client_network};
 use serde_json::{Map, Value};
 use tokio::sync::{OnceCell, Semaphore};
@@ -183,11 +184,17 @@ impl Providers {
     fn of(&self, call: &IntrospectionCall<'_>) -> Arc<Provider> {
         let endpoint = &call.settings.endpoint;
         let url = endpoint.url().unwrap_or_default();
-        let parts: [&str; 4] = [
+        let parts: [&str; 5] = [
             &url,
             endpoint.tls().map_or("", |tls| &*tls.digest),
             &call.settings.client_id,
             call.secret,
+            // The kept claims depend on this setting.
+            if call.settings.client_as_caller {
+                "client"
+            } else {
+                ""
+            },
         ];
         let id = Digest::of_parts(parts.map(str::as_bytes));
         let mut all = self.0.lock();
@@ -244,7 +251,7 @@ impl Provider {
                 .introspect(call)
                 .await
                 .ok_or(CredentialError::NoProvider)
-                .and_then(claims_of);
+                .and_then(|members| claims_of(members, call.settings));
             let mut state = self.state.lock();
             if !is_exempt {
                 state.refund(client, &result);
@@ -274,16 +281,52 @@ fn has_expired(claims: &Value) -> bool {
         .is_some_and(|end| end.as_f64().is_none_or(|end| end <= now() as f64))
 }
 
+/// The members with which providers point to a token's user, in the order in which they name the caller.
+const USER_MEMBERS: [&str; 10] = [
+    "sub",
+    "user_id",
+    "uid",
+    "resource_owner_id",
+    "username",
+    "user_name",
+    "preferred_username",
+    "upn",
+    "email",
+    "user",
+];
+
+/// The members with which providers state a token's type.
+const TYPE_MEMBERS: [&str; 3] = ["token_type", "token_use", "typ"];
+
+/// Returns the name of a token's caller. All users of an application share its `client_id`, so that member names
+/// only a token without a user.
+fn caller_of(members: &Map<String, Value>, settings: &Introspection) -> Option<String> {
+    let present = |name: &str| members.get(name).filter(|value| *value != "");
+    let user = USER_MEMBERS.into_iter().find_map(present);
+    let client = present("client_id").filter(|_| settings.client_as_caller);
+    user.or(client).map(|value| match value {
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    })
+}
+
+/// Returns true if nothing in the claims distinguishes an access token from Doorkeeper's refresh tokens.
+fn is_untyped(claims: &Value) -> bool {
+    claims.get("exp").is_none() && TYPE_MEMBERS.iter().all(|name| !claims[*name].is_string())
+}
+
 /// Returns the claims in a provider's response, if it describes an active access token.
-fn claims_of(mut members: Map<String, Value>) -> Result<Claims, CredentialError> {
+fn claims_of(
+    mut members: Map<String, Value>,
+    settings: &Introspection,
+) -> Result<Claims, CredentialError> {
     members.retain(|_, value| !value.is_null());
-    // The token of a machine may name only its client.
-    if let Some(client) = members.get("client_id").cloned() {
-        members.entry("sub").or_insert(client);
+    if let Some(caller) = caller_of(&members, settings) {
+        members.insert("sub".to_owned(), caller.into());
     }
     let claims = Value::Object(members);
     // Keycloak and Hydra also confirm refresh tokens and ID tokens.
-    let mut kinds = ["token_type", "token_use", "typ"]
+    let mut kinds = TYPE_MEMBERS
         .into_iter()
         .filter_map(|name| claims[name].as_str());
     let is_other = |kind: &str| {
@@ -293,7 +336,7 @@ fn claims_of(mut members: Map<String, Value>) -> Result<Claims, CredentialError>
         )
     };
     let reason = if claims["active"] != true {
-        "the token is not active"
+        "the token is not active, which Keycloak also reports if its aud lacks the policy's clientId"
     } else if has_expired(&claims) {
         "the token has expired"
     } else if claims["nbf"]
@@ -340,7 +383,13 @@ pub(super) async fn verify(
         .ask(&call, client.map(client_network), services)
         .await?;
     let audience = ClaimPath("aud".into());
-    if !method.issuer.is_empty() && claims.0["iss"] != *method.issuer {
+    // Below this level, a policy cannot state `acceptUntypedTokens`.
+    let needs_type = !settings.accepts_untyped && context.feature_level >= LEVEL_OF_0_8;
+    if needs_type && is_untyped(&claims.0) {
+        Err(CredentialError::InvalidToken(
+            "the token may be a refresh token, because its provider states neither token_type nor exp",
+        ))
+    } else if !method.issuer.is_empty() && claims.0["iss"] != *method.issuer {
         Err(CredentialError::InvalidToken(
             "the token is from another issuer",
         ))

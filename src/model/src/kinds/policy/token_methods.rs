@@ -11,7 +11,7 @@ use serde_json::json;
 use super::parse::jwt::{claim_headers, safe_url, with_tls};
 use crate::kinds::route::parse::matches::header_name;
 use crate::kinds::service::fields::tls;
-use crate::limits::{CALLERS_LEVEL, LOGIN_OPTIONS_LEVEL};
+use crate::limits::{CALLERS_LEVEL, LEVEL_OF_0_8, LOGIN_OPTIONS_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -41,6 +41,10 @@ pub struct Introspection {
     pub client_secret: Secret,
     /// The time for which a result is used.
     pub cache_for: Duration,
+    /// Whether `client_id` names the caller if the provider's response points to no user.
+    pub client_as_caller: bool,
+    /// Whether a token passes although the provider states neither its type nor its expiry.
+    pub accepts_untyped: bool,
 }
 
 /// The methods whose tokens no issuer's keys verify.
@@ -181,6 +185,21 @@ pub(super) fn introspection_field() -> Field {
         )
         .or("30s"),
         Field::new(
+            "clientAsCaller",
+            Type::Bool,
+            "Whether `client_id` names the caller if the response points to no user. A new policy is stored with \
+             `false`. A stored policy without this field uses `true`.",
+        )
+        .since(LEVEL_OF_0_8),
+        Field::new(
+            "acceptUntypedTokens",
+            Type::Bool,
+            "Whether a token passes if the response has neither `token_type` nor `exp`, so that it may be a refresh \
+             token.",
+        )
+        .or(false)
+        .since(LEVEL_OF_0_8),
+        Field::new(
             "tls",
             tls("no token can be checked until it does"),
             "The TLS settings for the endpoint, such as `caCertificates` for a private CA.",
@@ -302,7 +321,10 @@ fn introspection(cursor: &Cursor<'_>, report: &mut Report) -> Option<(Introspect
         .require("clientSecret", report)
         .and_then(|field| secret(&field, report));
     let issuer = object.optional("issuer", |field| field.string(report));
+    let client_as_caller = object.optional("clientAsCaller", |field| field.boolean(report));
     let settings = Introspection {
+        client_as_caller: client_as_caller?.unwrap_or(true),
+        accepts_untyped: object.boolean("acceptUntypedTokens", report)?,
         cache_for: object.duration("cacheFor", report)?,
         endpoint: endpoint?,
         client_id: client_id?.into(),
