@@ -115,6 +115,15 @@ impl Guards {
             .contains_key(&(service.clone(), policy.clone()))
     }
 
+    /// Returns true if no rule with policies or identity templates has changed since `other` was cloned.
+    pub(super) fn shares_identities_with(&self, other: &Guards) -> bool {
+        self.policies_of_services
+            .ptr_eq(&other.policies_of_services)
+            && self
+                .identity_templates
+                .is_clone_of(&other.identity_templates)
+    }
+
     /// Returns true if a service may have policies.
     pub(super) fn has_service(&self, name: &Name) -> bool {
         self.services.contains(name)

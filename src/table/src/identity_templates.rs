@@ -38,6 +38,10 @@ impl IdentityTemplates {
         }
     }
 
+    pub(super) fn is_clone_of(&self, other: &IdentityTemplates) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -93,6 +93,7 @@ pub mod quota;
 mod request;
 pub mod rewrite;
 mod services;
+mod shared_endpoints;
 mod slashes;
 mod snapshot;
 mod streams;

@@ -255,9 +255,6 @@ codes! {
         "the consumers that are meant for {other} pass here too" fix "name the allowed ones in `access`";
     still_accepted(consumer, policy): Advice, "{policy} still accepts the removed certificate or subject"
         fix "keep the consumer with `enabled: false`, or add `access`";
-    shared_endpoint(policy, service): Advice,
-        "clients can forge its identity headers through {service}, which has the same endpoint"
-        fix "use one service, and attach the policy to it";
     shared_access_token(policy, field): Advice, "every backend behind its `{field}` gets the users' access tokens"
         fix "set `forwardAccessToken` only in a policy for your own routes";
     auth_without_path(policy, service): Advice,

@@ -28,12 +28,6 @@ still-accepted:
 - Policy/p: {listeners: ["*"], authentication: {certificate: {}}}
   Consumer/a: {enabled: false, certificates: [{dns: a.test}]}
 - Consumer/a: null
-shared-endpoint:
-- Policy/a: {authentication: {oidc: {issuer: "https://id.test", clientId: c, claimHeaders: {X-User: sub}}}}
-  Route/r: {policies: [a], rules: *app}
-  Service/app: {endpoints: [{address: "app:80"}]}
-  Service/open: {endpoints: [{address: "app:8080"}]}
-- Service/open: {endpoints: [{address: "app:80"}]}
 shared-access-token:
 - Policy/a: {authentication: &forwarding {oidc: {issuer: "https://id.test", clientId: c, renewal: {}, forwardAccessToken: true}}}
 - Policy/a: {offeredTo: [shop], authentication: *forwarding}

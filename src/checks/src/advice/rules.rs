@@ -1,13 +1,13 @@
 //! The rules. Each has a case that triggers it, and a close one that does not, in `cases.yaml`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::spec::{
     AuthStyle, Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections, SigningKey,
     route_template_of,
 };
-use raftgate_model::{Kind, Name, ResourceKey, known_method};
+use raftgate_model::{Kind, ResourceKey, known_method};
 use raftgate_table::policy::{identity_by_rule, personal_template};
 use raftgate_table::{AttachedPolicy, CompiledRule};
 use serde::Deserialize;
@@ -22,7 +22,6 @@ type PolicyRule = fn(&Site<'_>, &ResourceKey, Sections<'_>) -> Option<Finding>;
 const OF_POLICIES: &[PolicyRule] = &[
     open_login,
     any_consumer,
-    shared_endpoint,
     shared_access_token,
     auth_without_path,
     no_method,
@@ -213,33 +212,6 @@ pub(super) fn still_accepted(
             && after.uses().unchecked.contains(&policy.name)
     })?;
     Some(codes::still_accepted(key, (Kind::Policy, &policy.name)))
-}
-
-fn shared_endpoint(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
-    let table = site.table;
-    let has_headers = table.policy(&key.name)?.identity_headers().next().is_some()
-        || table
-            .login(&key.name)
-            .is_some_and(|login| !login.tokens.claim_headers.is_empty());
-    (has_headers && policy.spec.listeners.is_empty()).then_some(())?;
-    let services = site.uses().services.get(&key.name)?;
-    let addresses = |name: &Name| {
-        table
-            .service(name)
-            .into_iter()
-            .flat_map(|service| &service.spec.endpoints)
-            .map(|endpoint| &endpoint.address)
-    };
-    let own = BTreeSet::from_iter(services.iter().flat_map(addresses));
-    let mut others = site
-        .state
-        .resources_after(Kind::Service, None)
-        .map(|service| &service.key);
-    let other = others.find(|other| {
-        !services.contains(&other.name)
-            && addresses(&other.name).any(|address| own.contains(address))
-    })?;
-    Some(codes::shared_endpoint(key, other))
 }
 
 fn shared_access_token(

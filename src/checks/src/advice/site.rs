@@ -26,8 +26,6 @@ pub struct Site<'a> {
 pub(super) struct Uses {
     /// The policies that apply to some request without any check of the caller's identity.
     pub(super) unchecked: BTreeSet<Name>,
-    /// The services behind each policy.
-    pub(super) services: BTreeMap<Name, BTreeSet<Name>>,
     /// A route with sessions for each service that has one.
     pub(super) sticky: BTreeMap<Name, ResourceKey>,
 }
@@ -122,14 +120,6 @@ impl<'a> Site<'a> {
                     }
                 }
             }
-            for service in table.services() {
-                for policy in &service.spec.policies {
-                    uses.services
-                        .entry(policy.clone())
-                        .or_default()
-                        .insert(service.id.name.clone());
-                }
-            }
             table
                 .all_rules()
                 .for_each(|rule| self.note_rule(rule, &open, &mut uses));
@@ -156,17 +146,10 @@ impl<'a> Site<'a> {
                 .map(|backend| backend.name.clone())
         };
         for filter in &rule.rule.filters {
-            match filter {
-                Filter::Policy(policy) => uses
-                    .services
-                    .entry(policy.name.clone())
-                    .or_default()
-                    .extend(backends()),
-                Filter::SessionPersistence(_) => uses.sticky.extend(
-                    backends()
-                        .map(|name| (name, ResourceKey::new(rule.kind(), rule.route.clone()))),
-                ),
-                _ => {}
+            if matches!(filter, Filter::SessionPersistence(_)) {
+                let route = ResourceKey::new(rule.kind(), rule.route.clone());
+                uses.sticky
+                    .extend(backends().map(|name| (name, route.clone())));
             }
         }
         if !self.table.may_have_own_guard(rule) {

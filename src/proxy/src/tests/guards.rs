@@ -116,7 +116,7 @@ pub(super) fn identity_headers_are_removed_on_every_way_to_the_service() {
         ("/", Some("ada"), None),
         ("/off", None, Some("Bearer own")),
         ("/open", None, Some("Bearer own")),
-        ("/elsewhere", Some("root"), Some("Bearer own")),
+        ("/elsewhere", None, Some("Bearer own")),
     ] {
         let forged = "Remote-User: root\r\nRemote_User: root\r\nAuthorization: Bearer own\r\n";
         assert_eq!(
@@ -129,7 +129,7 @@ pub(super) fn identity_headers_are_removed_on_every_way_to_the_service() {
             (user, token),
             "{seen}"
         );
-        assert_eq!(seen.contains("root"), path == "/elsewhere", "{seen}");
+        assert!(!seen.contains("root"), "{seen}");
     }
 }
 

@@ -64,10 +64,12 @@ pub(super) fn a_header_made_from_the_caller_is_removed_on_all_rules_to_the_servi
             json!({"rules": [rule("/named", "s", &[filter])]}),
         )
     };
-    let open = json!({"rules": [rule("/", "s", &[]), rule("/other", "other", &[])]});
+    let unrelated = Backend::responding(OK);
+    let open = json!({"rules": [rule("/", "s", &[]), rule("/twin", "twin", &[]), rule("/other", "other", &[])]});
     let documents = [
         (Service, "s", service(&[backend.address])),
-        (Service, "other", service(&[backend.address])),
+        (Service, "twin", service(&[backend.address])),
+        (Service, "other", service(&[unrelated.address])),
         (Route, "open", open),
     ];
     let mut gateway = Gateway::start(ListenerOptions::default(), &documents);
@@ -77,10 +79,42 @@ pub(super) fn a_header_made_from_the_caller_is_removed_on_all_rules_to_the_servi
         ("{host}", false),
     ] {
         gateway.put(&[naming(template)]);
-        for (path, is_forged) in [("/named", false), ("/", !is_identity), ("/other", true)] {
-            let seen = forwarded(&gateway, &backend, path, "X-User: root\r\nX_User: root\r\n");
+        for (path, backend, is_forged) in [
+            ("/named", &backend, false),
+            ("/", &backend, !is_identity),
+            ("/twin", &backend, !is_identity),
+            ("/other", &unrelated, true),
+        ] {
+            let seen = forwarded(&gateway, backend, path, "X-User: root\r\nX_User: root\r\n");
             assert_eq!(seen.contains("root"), is_forged, "{template} {seen}");
         }
+    }
+}
+
+#[test]
+fn the_header_of_a_policy_is_removed_while_another_service_shares_its_endpoint() {
+    let backend = Backend::responding(OK);
+    let elsewhere = Backend::responding(OK);
+    let policy = json!({"externalAuth": {"backendRef": {"name": "auth"},
+        "http": {"pathOverride": "/", "allowedResponseHeaders": ["X-User"]}}});
+    let documents = [
+        (Policy, "login", policy),
+        (Service, "auth", service(&[elsewhere.address])),
+        (Service, "open", service(&[backend.address])),
+        (Route, "open", json!({"rules": [rule("/", "open", &[])]})),
+    ];
+    let mut gateway = Gateway::start(ListenerOptions::default(), &documents);
+    let by_name = format!("localhost:{}", backend.address.port());
+    for (address, policies, is_forged) in [
+        (backend.address.to_string(), vec!["login"], false),
+        (elsewhere.address.to_string(), vec!["login"], true),
+        (by_name, vec!["login"], false),
+        (backend.address.to_string(), vec![], true),
+    ] {
+        let guarded = json!({"endpoints": [{"address": address}], "policies": policies});
+        gateway.put(&[(Service, "guarded", guarded)]);
+        let seen = forwarded(&gateway, &backend, "/", "X-User: root\r\n");
+        assert_eq!(seen.contains("root"), is_forged, "{address} {policies:?}");
     }
 }
 

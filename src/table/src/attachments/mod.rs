@@ -129,6 +129,11 @@ pub(super) struct Policies {
 }
 
 impl Policies {
+    /// Returns true if no policy with identity headers has changed since `other` was cloned.
+    pub(super) fn shares_identities_with(&self, other: &Policies) -> bool {
+        self.identifying.ptr_eq(&other.identifying) && self.templates.ptr_eq(&other.templates)
+    }
+
     pub(super) fn insert(&mut self, policy: Arc<Policy>, modifiers: Option<Arc<PolicyOptions>>) {
         self.remove(&policy.name);
         let credentials = telemetry::unusual_credentials(&policy.spec, modifiers.as_deref());
@@ -272,12 +277,42 @@ impl Snapshot {
         self.policies.authenticating > 0
     }
 
-    /// Returns true if any rule for `service` has a policy or a template with identity headers.
+    /// Returns true if any policy or template names callers in headers.
+    #[inline]
+    pub(super) fn has_identity_headers(&self) -> bool {
+        !(self.policies.identifying.is_empty()
+            && self.guards.identity_templates.is_empty()
+            && self.policies.templates.is_empty())
+    }
+
+    /// Returns true if the backends of `service` trust any header that names the caller.
     #[inline]
     pub fn identifies_callers_to(&self, service: &Service) -> bool {
-        (!self.policies.identifying.is_empty() && self.identity_policies(service).next().is_some())
-            || (!(self.guards.identity_templates.is_empty() && self.policies.templates.is_empty())
-                && self.identity_templates(service).next().is_some())
+        self.has_identity_headers() && self.trusted_headers(service).next().is_some()
+    }
+
+    /// Returns the identity headers that the backends of `service` get through any rule or service.
+    pub(super) fn trusted_headers<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = &'a HeaderName> {
+        let shared = self.shared_endpoints.headers(&service.id.name);
+        self.own_identity_headers(service).chain(shared)
+    }
+
+    /// Returns the identity headers of the policies and the rules for `service`.
+    pub(super) fn own_identity_headers<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = &'a HeaderName> {
+        let of_services = service
+            .spec
+            .policies
+            .iter()
+            .filter_map(|name| self.policies.identifying.get(name));
+        let policies = self.identity_policies(service).chain(of_services);
+        let of_policies = policies.flat_map(|policy| policy.identity_headers());
+        of_policies.chain(self.identity_templates(service))
     }
 
     /// Returns the headers that any rule for `service` makes from the caller's name or claims.

@@ -22,7 +22,7 @@ pub struct IdentityHeaders {
 
 impl IdentityHeaders {
     /// Returns the reserved headers. These include the headers of disabled policies, and those named
-    /// only by other rules for `service`, because the backend trusts them in every request.
+    /// only by other rules for the endpoints of `service`, because the backend trusts them in every request.
     pub fn of(
         table: &Snapshot,
         chain: &[AttachedPolicy],
@@ -38,10 +38,7 @@ impl IdentityHeaders {
             }
         }
         if let Some(service) = service.filter(|service| table.identifies_callers_to(service)) {
-            let of_policies = table
-                .identity_policies(service)
-                .flat_map(|it| it.identity_headers());
-            let all = of_policies.chain(table.identity_templates(service));
+            let all = table.trusted_headers(service);
             all.filter(|name| !is_credential(name))
                 .for_each(|name| names.push(name.clone()));
         }

@@ -35,6 +35,7 @@ use super::monitored::MonitoredServices;
 use super::purges::Purges;
 use super::request::Matched;
 use super::services::AllOptions;
+use super::shared_endpoints::SharedEndpoints;
 use super::streams::Streams;
 use super::teams::Teams;
 use super::trial::TrialTable;
@@ -73,6 +74,7 @@ pub struct Snapshot {
     pub(super) conflicts: RouteConflicts,
     pub(super) services: Services,
     pub(super) service_options: AllOptions,
+    pub(super) shared_endpoints: SharedEndpoints,
     monitored: MonitoredServices,
     pub(super) discovering: DiscoveringServices,
     /// The `Discovery` resources that this node can read.
@@ -144,6 +146,7 @@ impl Snapshot {
             conflicts: RouteConflicts::default(),
             services: Services::default(),
             service_options: AllOptions::default(),
+            shared_endpoints: SharedEndpoints::default(),
             monitored: MonitoredServices::default(),
             discovering: DiscoveringServices::default(),
             discoveries: OrdSet::new(),
@@ -186,7 +189,7 @@ impl Snapshot {
         snapshot.fill(routes);
         snapshot.follow_generated(state);
         snapshot.follow_endpoints(None, state, std::iter::empty());
-        snapshot.stamp(state)
+        snapshot.stamp(state, self)
     }
 
     /// Builds the snapshot for `new` from `self`, which must be the snapshot for `old`. Takes
@@ -222,7 +225,7 @@ impl Snapshot {
                 .chain(&generated);
             snapshot.follow_endpoints(Some(old), new, changed.map(AsRef::as_ref));
         }
-        snapshot.stamp(new)
+        snapshot.stamp(new, self)
     }
 
     /// Updates the generated routes and services to match `state`, and returns the new and changed

@@ -11,6 +11,7 @@ use crate::guards::Guards;
 use crate::index::Index;
 use crate::index::by_key::Routes;
 use crate::index::rule::CompiledRoute;
+use crate::shared_endpoints::SharedEndpoints;
 use crate::unreadable::closed_listener;
 
 impl Snapshot {
@@ -33,8 +34,31 @@ impl Snapshot {
         self.guards = guards;
     }
 
-    pub(super) fn stamp(mut self, state: &State) -> Snapshot {
+    /// Compares the endpoints again, unless no service and no source of identity headers has changed.
+    fn refresh_shared_endpoints(&mut self, previous: &Snapshot) {
+        let is_unchanged = || {
+            self.services.len() == previous.services.len()
+                && self
+                    .services
+                    .difference(&previous.services)
+                    .next()
+                    .is_none()
+                && self.policies.shares_identities_with(&previous.policies)
+                && self.guards.shares_identities_with(&previous.guards)
+        };
+        self.shared_endpoints = if !self.has_identity_headers() {
+            SharedEndpoints::default()
+        } else if is_unchanged() {
+            previous.shared_endpoints.clone()
+        } else {
+            SharedEndpoints::of(self)
+        };
+    }
+
+    /// Completes a snapshot for `state` that follows `previous`.
+    pub(super) fn stamp(mut self, state: &State, previous: &Snapshot) -> Snapshot {
         self.refresh_guards();
+        self.refresh_shared_endpoints(previous);
         self.acme.follow(state.status(), &self.keyring);
         self.login_key.follow(state.status(), &self.keyring);
         self.purges.follow(state.status());
