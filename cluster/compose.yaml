@@ -46,12 +46,10 @@ services:
 
       [[listener]]
       address = "0.0.0.0:80"
-      hide_names = true
 
       [[listener]]
       name = "https"
       address = "0.0.0.0:443"
-      hide_names = true
       tls = true
       END
       fi

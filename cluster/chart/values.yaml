@@ -113,6 +113,8 @@ gateway:
   loadBalancerClass: ""
   externalTrafficPolicy: Local
   proxyProtocol: false
+  # Only private addresses and trustedProxies may send PROXY headers, unless the senders are listed:
+  # proxyProtocolFrom: [203.0.113.0/24]
   trustedProxies: []
 
 # The controller for Ingresses: see docs/guides/ingress.md. It needs `discovery`.
@@ -132,6 +134,8 @@ ingress:
   # Whether a guarded ImplementationSpecific path such as /admin also covers /admin.php, unlike in ingress-nginx.
   keepGuardedPrefixes: true
   proxyProtocol: false
+  # Only private addresses and trustedProxies may send PROXY headers, unless the senders are listed:
+  # proxyProtocolFrom: [203.0.113.0/24]
   trustedProxies: []
   # The Service NAME-ingress.
   service:

@@ -286,6 +286,7 @@ impl ListenerConfig {
             body_rate_window, connections_max, connections_per_address_max;
             escaped_slashes: Some(self.escaped_slashes),
             role: ListenerRole::default(),
+            proxy_protocol_from: None,
         })
     }
 }

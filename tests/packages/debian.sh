@@ -19,7 +19,7 @@ boot_machines
 SECONDS=0
 "$new" init --host 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null
 # The old version does not know these keys, and the traffic below is plain HTTP.
-sed -i '/redirect_to_https/d; /hide_names/d; /^http3/d' node?/node.toml
+sed -i '/redirect_to_https/d; /^http3/d' node?/node.toml
 # shellcheck source=/dev/null
 . client.env
 for id in 1 2 3; do

@@ -187,6 +187,10 @@ pub fn disagreement(one: &ListenerConfig, other: &ListenerConfig) -> Option<&'st
         ("tls", one.tls.is_some() == other.tls.is_some()),
         ("proxy_protocol", one.proxy_protocol == other.proxy_protocol),
         (
+            "proxy_protocol_from",
+            one.proxy_protocol_from == other.proxy_protocol_from,
+        ),
+        (
             "connections_max",
             one.connections_max == other.connections_max,
         ),

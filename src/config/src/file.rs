@@ -149,8 +149,7 @@ pub(super) struct ListenerFile {
     pub(super) address: Option<String>,
     #[serde(default)]
     pub(super) debug_headers: bool,
-    #[serde(default)]
-    pub(super) hide_names: bool,
+    pub(super) hide_names: Option<bool>,
     #[serde(default)]
     pub(super) min_revision: bool,
     #[serde(default)]
@@ -175,6 +174,7 @@ pub(super) struct ListenerFile {
     pub(super) http3: Option<bool>,
     #[serde(default)]
     pub(super) proxy_protocol: bool,
+    pub(super) proxy_protocol_from: Option<Vec<String>>,
     pub(super) protocol: Option<String>,
     pub(super) routes: Option<String>,
 }

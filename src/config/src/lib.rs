@@ -304,13 +304,14 @@ pub struct ListenerConfig {
     /// connections and via prior knowledge on cleartext connections (RFC 9113 §3.3). Default true.
     pub http2: bool,
     /// Whether every connection must start with a PROXY protocol header (version 1 or 2), which
-    /// supplies the client's address. Enable this only if nothing but load balancers can reach the
-    /// listener. Default false.
+    /// supplies the client's address. Default false.
     pub proxy_protocol: bool,
+    /// The networks that may send that header. Default: loopback, the private networks and `trusted_proxies`.
+    pub proxy_protocol_from: Option<Vec<IpNet>>,
     /// Whether to add `Raftgate-Revision` to every response. Default false.
     pub debug_headers: bool,
     /// Whether the gateway's error responses omit the names of services, routes and policies.
-    /// Default false.
+    /// Default true, except on a loopback address.
     pub hide_names: bool,
     /// Whether to honour the `Raftgate-Min-Revision` request header. Default false.
     pub min_revision: bool,

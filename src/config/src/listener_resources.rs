@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use raftgate_model::spec::{self, ListenerSpec};
 
 use super::file::ListenerResourcesFile;
-use super::validate::Checked;
+use super::validate::{Checked, hides_names};
 use super::{ClientAuth, ConfigError, ListenerConfig, ListenerTlsConfig, TlsVersion};
 
 /// The addresses that `Listener` resources may use on this node.
@@ -59,7 +59,8 @@ impl ListenerResources {
             http2: spec.http2,
             proxy_protocol: spec.proxy_protocol,
             debug_headers: spec.debug_headers,
-            hide_names: spec.hide_names,
+            proxy_protocol_from: spec.proxy_protocol_from.clone(),
+            hide_names: hides_names(spec.hide_names, self.address),
             min_revision: spec.min_revision,
             trusted_proxies: spec.trusted_proxies.clone(),
             drain_timeout: spec.drain_timeout,

@@ -111,7 +111,7 @@ fn stray_key(file: &ListenerFile, mode: StreamMode) -> Option<&'static str> {
         ("http3", file.http3.is_some()),
         ("trusted_proxies", !file.trusted_proxies.is_empty()),
         ("debug_headers", file.debug_headers),
-        ("hide_names", file.hide_names),
+        ("hide_names", file.hide_names == Some(true)),
         ("merge_slashes", file.merge_slashes.is_some()),
         (
             "ignore_client_sampling",

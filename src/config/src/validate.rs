@@ -397,6 +397,10 @@ fn listener(index: usize, mut file: ListenerFile) -> Checked<ListenerConfig> {
     if let Some(obstacle) = http3_obstacle(suites, file.proxy_protocol).filter(|_| role.http3) {
         return Err(ConfigError::key(key("http3"), obstacle));
     }
+    let address = address(&key("address"), file.address)?;
+    let senders = file.proxy_protocol_from.as_deref();
+    let senders =
+        senders.map(|texts| proxy_senders(&key("proxy_protocol_from"), texts, file.proxy_protocol));
     Ok(ListenerConfig {
         role,
         redirect_to_https: listener_tls::redirect(
@@ -404,13 +408,14 @@ fn listener(index: usize, mut file: ListenerFile) -> Checked<ListenerConfig> {
             file.redirect_to_https,
             tls.is_some(),
         )?,
-        address: address(&key("address"), file.address)?,
+        address,
         hostname,
         tls,
         http2: file.http2.unwrap_or(true),
         proxy_protocol: file.proxy_protocol,
         debug_headers: file.debug_headers,
-        hide_names: file.hide_names,
+        proxy_protocol_from: senders.transpose()?,
+        hide_names: hides_names(file.hide_names, address.ip()),
         min_revision: file.min_revision,
         trusted_proxies: networks(&key("trusted_proxies"), &file.trusted_proxies)?,
         drain_timeout: span(
@@ -466,6 +471,24 @@ pub(super) fn host_and_port(key: &str, text: &str) -> Checked<()> {
     match text.parse::<SocketAddr>().ok().map(|_| ()).or_else(named) {
         Some(()) => Ok(()),
         None => Err(ConfigError::key(key, format!("`{text}` is not host:port"))),
+    }
+}
+
+/// Returns true if a listener's errors omit the names of resources. Only local clients see them by default.
+pub(super) fn hides_names(chosen: Option<bool>, address: IpAddr) -> bool {
+    chosen.unwrap_or(!address.to_canonical().is_loopback())
+}
+
+fn proxy_senders(key: &str, texts: &[String], proxy_protocol: bool) -> Checked<Vec<IpNet>> {
+    if !proxy_protocol {
+        Err(ConfigError::key(key, "needs `proxy_protocol = true`"))
+    } else if texts.is_empty() {
+        Err(ConfigError::key(
+            key,
+            "must not be empty: list the load balancers, or remove the key",
+        ))
+    } else {
+        networks(key, texts)
     }
 }
 

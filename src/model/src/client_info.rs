@@ -39,6 +39,20 @@ pub struct ClientInfo<'a> {
     pub version: Version,
 }
 
+/// Returns true for the addresses that are not routed on the Internet, including the shared range of RFC 6598, which
+/// clouds use for pods and load balancers.
+pub fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => {
+            let is_shared = matches!(address.octets(), [100, 64..=127, ..]);
+            address.is_loopback() || address.is_private() || address.is_link_local() || is_shared
+        }
+        IpAddr::V6(address) => {
+            address.is_loopback() || address.is_unique_local() || address.is_unicast_link_local()
+        }
+    }
+}
+
 /// Returns true if `peer` is in one of `networks`, each given as an address and a prefix length.
 pub fn belongs_to(networks: &[(IpAddr, u8)], peer: IpAddr) -> bool {
     let peer = peer.to_canonical();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use raftgate_config::{EscapedSlashes, ListenerConfig, NodeConfig};
 use raftgate_model::spec::CrlSource;
+use raftgate_model::spec::Networks;
 use raftgate_proxy::{
     self as proxy, BindError, BoundListener, ListenerOptions, ProxyHandle, Tls, TlsError,
 };
@@ -388,6 +389,7 @@ fn options(index: usize, config: &ListenerConfig) -> Result<ListenerOptions, Ser
         redirect_to_https: config.redirect_to_https,
         http2: config.http2,
         proxy_protocol: config.proxy_protocol,
+        proxy_protocol_from: config.proxy_protocol_from.clone().map(Networks::of),
         debug_headers: config.debug_headers,
         hide_names: config.hide_names,
         min_revision: config.min_revision,

@@ -8,6 +8,7 @@ use http::HeaderMap;
 use parking_lot::{Mutex, MutexGuard};
 use raftgate_base::time;
 use raftgate_model::Name;
+use raftgate_model::client_info::is_private;
 
 use crate::policy::client_address;
 
@@ -28,6 +29,8 @@ pub enum Event {
     Introspection,
     /// A UDP listener, whose name replaces the service's, has displaced or refused a flow.
     FlowLimit,
+    /// A listener, whose name replaces the service's, has refused a peer that may not send PROXY headers.
+    RefusedSender,
     /// A request is open only because its client is slow.
     SlowClient,
     /// A response was late while that was the case.
@@ -43,7 +46,7 @@ impl Event {
             | Event::ShareUsedUp
             | Event::Introspection
             | Event::FlowLimit => 60,
-            Event::QueuedBehindSlowClient => 600,
+            Event::RefusedSender | Event::QueuedBehindSlowClient => 600,
         })
     }
 }
@@ -73,14 +76,6 @@ pub struct Troubles {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
-}
-
-fn is_private(address: IpAddr) -> bool {
-    address.is_loopback()
-        || match address {
-            IpAddr::V4(address) => address.is_private(),
-            IpAddr::V6(address) => address.is_unique_local(),
-        }
 }
 
 impl Troubles {

@@ -61,7 +61,7 @@ async fn a_scheduled_backup_and_the_exported_key_restore_a_lost_cluster() {
         .unwrap();
     machines.start(1).await;
     machines.join(2, &invitation_in(&said)).await.unwrap();
-    machines.edit(2, "hide_names", "tls");
+    machines.edit(2, "[[listener]]", "[[listener]]\ntls = true");
     machines.start(2).await;
     let ca = machines.0.path().join("shop.pem");
     fs::write(&ca, certificate["certificate"].as_str().unwrap()).unwrap();

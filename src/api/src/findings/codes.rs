@@ -336,6 +336,10 @@ codes! {
     connections_were_refused(node, cause, frequency, remedy): Notice("ConnectionsRefused"),
         "Node {node} has refused {cause}" detail "{frequency}"
         fix "{remedy}";
+    proxy_sender_refused(listener, address): Notice("ConnectionsRefused"),
+        "Listener {listener:name} has refused {address}, which may not send PROXY headers"
+        fix "If it is a load balancer, add it to `proxy_protocol_from` in the node's file, or to the resource's \
+            `proxyProtocolFrom`.";
     log_lines_lost(node, log, frequency, remedy): Problem("LogLinesLost"),
         "Node {node} has lost lines of its {log} log" detail "{frequency}"
         fix "{remedy}";

@@ -169,3 +169,52 @@ fn http3_needs_tls_1_3_and_the_same_handshake_for_the_whole_port() {
     shared("http3 = true\ntls = true").unwrap();
     shared("protocol = 'tls'").unwrap();
 }
+
+#[test]
+fn names_are_hidden_outside_loopback_unless_the_listener_shows_them() {
+    for (address, chosen, is_hidden) in [
+        ("127.0.0.1", None, false),
+        ("[::1]", None, false),
+        ("0.0.0.0", None, true),
+        ("10.0.0.1", None, true),
+        ("0.0.0.0", Some(false), false),
+        ("127.0.0.1", Some(true), true),
+    ] {
+        let mut spec = json!({"port": 81});
+        let mut text = format!(
+            "listener_resources = {{address = '{address}', allowed_ports = [81]}}\n\
+             [[listener]]\naddress = '{address}:80'\n"
+        );
+        if let Some(chosen) = chosen {
+            spec["hideNames"] = json!(chosen);
+            text += &format!("hide_names = {chosen}");
+        }
+        let node = load(&text).unwrap();
+        assert_eq!(node.listeners[0].hide_names, is_hidden, "{text}");
+        let spec = parse_listener(&spec).unwrap().spec;
+        let of_resource = node.listener_resources.unwrap().listener("a", &spec);
+        assert_eq!(of_resource.hide_names, is_hidden, "{text}");
+    }
+}
+
+#[test]
+fn the_senders_of_proxy_headers_need_the_protocol_and_an_entry() {
+    for (has_protocol, senders, is_valid) in [
+        (true, json!(["203.0.113.0/24"]), true),
+        (false, json!(["203.0.113.0/24"]), false),
+        (true, json!([]), false),
+    ] {
+        let node = listener(&format!(
+            "proxy_protocol = {has_protocol}\nproxy_protocol_from = {senders}"
+        ));
+        let of_file = node
+            .ok()
+            .and_then(|mut node| node.listeners.remove(0).proxy_protocol_from);
+        let spec = json!({"port": 80, "proxyProtocol": has_protocol, "proxyProtocolFrom": senders});
+        let of_resource = parse_listener(&spec)
+            .ok()
+            .and_then(|parsed| parsed.spec.proxy_protocol_from);
+        assert_eq!(of_file.is_some(), is_valid, "{spec}");
+        assert_eq!(of_file, of_resource);
+    }
+}

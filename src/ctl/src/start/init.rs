@@ -253,7 +253,6 @@ impl Plan<'_> {
         let data = toml_string(&data);
         let log = toml_string(&log);
         let off = if self.tls { "" } else { "# " };
-        let is_public = !self.hosts.is_empty();
         format!(
             r#"# Node {id} of {nodes}. docs/reference/node.md lists all keys. Validate changes with `raftgate check FILE`.
 # Routes are not in this file: `raftgate route set` and `raftgate apply` send them to any node.
@@ -276,8 +275,6 @@ address = "{admin}"
 
 [[listener]]
 address = "{http}"
-# Keeps internal names out of the body and Proxy-Status of errors. The access log has them.
-hide_names = {is_public}
 # Redirects all requests to HTTPS, except ACME challenges.
 {off}redirect_to_https = true
 # Load balancers whose X-Forwarded-For is trusted.
@@ -287,7 +284,6 @@ hide_names = {is_public}
 {off}[[listener]]
 {off}name = "https"
 {off}address = "{https}"
-{off}hide_names = {is_public}
 {off}tls = true
 # Also serves HTTP/3, if firewalls let UDP reach this port.
 {off}http3 = true

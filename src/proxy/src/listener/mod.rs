@@ -423,6 +423,9 @@ async fn serve(
     _load: CountedConnection,
 ) {
     if listener.options.proxy_protocol {
+        if !listener.options.accepts_proxy_header_from(ends.client_ip()) {
+            return proxy_protocol::refuse_sender(&worker, &listener.options, ends.client_ip());
+        }
         let reading = proxy_protocol::read_ends(&mut stream, ends);
         ends = match tokio::time::timeout(listener.options.header_read_timeout, reading).await {
             Ok(Ok(client)) => client,

@@ -4,9 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgate_model::client_info::belongs_to;
+use raftgate_model::client_info::{belongs_to, is_private};
 use raftgate_model::path::EscapedSlashes;
 use raftgate_model::redirect::HttpsRedirect;
+use raftgate_model::spec::Networks;
 use raftgate_table::Live;
 
 use crate::tls::Tls;
@@ -27,6 +28,8 @@ pub struct ListenerOptions {
     pub http2: bool,
     /// Whether every connection must start with a PROXY protocol header.
     pub proxy_protocol: bool,
+    /// The networks that may send that header, or `None` for the private networks and the trusted proxies.
+    pub proxy_protocol_from: Option<Networks>,
     /// Whether responses include `Raftgate-Revision`.
     pub debug_headers: bool,
     /// Whether the gateway's error responses omit the names of services, routes and policies.
@@ -73,6 +76,7 @@ impl Default for ListenerOptions {
             redirect_to_https: None,
             http2: true,
             proxy_protocol: false,
+            proxy_protocol_from: None,
             debug_headers: false,
             hide_names: false,
             min_revision: false,
@@ -102,8 +106,51 @@ impl ListenerOptions {
         }
     }
 
+    /// Returns true if `peer` may state a client's address in a PROXY header.
+    pub(crate) fn accepts_proxy_header_from(&self, peer: IpAddr) -> bool {
+        match &self.proxy_protocol_from {
+            Some(senders) => senders.contains(peer),
+            None => is_private(peer) || self.trusts(peer),
+        }
+    }
+
     /// Returns true if `peer` is a trusted proxy.
     pub(crate) fn trusts(&self, peer: IpAddr) -> bool {
         belongs_to(&self.trusted_proxies, peer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_private_and_trusted_peers_send_proxy_headers_by_default() {
+        let default = ListenerOptions {
+            trusted_proxies: vec![([198, 51, 100, 0].into(), 24)],
+            ..ListenerOptions::default()
+        };
+        let listed = ListenerOptions {
+            proxy_protocol_from: Some(Networks::of(["203.0.113.0/24".parse().unwrap()])),
+            ..default.clone()
+        };
+        for (peer, by_default, by_list) in [
+            ("127.0.0.1", true, false),
+            ("::ffff:10.1.2.3", true, false),
+            ("100.64.0.1", true, false),
+            ("fd00::1", true, false),
+            ("198.51.100.9", true, false),
+            ("100.128.0.1", false, false),
+            ("2001:db8::1", false, false),
+            ("::ffff:203.0.113.7", false, true),
+        ] {
+            let address = peer.parse().unwrap();
+            assert_eq!(
+                default.accepts_proxy_header_from(address),
+                by_default,
+                "{peer}"
+            );
+            assert_eq!(listed.accepts_proxy_header_from(address), by_list, "{peer}");
+        }
     }
 }

@@ -1,16 +1,20 @@
 //! The PROXY protocol, versions 1 and 2, which a load balancer uses to report the client's address.
 //!
-//! A listener with `proxy_protocol = true` requires the header on every connection. The header
-//! cannot be optional, because a client that connects directly could forge it. Such a listener must
-//! be reachable only by the load balancer.
+//! A listener with `proxy_protocol = true` requires the header on every connection. A client that
+//! connects directly could forge it, so the listener closes the connections of all other peers than its senders.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 
 use ppp::{v1, v2};
+use raftgate_model::Name;
+use raftgate_table::troubles::Event;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::ListenerOptions;
+use crate::worker::Worker;
 
 /// The maximum size of a version 1 header, including the line ending.
 const V1_BYTES_MAX: usize = 107;
@@ -74,6 +78,19 @@ impl From<v1::IPv6> for Ends {
             (it.source_address, it.source_port),
             (it.destination_address, it.destination_port),
         )
+    }
+}
+
+/// Reports a connection that is closed because its peer may not send PROXY headers.
+#[cold]
+pub(super) fn refuse_sender(worker: &Worker, listener: &ListenerOptions, peer: IpAddr) {
+    let refused = &worker.metrics.connections_refused;
+    refused.with_label_values(&["proxy_protocol"]).inc();
+    if let Ok(name) = Name::new(&listener.name.to_ascii_lowercase()) {
+        worker
+            .live
+            .troubles()
+            .note(Event::RefusedSender, &name, peer.to_string());
     }
 }
 

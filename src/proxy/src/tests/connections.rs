@@ -450,6 +450,21 @@ fn a_listener_behind_a_load_balancer_knows_the_client() {
 }
 
 #[test]
+fn a_peer_that_may_not_send_proxy_headers_is_refused_and_reported() {
+    let backend = Backend::responding(OK);
+    let balancers = raftgate_model::spec::Networks::of(["192.0.2.0/24".parse().unwrap()]);
+    let options = ListenerOptions {
+        proxy_protocol: true,
+        proxy_protocol_from: Some(balancers),
+        ..ListenerOptions::default()
+    };
+    let gateway = Gateway::with(options, &backend);
+    assert!(gateway.connect().is_closed());
+    let event = raftgate_table::troubles::Event::RefusedSender;
+    assert_eq!(gateway.live.troubles().recent(event)[0].1, "127.0.0.1");
+}
+
+#[test]
 pub(super) fn connections_per_address_are_limited() {
     let backend = Backend::responding(OK);
     let options = ListenerOptions {

@@ -65,7 +65,11 @@ pub(super) fn problems(shared: &Shared, table: &Snapshot) -> Vec<Finding> {
         .map(codes::export_failing);
     let lists = troubles.get(Trouble::Revocation).join(" ");
     let of_providers = troubles.recent(Event::Introspection).into_iter();
+    let of_senders = troubles.recent(Event::RefusedSender).into_iter();
+    let of_senders =
+        of_senders.map(|(name, peer)| codes::proxy_sender_refused((Kind::LISTENER, &name), peer));
     of_reload
+        .chain(of_senders)
         .chain(
             of_providers
                 .map(|(name, cause)| codes::introspection_failing((Kind::Policy, &name), cause)),

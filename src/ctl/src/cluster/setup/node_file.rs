@@ -203,9 +203,8 @@ impl<'a> NodeFile<'a> {
                 "name = \"https\"\ntls = true\nhttp3 = true\n",
             ]
         };
-        let listener = |(address, options)| {
-            format!("\n[[listener]]\naddress = \"{address}\"\nhide_names = true\n{options}")
-        };
+        let listener =
+            |(address, options)| format!("\n[[listener]]\naddress = \"{address}\"\n{options}");
         let listeners = self.listeners.iter().zip(options).map(listener).join("");
         format!(
             r#"{MARK}

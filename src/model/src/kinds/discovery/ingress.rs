@@ -155,6 +155,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<IngressS
         "httpPort",
         "httpsPort",
         "proxyProtocol",
+        "proxyProtocolFrom",
         "trustedProxies",
         "http3",
     ];

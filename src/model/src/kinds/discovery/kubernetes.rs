@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::ingress::{self, IngressSettings};
 use super::parse::{TYPES, servers, text};
+use crate::kinds::listener::{proxy_senders, proxy_senders_field};
 use crate::kinds::policy::networks::parse_network;
 use crate::limits::{CLOUD_LEVEL, HTTP3_LEVEL, IGNORED_FIELDS_LEVEL};
 use crate::managed::{self, Grants, namespace};
@@ -92,13 +93,14 @@ pub struct GatewaySettings {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Front {
     proxy_protocol: bool,
+    proxy_protocol_from: Option<Vec<IpNet>>,
     trusted_proxies: Vec<IpNet>,
     /// Whether HTTPS listeners have HTTP/3, so that the load balancers must pass UDP too.
     pub http3: bool,
 }
 
 impl Front {
-    pub(super) fn fields() -> [Field; 3] {
+    pub(super) fn fields() -> [Field; 4] {
         [
             Field::new(
                 "proxyProtocol",
@@ -106,6 +108,7 @@ impl Front {
                 "Whether the load balancer starts each connection with a PROXY header.",
             )
             .or(false),
+            proxy_senders_field(),
             Field::new(
                 "trustedProxies",
                 TEXT.list(1024),
@@ -122,9 +125,11 @@ impl Front {
     }
 
     pub(super) fn parse(object: &Object<'_>, report: &mut Report) -> Option<Front> {
+        let proxy_protocol = object.boolean("proxyProtocol", report)?;
         let front = Front {
             trusted_proxies: networks(object, "trustedProxies", report),
-            proxy_protocol: object.boolean("proxyProtocol", report)?,
+            proxy_protocol,
+            proxy_protocol_from: proxy_senders(object, proxy_protocol, report),
             http3: object.boolean("http3", report)?,
         };
         if let Some(obstacle) =
@@ -139,6 +144,9 @@ impl Front {
     pub fn write(&self, listener: &mut Value) {
         if self.proxy_protocol {
             listener["proxyProtocol"] = true.into();
+        }
+        if let Some(senders) = &self.proxy_protocol_from {
+            listener["proxyProtocolFrom"] = senders.iter().map(ToString::to_string).collect();
         }
         if self.http3 && listener["protocol"] == "HTTPS" {
             listener["http3"] = true.into();
@@ -179,7 +187,7 @@ pub enum GatewayMode {
 }
 
 pub(super) fn fields() -> [Field; 10] {
-    let [proxy_protocol, trusted_proxies, http3] = Front::fields();
+    let [proxy_protocol, proxy_protocol_from, trusted_proxies, http3] = Front::fields();
     let gateway = Type::object([
         Field::new(
             "controllerName",
@@ -228,6 +236,7 @@ pub(super) fn fields() -> [Field; 10] {
         )
         .or("10000-19999"),
         proxy_protocol,
+        proxy_protocol_from,
         trusted_proxies,
         http3,
     ]);

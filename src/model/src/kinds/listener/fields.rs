@@ -5,11 +5,21 @@ use super::spec::CIPHER_SUITES;
 use crate::Kind;
 use crate::kinds::service::parse::tls::VERSIONS;
 use crate::limits::MIGRATION_LEVEL;
-use crate::limits::{HTTP3_LEVEL, UDP_LEVEL};
+use crate::limits::{HTTP3_LEVEL, LEVEL_OF_0_8, UDP_LEVEL};
 use crate::schema::{Field, Type};
 
 const PORT: Type = Type::Integer(1..=65_535);
 const CONNECTIONS: Type = Type::Integer(1..=1_000_000);
+
+/// Returns the field that lists the permitted senders of PROXY headers.
+pub(crate) fn proxy_senders_field() -> Field {
+    Field::new(
+        "proxyProtocolFrom",
+        Type::text(64).list(1024),
+        "The networks that may send PROXY headers. Defaults to loopback, the private networks and `trustedProxies`.",
+    )
+    .since(LEVEL_OF_0_8)
+}
 
 pub(super) fn spec() -> Type {
     let flag = |name, doc| Field::new(name, Type::Bool, doc).or(false);
@@ -59,6 +69,7 @@ pub(super) fn spec() -> Type {
             "proxyProtocol",
             "Whether every connection must start with a PROXY header.",
         ),
+        proxy_senders_field(),
         Field::new(
             "trustedProxies",
             Type::text(64).list(1024),
@@ -68,9 +79,10 @@ pub(super) fn spec() -> Type {
             "debugHeaders",
             "Whether responses have `Raftgate-Revision`.",
         ),
-        flag(
+        Field::new(
             "hideNames",
-            "Whether error responses omit the names of resources.",
+            Type::Bool,
+            "Whether error responses omit the names of resources. Defaults to `true`, except on a loopback address.",
         ),
         flag(
             "minRevision",

@@ -7,6 +7,8 @@ pub(crate) mod spec;
 
 use serde_json::Value;
 
+pub(crate) use self::fields::proxy_senders_field;
+pub(crate) use self::parse::proxy_senders;
 use self::spec::ListenerSpec;
 use super::columns::Column;
 use super::{Declaration, KindInfo, Role};

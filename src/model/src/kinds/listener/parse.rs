@@ -1,5 +1,7 @@
 //! Parses listeners.
 
+use ipnet::IpNet;
+
 use super::spec::{
     CIPHER_SUITES, FLOWS_PER_ADDRESS_MAX, ListenerRole, ListenerSpec, ListenerTls,
     STREAM_IDLE_TIMEOUT, StreamMode, http3_obstacle,
@@ -115,7 +117,8 @@ pub(super) fn listener(cursor: &Cursor<'_>, report: &mut Report) -> Option<Liste
         http2: object.boolean("http2", report)?,
         proxy_protocol,
         debug_headers: object.boolean("debugHeaders", report)?,
-        hide_names: object.boolean("hideNames", report)?,
+        proxy_protocol_from: proxy_senders(&object, proxy_protocol, report),
+        hide_names: object.optional("hideNames", |field| field.boolean(report))?,
         min_revision: object.boolean("minRevision", report)?,
         drain_timeout: object.duration("drainTimeout", report)?,
         escaped_slashes: object.optional("escapedSlashes", |it| it.choice(&SLASHES, report))?,
@@ -147,6 +150,25 @@ pub(super) fn listener(cursor: &Cursor<'_>, report: &mut Report) -> Option<Liste
         role,
         tls,
     })
+}
+
+/// Parses `proxyProtocolFrom`. Returns `None` if the field is absent.
+pub(crate) fn proxy_senders(
+    object: &Object<'_>,
+    proxy_protocol: bool,
+    report: &mut Report,
+) -> Option<Vec<IpNet>> {
+    let field = object.get("proxyProtocolFrom")?;
+    if !proxy_protocol {
+        field.fail(report, "needs `proxyProtocol: true`");
+    } else if field.is_empty_list() {
+        field.fail(
+            report,
+            "must not be empty: list the load balancers, or remove the field",
+        );
+    }
+    let network = |entry: &Cursor<'_>, report: &mut Report| entry.read(parse_network, report);
+    Some(object.each("proxyProtocolFrom", network, report))
 }
 
 fn size(
