@@ -63,6 +63,10 @@ const ACTIVATION_TIME_PER_OPERATION: Duration = Duration::from_micros(50);
 /// The maximum number of body pieces queued for the parser.
 const PIECES_MAX: usize = 4;
 
+/// The feature level of the kinds that a prune covers if the client names none. A client that does not know a later
+/// kind omits its resources from an export, and must not delete them by applying that export.
+const UNNAMED_KINDS_LEVEL: u32 = 52;
+
 /// `PUT /v1/config?prune=true`
 pub(crate) async fn put(Admitted(shared, call): Admitted, request: Request) -> Reply {
     let (parts, body) = request.into_parts();
@@ -170,6 +174,10 @@ pub(crate) async fn put(Admitted(shared, call): Admitted, request: Request) -> R
 
 /// Returns the part of `requested` that the client may prune.
 fn prunable(call: &Call, requested: &Selection) -> Result<Selection, Problem> {
+    let names_kinds = call.parameters.get("kind").is_some();
+    let requested = &requested
+        .clone()
+        .with_kinds(|kind| names_kinds || kind.info().since <= UNNAMED_KINDS_LEVEL);
     if call.principal.scope.is_none() {
         return Ok(requested.clone());
     }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use raftgate_api::{FieldError, WriteOutcome, WriteResult};
+use raftgate_model::Kind;
 use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use reqwest::Method;
 
@@ -184,11 +185,16 @@ fn path_of(path: &str, arguments: &ApplyArguments) -> String {
         (arguments.wait, "wait=live"),
         (arguments.strict, "strict=true"),
     ];
+    let mut selection = arguments.selection.clone();
+    // The node must not prune the kinds that this version does not know.
+    if arguments.prune && selection.kinds.is_empty() {
+        selection.kinds = Kind::ALL.into();
+    }
     with_query(
         path,
         &flags,
         &[
-            arguments.selection.query(),
+            selection.query(),
             arguments.impact.query(),
             arguments.trial.query(),
         ]

@@ -214,7 +214,7 @@ async fn small_input_is_sent_as_one_transaction() {
         ),
         (
             prune,
-            "PUT /v1/config?prune=true&dryRun=true",
+            &*format!("PUT /v1/config?prune=true&dryRun=true&kind={}", all_kinds()),
             json!({"items": [{"kind": "Service", "name": "s0", "spec": spec},
                 {"kind": "Service", "name": "s1", "spec": spec}]}),
         ),
@@ -284,7 +284,10 @@ async fn large_input_is_read_no_faster_than_the_server_accepts_it() {
         COUNT as u64
     );
     let (target, body) = calls.recv().await.unwrap();
-    assert_eq!(target, "PUT /v1/config?prune=true");
+    assert_eq!(
+        target,
+        format!("PUT /v1/config?prune=true&kind={}", all_kinds())
+    );
     let items = body["items"].as_array().unwrap();
     assert!(
         items
@@ -575,4 +578,8 @@ async fn send(
     reading: Reading,
 ) -> anyhow::Result<WriteResult> {
     Ok(super::send(client, arguments, reading).await?.0)
+}
+
+fn all_kinds() -> String {
+    Kind::ALL.map(|kind| kind.to_string()).join(",")
 }
