@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use raftgate_model::schema::{Protection, walk};
 use raftgate_model::spec::{FieldError, HashedSecret, expiries, parse_consumer};
-use raftgate_model::{Kind, ResourceKey, State};
+use raftgate_model::{Kind, ResourceKey, State, revoked_keys};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -123,6 +123,11 @@ impl Sealer {
                 }
                 Err(message) => errors.push(at(format!("/passwords/{index}/password"), message)),
             }
+        }
+        let former = present.as_ref().unwrap_or(&Value::Null);
+        for index in revoked_keys::revived(self.state.status(), former, &hashed) {
+            let message = "this key was revoked, and cannot be used again; remove the entry, or give it a new key";
+            errors.push(at(format!("/apiKeys/{index}/key"), message));
         }
         let mut warnings = parsed.warnings;
         let known = present.as_ref().map(expiries).unwrap_or_default();

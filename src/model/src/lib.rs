@@ -44,6 +44,7 @@ pub mod redirect;
 pub mod refusal;
 pub mod request_text;
 mod resource;
+pub mod revoked_keys;
 pub mod schema;
 pub mod secret_text;
 mod selection;

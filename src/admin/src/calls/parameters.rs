@@ -172,10 +172,15 @@ pub(super) const STRICT: Parameter = query(
     Values::Flag,
     "Rejects the write with 422 if it has warnings.",
 );
+pub(super) const REVOKE: Parameter = query(
+    "revoke",
+    Values::Flag,
+    "Revokes the API keys that the write removes, so that no later write or rollback restores them.",
+);
 pub(super) const PRUNE: Parameter = query(
     "prune",
     Values::Flag,
-    "Deletes the selected resources that the body does not list.",
+    "Deletes the selected resources that the body does not list. Without `kind`, only those of version 0.7.0's kinds.",
 );
 pub(super) const SELECTION: [Parameter; 2] = [
     query(

@@ -102,6 +102,7 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
                 &format!("Create or replace one {kind}"),
             )
             .accepts(&[NAME, IF_RESOURCE_MATCHES, IF_ABSENT])
+            .accepts((kind == Kind::Consumer).then_some(REVOKE).as_slice())
             .writes()
             .may_try(kind.can_be_tried())
             .body_as(JSON, Body::Spec(kind))
@@ -139,6 +140,7 @@ fn configuration() -> Vec<Entry> {
                 "commitTransaction",
                 "Apply several operations atomically",
             )
+            .accepts(&[REVOKE])
             .writes()
             .may_try(true)
             .body::<api::Transaction>()

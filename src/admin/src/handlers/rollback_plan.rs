@@ -1,7 +1,8 @@
 //! Reads the request of `POST /v1/rollback`, and computes its operations from the history.
 //!
 //! The documents were validated when they were first written, so they are not checked again, except
-//! against the client's scope. Secrets move to the current key, so that none becomes unusable.
+//! against the client's scope. Secrets move to the current key, so that none becomes unusable. Revoked
+//! API keys are omitted.
 //!
 //! If a resource has since been deleted, or deleted and recreated, its original `createdRevision`
 //! is restored. This matters because the oldest of several equally specific routes wins, and a
@@ -33,6 +34,7 @@ use crate::protocol::fields::{Fields, kind_at, name_at};
 use crate::protocol::problem::Problem;
 use crate::write::claims::Claims;
 use crate::write::content::gone;
+use crate::write::revocation;
 use crate::write::scoped::{check_displaced, check_replaced};
 
 /// The maximum number of resources named in a message.
@@ -123,6 +125,10 @@ impl Target {
                     .map_err(|error| unusable_secret(key, error))?;
             }
         }
+        let revoked = changes
+            .iter_mut()
+            .filter_map(|change| revocation::omit_from(change, state));
+        let revoked = Vec::from_iter(revoked);
         let has_level = state.feature_level() >= RESTORE_LEVEL;
         let mut younger = Vec::new();
         let operation = |Change { key, before, after }| {
@@ -154,6 +160,7 @@ impl Target {
             found.is_ok()
         };
         let mut warnings = Findings::from_iter(present.risks(&operations, is_changed));
+        warnings.add(revoked);
         if !matches!(self, Target::All(_)) {
             let search = || present.dangling(gone(&operations), is_changed);
             warnings.add(dangling.get_or_insert_with(search).clone());

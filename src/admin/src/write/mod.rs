@@ -7,6 +7,7 @@
 //! | validate each spec, and protect its secrets | the crate `admission`, and `secret_use` |
 //! | check a scoped write against the current configuration | `scoped` and `claims`; `growth` for its limits |
 //! | warn about effects across resources | the crate `checks`, through `checking` |
+//! | record the keys that a write revokes | `revocation` |
 //! | propose, and wait | `proposal`; `first_reports` waits for registries, and `ports` for listeners |
 //! | respond | `write_result`, or `failure` |
 
@@ -24,6 +25,7 @@ mod managed;
 pub(super) mod offline;
 mod ports;
 pub(super) mod proposal;
+pub(super) mod revocation;
 pub(super) mod scoped;
 pub(super) mod secret_use;
 pub(super) mod write_result;
@@ -73,6 +75,8 @@ pub(crate) struct WriteOptions {
     ready: Option<ProbeOptions>,
     /// Whether any warning causes the write to be rejected.
     pub(crate) strict: bool,
+    /// Whether the API keys that the write removes are revoked permanently.
+    revokes: bool,
     /// The settings, if the write is to become a trial.
     pub(crate) trial: Option<Settings>,
     /// The key that prevents a retried write from being applied twice.
@@ -107,6 +111,7 @@ impl WriteOptions {
             drain,
             ready: ProbeOptions::of_write(call)?,
             strict: parameters.flag("strict")?,
+            revokes: parameters.flag("revoke")?,
             trial: trials::start::settings(call)?,
             idempotency: None,
             client: Arc::clone(&call.principal),
@@ -315,6 +320,9 @@ async fn perform(
             }
             None => Box::pin(dry_run(shared, call, transaction, state, shape)).await,
         };
+    }
+    if options.revokes {
+        Box::pin(revocation::record(shared, call, &transaction, shape)).await?;
     }
     let deleted = deleted(&transaction.operations);
     let outcome = match &call.principal.scope {

@@ -168,8 +168,10 @@ codes! {
         "{certificate}: this brings back an older certificate, which expires at {end} instead of {present}";
     consumer_deleted(consumer): Risk, "{consumer}: this deletes it, so its credentials stop working";
     credentials_revived(consumer, credentials): Risk,
-        "{consumer}: this brings back credentials that were revoked since: {credentials}"
-        fix "remove them to keep them revoked";
+        "{consumer}: this brings back credentials that were removed since: {credentials}"
+        fix "omit them if they must stay invalid";
+    key_stays_revoked(consumer, keys): Remark, "{consumer}: revoked keys are not restored: {keys}"
+        fix "generate another with `raftgate consumer key {consumer:name}`";
     revocations_lifted(listener, certificates): Risk,
         "{listener}: this accepts revoked certificates again: {certificates}"
         fix "set `tls.clientCRL` to the CA's current list to keep them revoked";

@@ -75,7 +75,7 @@ pub(crate) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             out(key);
         }
         ConsumerCommand::Revoke { consumer, name } => {
-            let (_, written) = change(client, consumer, "?wait=live", |keys| {
+            let (_, written) = change(client, consumer, "?revoke=true&wait=live", |keys| {
                 let before = keys.len();
                 keys.retain(|key| key["name"] != *name);
                 // The message echoes neither argument, because either one could be the key itself.

@@ -151,7 +151,7 @@ async fn risks_of_a_prune_or_rollback_are_named_and_refused_if_strict() {
     ];
     let older = "Certificate \"site\": this brings back an older certificate";
     let deleted = "Consumer \"newer\": this deletes it";
-    let revived = "Consumer \"partner\": this brings back credentials that were revoked since: \
+    let revived = "Consumer \"partner\": this brings back credentials that were removed since: \
                    key \"leaked\"";
     for (call, body, expected) in [
         (
@@ -261,4 +261,62 @@ async fn an_exported_consumer_can_be_renamed() {
     teams.ok(&teams.admin, call, &files).await;
     assert_eq!(stored(&teams).await, ["Consumer/new"]);
     assert_eq!(read("new").await, exported);
+}
+
+#[tokio::test]
+async fn a_revocation_outlasts_rollbacks_and_old_files() {
+    let teams = Teams::new().await;
+    let admin = &teams.admin;
+    let kept = json!({"name": "kept", "key": "another-key-that-is-long-enough-0123456789"});
+    let old = json!({"apiKeys": [{"name": "leaked", "key": KEY}, kept]});
+    let reduced = json!({"apiKeys": [kept]});
+    let key_count = async || {
+        let stored = teams.ok(admin, "GET /v1/consumers/ada", &json!({})).await;
+        stored["spec"]["apiKeys"].as_array().unwrap().len()
+    };
+    let first = teams.put("consumers/ada", &old).await;
+    let back = json!({"toRevision": first});
+
+    // Neither a plain removal, nor a revocation that is previewed or refused, prevents an undo.
+    teams
+        .ok(admin, "PUT /v1/consumers/ada?revoke&dryRun", &reduced)
+        .await;
+    let outdated = json!({"preconditions": [{"kind": "Consumer", "name": "ada", "revision": 0}],
+        "operations": [put_operation("Consumer", "ada", &reduced)]});
+    let response = teams
+        .call(admin, "POST /v1/transactions?revoke", &outdated)
+        .await;
+    assert_eq!(response.status, 412, "{response:?}");
+    teams.put("consumers/ada", &reduced).await;
+    teams.ok(admin, "POST /v1/rollback", &back).await;
+    assert_eq!(key_count().await, 2);
+
+    let revocation = teams.put("consumers/ada?revoke", &reduced).await;
+    for body in [&json!({"revert": revocation}), &back] {
+        let result = teams.ok(admin, "POST /v1/rollback", body).await;
+        assert!(
+            result["warnings"].to_string().contains("not restored"),
+            "{result}"
+        );
+        assert_eq!(key_count().await, 1);
+    }
+    teams
+        .ok(admin, "DELETE /v1/consumers/ada", &json!({}))
+        .await;
+    for (call, body) in [
+        ("PUT /v1/consumers/ada", old.clone()),
+        ("PUT /v1/consumers/bob", old.clone()),
+        (
+            "PUT /v1/config?prune",
+            json!({"items": [item("Consumer", "ada", &old)]}),
+        ),
+    ] {
+        assert_problem(
+            &teams.call(admin, call, &body).await,
+            422,
+            "this key was revoked",
+        );
+    }
+    teams.ok(admin, "POST /v1/rollback", &back).await;
+    assert_eq!(key_count().await, 1);
 }

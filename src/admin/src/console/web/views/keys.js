@@ -25,12 +25,12 @@ addEventListener('hashchange', () => (state = { generated: '', doomed: '' }));
  * Replaces the keys, unless the consumer has changed since it was shown.
  * @param {string} consumer
  * @param {Stored} stored
- * @param {{ apiKeys: Key[], message: string, generated?: string }} change
+ * @param {{ apiKeys: Key[], message: string, generated?: string, revoke?: 'true' }} change
  */
-const write = (consumer, { revision, spec }, { apiKeys, message, generated = '' }) =>
+const write = (consumer, { revision, spec }, { apiKeys, message, generated = '', revoke }) =>
   perform(async () => {
     const options = { method: 'PUT', json: { ...spec, apiKeys }, message, headers: { 'if-match': `"${revision}"` } };
-    reportWrite(await call(pathOf(['consumers', consumer], { wait: 'live' }), options));
+    reportWrite(await call(pathOf(['consumers', consumer], { wait: 'live', revoke }), options));
     state = { generated, doomed: '' };
   });
 
@@ -43,7 +43,7 @@ function revocation(consumer, stored, name) {
   const choose = (/** @type {string} */ doomed) => () => ((state.doomed = doomed), redraw());
   if (state.doomed !== name) return button('Revoke…', { class: 'danger', 'aria-label': `Revoke… ${name}`, onclick: choose(name) });
   const apiKeys = (stored.spec.apiKeys ?? []).filter((key) => key.name !== name);
-  const onclick = () => write(consumer, stored, { apiKeys, message: `Revoke key ${name} of ${consumer}` });
+  const onclick = () => write(consumer, stored, { apiKeys, revoke: 'true', message: `Revoke key ${name} of ${consumer}` });
   return [button(`Revoke ${name}`, { class: 'danger', disabled: isWriting(), onclick }), ' ', button('Keep it', { onclick: choose('') })];
 }
 
