@@ -230,9 +230,6 @@ codes! {
         "the account leaves {routes}; unless another account has its prefix, shared services now \
          treat it like an admin's route";
     account_needs_oidc(): Warning, "`subjects` and `groups` need `admin.oidc`, which this node lacks";
-    account_needs_certificates(): Warning,
-        "`certificates` needs `admin.tls.clients = \"accounts\"`, which this node lacks; without \
-         it, every client certificate has the role admin";
     literal_star(subject): Warning,
         "the `*` in the subject {subject} is literal" fix "use `subjectPatterns` (--subject-pattern)";
     open_prefix(prefix): Warning,
