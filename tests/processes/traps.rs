@@ -82,7 +82,7 @@ async fn commands_name_their_surprising_effects() {
             ("apply -f false.yaml --strict", 0, ""),
             ("apply -f true.yaml --strict", 0, ""),
             ("consumer revoke acme ci", 0, ""),
-            ("apply -f true.yaml --strict", 1, "brings back credentials"),
+            ("apply -f true.yaml --yes", 1, "this key was revoked"),
             ("apply -f two.yaml -f keys.yaml", 0, ""),
             (
                 "route set two --host two.test --to 127.0.0.1:3",
