@@ -570,6 +570,9 @@ pub struct StatusResponse {
     /// Since 0.7.0: to the nearest majority of the voters.
     #[prost(uint64, tag = "28")]
     pub round_trip_ms: u64,
+    /// Since 0.8.0: the node has no log entry or snapshot before this index.
+    #[prost(uint64, tag = "29")]
+    pub compacted_index: u64,
 }
 /// The IDs of a node's encryption keys, including those from its configuration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use raftgate::tls::ClientFiles;
+use raftgate_identity::secrets::Keyring;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use reqwest::{Client, Method};
 use serde_json::json;
@@ -14,6 +15,7 @@ use crate::harness::{
 };
 use crate::secrets::new_certificate;
 use crate::shared_secrets::{OLD, issuer, token};
+use crate::upkeep::retired_keys::stored_with;
 
 /// A cluster with a client at each running voter. No request of these may fail.
 struct Site {
@@ -75,8 +77,16 @@ impl Site {
     }
 
     async fn kill_and_start(&mut self, index: usize) {
+        self.kill(index).await;
+        self.start_again(index).await;
+    }
+
+    async fn kill(&mut self, index: usize) {
         assert_eq!(self.traffic.remove(index).finish().await.1, [""; 0]);
         self.cluster.nodes[index].kill();
+    }
+
+    async fn start_again(&mut self, index: usize) {
         self.cluster.nodes[index].start();
         self.cluster.wait_ready(index).await;
         self.traffic.insert(index, self.client(index));
@@ -185,9 +195,14 @@ async fn the_cluster_moves_all_secrets_to_a_new_encryption_key() {
     site.cluster
         .status_with("nodes 1, 2, 3: no secret needs")
         .await;
+    let retired = Keyring::load(Some(&site.cluster.path().join("1.key")), &[]).unwrap();
     for index in 0..3 {
         site.cluster.set_keys(index, &[2]);
-        site.kill_and_start(index).await;
+        site.kill(index).await;
+        let data_dir = site.cluster.nodes[index].data_dir();
+        let found = stored_with(&retired.file_ids(), "test", &data_dir).await;
+        assert_eq!(found, [""; 0]);
+        site.start_again(index).await;
     }
     let revision = site.cluster.table(0).await.unwrap().0;
     for ((path, plain), digests) in resources.iter().zip(&shown) {
@@ -197,16 +212,36 @@ async fn the_cluster_moves_all_secrets_to_a_new_encryption_key() {
     }
     site.succeed(&format!("rollback {last} --yes --wait")).await;
     site.succeed(&format!("undo {last} --yes --wait")).await;
-    let (code, output) = site
-        .cluster
-        .command(0, &format!("rollback {replaced} --yes"))
+    site.succeed(&format!("rollback {replaced} --yes --wait"))
         .await;
-    assert!(
-        code == Some(1) && output.contains("would be unusable"),
-        "{output}"
-    );
     assert!(!site.succeed("status").await.contains("encryption key"));
     site.stop_clients().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_drops_the_secrets_in_the_history_that_no_member_can_decrypt() {
+    let mut cluster = Cluster::start_single("").await;
+    let mut restart_with = async |keys: &[u8]| {
+        cluster.nodes[0].kill();
+        cluster.set_keys(0, keys);
+        cluster.nodes[0].start();
+        cluster.wait_ready(0).await;
+        let spec = new_certificate("a.test").spec;
+        cluster.put(0, "/v1/certificates/a", &spec).await
+    };
+    let first = restart_with(&[1]).await;
+    restart_with(&[2]).await;
+    restart_with(&[3, 2]).await;
+    cluster.status_with("no secret needs").await;
+    let (code, output) = cluster.command(0, &format!("rollback {first} --yes")).await;
+    assert!(
+        code == Some(1) && output.contains("dropped it from the history"),
+        "{output}"
+    );
+    cluster.nodes[0].kill();
+    let lost = Keyring::load(Some(&cluster.path().join("1.key")), &[]).unwrap();
+    let found = stored_with(&lost.file_ids(), "single", &cluster.nodes[0].data_dir()).await;
+    assert_eq!(found, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use raftgate_base::task::Task;
 use raftgate_identity::secrets::random_bytes;
+use raftgate_identity::secrets::rotation::update_copies;
 use raftgate_model::Status;
 use raftgate_model::Stored as _;
 use raftgate_model::login::{KEY_ID, LoginKey};
@@ -17,6 +18,8 @@ use raftgate_table::acme::{open_copies, secret_location};
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
+use crate::reseal::common_key;
+
 /// The minimum time between two checks.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The maximum time between two checks, and so between retries of a failed write.
@@ -24,15 +27,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time after which a key that the leader cannot decrypt is replaced, which ends all sessions.
 const REPLACE_AFTER: Duration = Duration::from_secs(30);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of sealing keys for which a copy is kept.
-const COPIES_MAX: usize = 3;
 
 /// Returns the task that maintains the key while `node` is the leader.
 pub fn task(node: Node, live: Arc<Live>) -> Task {
-    controller::task(node, || Keeper { live })
+    controller::task(node.clone(), || Keeper { node, live })
 }
 
 struct Keeper {
+    node: Node,
     live: Arc<Live>,
 }
 
@@ -74,7 +76,7 @@ impl Controller for Keeper {
 }
 
 impl Keeper {
-    /// Returns the document to write, unless the stored one has a copy for the current sealing key.
+    /// Returns the document to write, unless the stored one has the copies that the members need.
     fn changed(&self, status: &Status, may_replace: bool) -> Option<LoginKey> {
         let keyring = self.live.keyring();
         let key = LoginKey::key(KEY_ID);
@@ -90,11 +92,7 @@ impl Keeper {
             Err(_) => return None,
         };
         let copy = keyring.seal(secret_location(&key), &secret, None).ok()?;
-        if copies.iter().any(|other| other.key_id == copy.key_id) {
-            return None;
-        }
-        copies.insert(0, copy);
-        copies.truncate(COPIES_MAX);
-        Some(LoginKey { copies })
+        let is_sole = common_key(&self.node, &keyring).as_ref() == Some(&copy.key_id);
+        update_copies(&mut copies, copy, is_sole).then_some(LoginKey { copies })
     }
 }

@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{ANONYMOUS, AccessChange, Credential};
 use super::endpoints::EndpointChanges;
+use super::history::Rewrite;
 use super::ids::{Revision, Timestamp};
-use super::limits::{ACCESS_LEVEL, ACME_LEVEL, RESTORE_LEVEL, TRIAL_LEVEL};
+use super::limits::{ACCESS_LEVEL, ACME_LEVEL, LEVEL_OF_0_8, RESTORE_LEVEL, TRIAL_LEVEL};
 use super::resource::{Name, ResourceKey};
 use super::spec;
 use super::staging::{Activation, Chunk, UploadId};
@@ -87,6 +88,8 @@ pub enum CommandBody {
     Attributed(Box<Attributed>),
     /// Changes status documents. Requires feature level 16.
     ChangeStatus(StatusChanges),
+    /// Replaces specs in the history, so that their secrets need no retired key. Requires feature level 53.
+    RewriteHistory(Vec<Rewrite>),
     /// Sets the state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]
     SetNote(String),
@@ -139,7 +142,8 @@ impl CommandBody {
             CommandBody::RaiseFeatureLevel(_)
             | CommandBody::Stage(_)
             | CommandBody::Discard(_)
-            | CommandBody::ChangeEndpoints(_) => true,
+            | CommandBody::ChangeEndpoints(_)
+            | CommandBody::RewriteHistory(_) => true,
             // A repetition could overwrite a later change.
             CommandBody::ChangeStatus(_) => false,
             #[cfg(feature = "next-format")]
@@ -167,6 +171,7 @@ impl CommandBody {
                 crate::limits::DRAIN_LEVEL
             }
             CommandBody::ChangeStatus(_) => ACME_LEVEL,
+            CommandBody::RewriteHistory(_) => LEVEL_OF_0_8,
             CommandBody::Attributed(attributed) => {
                 attributed.body.feature_level().max(ACCESS_LEVEL)
             }

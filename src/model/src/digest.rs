@@ -60,6 +60,13 @@ pub struct SetHash {
 }
 
 impl SetHash {
+    /// Returns the hash whose [`SetHash::digest`] is `digest`.
+    pub(crate) fn with_digest(digest: Digest) -> SetHash {
+        SetHash {
+            words: words_of(digest),
+        }
+    }
+
     /// Adds a member's digest.
     pub fn insert(&mut self, member: Digest) {
         let mut carry = false;

@@ -127,6 +127,17 @@ impl Version {
     }
 }
 
+/// A spec that replaces the equal specs of some past versions of a resource.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rewrite {
+    /// The resource.
+    pub key: ResourceKey,
+    /// The revisions that wrote those versions.
+    pub revisions: Vec<Revision>,
+    /// The new spec as canonical JSON.
+    pub spec: Bytes,
+}
+
 impl HistoryEntry {
     /// Returns the number of resources that the revision changed.
     pub fn counts(&self) -> ChangeCounts {
@@ -294,6 +305,39 @@ impl History {
                 actor: entry.actor.clone(),
                 ..*entry
             });
+        }
+    }
+
+    /// Replaces the specs of past versions. No digest changes, because each entry keeps the recorded one.
+    pub(super) fn rewrite(&mut self, rewrites: &[Rewrite]) {
+        let mut specs = BTreeMap::new();
+        for rewrite in rewrites {
+            for &revision in &rewrite.revisions {
+                specs.insert((&rewrite.key, revision), &rewrite.spec);
+            }
+        }
+        let is_affected = |change: &Change| {
+            let mut versions = change.before.iter().chain(&change.after);
+            versions.any(|version| specs.contains_key(&(&change.key, version.revision)))
+        };
+        let affected = self
+            .iter()
+            .filter(|entry| entry.changes.iter().any(is_affected));
+        for mut entry in Vec::from_iter(affected.cloned()) {
+            for Change { key, before, after } in &mut entry.changes {
+                for version in before.iter_mut().chain(after) {
+                    if let Some(&spec) = specs.get(&(&*key, version.revision)) {
+                        version.spec = spec.clone();
+                    }
+                }
+            }
+            let revision = entry.revision;
+            let message = self.messages.get(&revision).cloned();
+            self.remove(revision);
+            self.insert(entry);
+            if let Some(message) = message {
+                self.set_message(revision, &message);
+            }
         }
     }
 

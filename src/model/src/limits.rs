@@ -61,7 +61,7 @@ use std::time::Duration;
 /// | 50 | a match's `methods`, `addresses` and `body`; `signingKeys`, `consumerJwt` and `introspection`; `clientCRL`; `setIfAbsent`; a cache's `unkeyedHeaders` |
 /// | 51 | an issuer's `routes.pointsTo`, and over 10,000 `routes.maxCertificates`; the hostname `*` in a scope |
 /// | 52 | `UDPRoute`, and the protocol UDP of listeners and services |
-/// | 53 | the fields that declare [`LEVEL_OF_0_8`] |
+/// | 53 | the fields that declare [`LEVEL_OF_0_8`]; a rotation that rewrites the history |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
     LEVEL_OF_0_8 + 1
 } else {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::access::Credential;
+pub use crate::history::Rewrite;
 use crate::{Digest, NodeId, State, Stored, Timestamp};
 
 /// The number of voters that the leader maintains. Without it, only operators change voters.
@@ -158,6 +159,19 @@ pub struct ExposedKeys(pub BTreeSet<String>);
 
 impl Stored for ExposedKeys {
     const PREFIX: &'static str = "transient/rotation/keys";
+}
+
+/// The leader's request that all members delete the log entries and snapshots with a retired encryption key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compaction {
+    /// The ID of the key that has replaced the others.
+    pub key: String,
+    /// A log index at which the state had no secret under a retired key.
+    pub index: u64,
+}
+
+impl Stored for Compaction {
+    const PREFIX: &'static str = "transient/rotation/compaction";
 }
 
 /// The reason why no notice asks for the export of an encryption key, by the key's ID.

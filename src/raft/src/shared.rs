@@ -21,6 +21,7 @@ use crate::peers::exclusions::Exclusions;
 use crate::proposals::Proposals;
 use crate::proposals::reads::Reads;
 use crate::server::snapshots::Snapshots;
+use crate::store::SnapshotTrigger;
 use crate::upkeep::authority::ClusterCa;
 use crate::upkeep::voters::Promotion;
 
@@ -39,6 +40,7 @@ pub(super) struct SharedFields {
     pub(super) reads: Reads,
     pub(super) leases: Leases,
     pub(super) snapshots: Snapshots,
+    pub(super) snapshot_trigger: SnapshotTrigger,
     pub(super) election_timer: Arc<ElectionTimer>,
     pub(super) formation: Formation,
     pub(super) turns: Turns,

@@ -27,7 +27,7 @@ use super::supervision::{stop_raft_on_removal, stop_raft_on_storage_failure, wat
 use super::upkeep::authority::ClusterCa;
 use super::{rate_limits, renewals, server};
 use crate::shared::SharedFields;
-use crate::store::{self, ClusterId, LogStore, SnapshotTrigger, StateMachine};
+use crate::store::{self, ClusterId, LogStore, StateMachine};
 
 /// The maximum number of entries in one append. The byte limit may reduce it further.
 const APPEND_ENTRIES_MAX: u64 = 1024;
@@ -37,7 +37,6 @@ struct RaftInputs {
     config: Arc<Config>,
     log: LogStore,
     state_machine: StateMachine,
-    snapshot_trigger: SnapshotTrigger,
     /// The handle for reporting an unexpected exit of the Raft core.
     failure: store::Failure,
 }
@@ -122,6 +121,7 @@ fn assemble(options: NodeOptions, kind: Kind<'_>) -> Result<(Arc<Shared>, TaskIn
             directory: opened.snapshots,
             receiving: Arc::new(Semaphore::new(1)),
         },
+        snapshot_trigger: opened.advisor,
         ca: ClusterCa {
             tls: options.transport.tls(),
             started_at: tokio::time::Instant::now(),
@@ -146,7 +146,6 @@ fn assemble(options: NodeOptions, kind: Kind<'_>) -> Result<(Arc<Shared>, TaskIn
             config,
             log: opened.log,
             state_machine: opened.state_machine,
-            snapshot_trigger: opened.advisor,
             failure: opened.failure,
         },
         transport: options.transport,
@@ -253,7 +252,7 @@ async fn start_raft(shared: &Arc<Shared>, inputs: RaftInputs) -> Result<Raft, St
         tiers: core.tiers.clone(),
         exclusions: Arc::clone(&shared.exclusions),
         reception: Arc::clone(&shared.reception),
-        snapshot_trigger: inputs.snapshot_trigger.clone(),
+        snapshot_trigger: shared.snapshot_trigger.clone(),
         transfers: Arc::new([(); 2].map(|()| Semaphore::new(LEARNER_SNAPSHOTS_MAX))),
     };
     let raft = Raft::new(
@@ -266,11 +265,7 @@ async fn start_raft(shared: &Arc<Shared>, inputs: RaftInputs) -> Result<Raft, St
     .await
     .map_err(|error| StartError::Raft(error.to_string()))?;
     core.raft.send_replace(Some(raft.clone()));
-    core.spawn(compaction::run(
-        Arc::clone(shared),
-        raft.clone(),
-        inputs.snapshot_trigger,
-    ));
+    core.spawn(compaction::run(Arc::clone(shared), raft.clone()));
     core.spawn(watch_core(Arc::clone(shared), raft.clone(), inputs.failure));
     Ok(raft)
 }

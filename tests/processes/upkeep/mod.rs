@@ -7,6 +7,7 @@ mod invitations;
 mod losses;
 mod members;
 mod renewal;
+pub(crate) mod retired_keys;
 mod rotation;
 mod sequences;
 mod slow_links;

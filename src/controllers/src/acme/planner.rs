@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use raftgate_identity::secrets::rotation::update_copies;
 use raftgate_model::Stored;
 use raftgate_model::acme::{Account, Issued, Order, SealedCopies};
 use raftgate_model::{Published, Revision, Status};
@@ -15,6 +16,7 @@ use super::job::Job;
 use super::plan::{Arrivals, Pass};
 use super::work::{Changes, Work};
 use super::{Context, Node, lost, now};
+use crate::reseal::common_key;
 
 /// The longest sleep, which bounds the effect of a jump of the wall clock.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
@@ -24,8 +26,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 4;
 /// The maximum number of documents in one command.
 const BATCH_MAX: usize = 100;
-/// The maximum number of sealed copies of one secret.
-const COPIES_MAX: usize = 3;
 
 pub(super) struct Planner {
     node: Node,
@@ -35,8 +35,8 @@ pub(super) struct Planner {
     arrivals: Arrivals,
     /// The state's revision when earlier leaders lost the ability to write.
     fenced_at: Option<Revision>,
-    /// The sealing key's ID and the number of keys when the secrets were last resealed.
-    sealed_with: (Option<String>, usize),
+    /// The sealing key's ID, the number of keys, and the key of all members when the secrets were last resealed.
+    sealed_with: (Option<String>, usize, Option<String>),
 }
 
 impl Planner {
@@ -48,7 +48,7 @@ impl Planner {
             running: BTreeMap::new(),
             arrivals: Arrivals::default(),
             fenced_at: None,
-            sealed_with: (None, 0),
+            sealed_with: (None, 0, None),
         }
     }
 
@@ -121,18 +121,21 @@ impl Planner {
         Ok(Duration::from_millis(plan.wake_at.0.saturating_sub(now().0)).min(SLEEP_MAX))
     }
 
-    /// Adds a copy with the current sealing key to each secret that lacks one. This waits until no
-    /// job is running, because a job may replace the same document.
+    /// Adds a copy with the current sealing key to each secret that lacks one, and removes the other
+    /// copies once all members use that key. This waits until no job is running, because a job may
+    /// replace the same document.
     async fn reseal(&mut self) -> Result<(), WriteError> {
         let keyring = self.context.live.keyring();
-        let keys = (keyring.sealing_id(), keyring.key_ids().count());
+        let sole = common_key(&self.node, &keyring);
+        let keys = (keyring.sealing_id(), keyring.key_ids().count(), sole);
         if keys == self.sealed_with || !self.running.is_empty() {
             return Ok(());
         }
         let status = self.context.status();
-        let mut changes = self.resealed(&status, |it: &mut Issued| &mut it.private_key);
-        changes.extend(self.resealed(&status, |it: &mut Account| &mut it.credentials));
-        changes.extend(self.resealed(&status, |it: &mut Order| &mut it.private_key));
+        let sole = keys.2.as_ref();
+        let mut changes = self.resealed(&status, sole, |it: &mut Issued| &mut it.private_key);
+        changes.extend(self.resealed(&status, sole, |it: &mut Account| &mut it.credentials));
+        changes.extend(self.resealed(&status, sole, |it: &mut Order| &mut it.private_key));
         for batch in changes.chunks(BATCH_MAX) {
             self.context.write(batch.to_vec()).await?;
         }
@@ -143,6 +146,7 @@ impl Planner {
     fn resealed<T: Stored>(
         &self,
         status: &Status,
+        sole_key: Option<&String>,
         secret: fn(&mut T) -> &mut SealedCopies,
     ) -> Changes {
         let keyring = self.context.live.keyring();
@@ -151,12 +155,8 @@ impl Planner {
             let copies = secret(&mut document);
             let plain = self.context.open(&key, copies)?;
             let copy = keyring.seal(secret_location(&key), &plain, None).ok()?;
-            if copies.iter().any(|other| other.key_id == copy.key_id) {
-                return None;
-            }
-            copies.insert(0, copy);
-            copies.truncate(COPIES_MAX);
-            Some(document.put(id))
+            let is_sole = sole_key == Some(&copy.key_id);
+            update_copies(copies, copy, is_sole).then(|| document.put(id))
         };
         T::all(status).filter_map(reseal).collect()
     }

@@ -76,7 +76,15 @@ pub enum OpenError {
         /// The ID of the key that the secret refers to.
         key_id: String,
     },
+    /// Only the secret's digest is left in the history.
+    #[error(
+        "a change of the encryption key has dropped it from the history, because no member could decrypt it"
+    )]
+    Dropped,
 }
+
+/// The text that replaces the key's ID and the ciphertext of a dropped secret.
+pub(super) const DROPPED: &str = "dropped";
 
 /// A node's keys.
 ///
@@ -297,6 +305,9 @@ impl Keyring {
         place: SecretLocation<'_>,
         sealed: &SealedSecret,
     ) -> Result<Zeroizing<Vec<u8>>, OpenError> {
+        if sealed.key_id == DROPPED {
+            return Err(OpenError::Dropped);
+        }
         let key_id = || sealed.key_id.clone();
         let key = self
             .keys

@@ -2,7 +2,7 @@
 //!
 //! The secrets of resources are found by the declarations of their fields, so no kind is listed here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -10,15 +10,20 @@ use itertools::Itertools as _;
 use raftgate_model::acme::SealedCopies;
 use raftgate_model::schema::Protection;
 use raftgate_model::schema::walk::sealed_secrets;
-use raftgate_model::spec::canonical;
+use raftgate_model::spec::{SealedSecret, canonical};
 use raftgate_model::trial::{Running, TrialId};
-use raftgate_model::{Kind, Operation, ResourceKey, State, Stored as _};
+use raftgate_model::upkeep::Rewrite;
+use raftgate_model::{Kind, Operation, ResourceKey, Revision, State, Stored as _};
 use serde_json::Value;
 
+use super::keyring::DROPPED;
 use super::{Keyring, OpenError, SealError, SecretLocation};
 
 /// The text before a key's ID in a stored document.
 const MARKER: &[u8] = br#""keyId":""#;
+
+/// The maximum number of copies of a status document's secret.
+const COPIES_MAX: usize = 3;
 
 /// A stored document with a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +58,20 @@ pub enum ResealError {
     /// It cannot be encrypted.
     #[error(transparent)]
     Seal(#[from] SealError),
+}
+
+/// Adds `copy` to the copies of its secret, unless there is one with its key. Removes the others if that key
+/// `is_sole`, which means that all members use it. Returns true if `copies` has changed.
+pub fn update_copies(copies: &mut SealedCopies, copy: SealedSecret, is_sole: bool) -> bool {
+    let before = copies.clone();
+    if is_sole {
+        copies.retain(|other| other.key_id == copy.key_id);
+    }
+    if copies.iter().all(|other| other.key_id != copy.key_id) {
+        copies.insert(0, copy);
+        copies.truncate(COPIES_MAX);
+    }
+    *copies != before
 }
 
 /// Returns, for each key that a document seems to name, whether it is among `keys`. This needs no parsing.
@@ -122,12 +141,21 @@ pub fn unreadable(state: &State, keys: &[String]) -> Vec<(Holder, String)> {
     found
 }
 
-/// Returns the holders of secrets that need one of the keys `old`, because they lack the key `new`.
+/// Returns the holders of secrets that one of the keys `old` can decrypt, except for the history.
 pub fn still_sealed_with(state: &State, old: &BTreeSet<String>, new: &str) -> Vec<Holder> {
     let new = [new.to_owned()];
     let lacking = unreadable(state, &new).into_iter();
     let holders = lacking.filter_map(|(holder, key)| old.contains(&key).then_some(holder));
-    let stored = Vec::from_iter(holders.dedup());
+    let mut stored = Vec::from_iter(holders.dedup());
+    // A status document can have further copies next to the one with the new key.
+    let old_ids = Vec::from_iter(old.iter().cloned());
+    for (key, document) in state.status().under("") {
+        if mentions(document, &old_ids).any(|is_old| is_old)
+            && lacking_in_status(document, &new).is_none_or(|needed| !old.contains(&needed))
+        {
+            stored.push(Holder::Status(key.to_owned()));
+        }
+    }
     if !stored.is_empty() {
         return stored;
     }
@@ -155,6 +183,73 @@ pub fn resealed(
     key: &ResourceKey,
     spec: &Bytes,
 ) -> Result<Bytes, ResealError> {
+    resealed_or(keyring, state, key, spec, |_, error| Err(error))
+}
+
+/// Returns the rewrites that move the history's secrets to the current key, until they exceed `bytes_max`.
+///
+/// A secret is dropped if it is damaged or its key `is_lost`, because a thief may still have that key. It is left
+/// alone while the present state needs that key too, because `status` then asks the operator for the key.
+///
+/// # Errors
+///
+/// Fails if this node lacks a key that is not lost.
+pub fn resealed_history(
+    keyring: &Keyring,
+    state: &State,
+    is_lost: impl Fn(&str) -> bool,
+    bytes_max: usize,
+) -> Result<Vec<Rewrite>, ResealError> {
+    let current = keyring.sealing_id().ok_or(SealError::NoKey)?;
+    let settled = [current, DROPPED.to_owned()];
+    // Equal specs must stay equal, or the history would show changes that never happened.
+    let mut outdated = BTreeMap::<_, BTreeSet<Revision>>::new();
+    for change in state.history().flat_map(|entry| &entry.changes) {
+        for version in change.before.iter().chain(&change.after) {
+            if !mentions(&version.spec, &settled).all(|is_settled| is_settled) {
+                let revisions = outdated.entry((&change.key, &version.spec)).or_default();
+                revisions.insert(version.revision);
+            }
+        }
+    }
+    let missing = unreadable(state, &Vec::from_iter(keyring.key_ids()));
+    let awaited = BTreeSet::from_iter(missing.into_iter().map(|(_, key_id)| key_id));
+    let substitute = |secret: &SealedSecret, error| match error {
+        OpenError::UnknownKey { key_id } if awaited.contains(&key_id) => Ok(secret.clone()),
+        OpenError::UnknownKey { ref key_id } if !is_lost(key_id) => Err(error),
+        _ => Ok(SealedSecret {
+            sealed: DROPPED.to_owned(),
+            key_id: DROPPED.to_owned(),
+            digest: secret.digest.clone(),
+        }),
+    };
+    let mut rewrites = Vec::new();
+    let mut byte_count = 0;
+    for ((key, old), revisions) in outdated {
+        let spec = resealed_or(keyring, state, key, old, substitute)?;
+        if spec != old {
+            byte_count += spec.len();
+            rewrites.push(Rewrite {
+                key: key.clone(),
+                revisions: Vec::from_iter(revisions),
+                spec,
+            });
+        }
+        if byte_count > bytes_max {
+            break;
+        }
+    }
+    Ok(rewrites)
+}
+
+/// Works like [`resealed`], but lets `substitute` replace a secret that cannot be decrypted.
+fn resealed_or(
+    keyring: &Keyring,
+    state: &State,
+    key: &ResourceKey,
+    spec: &Bytes,
+    substitute: impl Fn(&SealedSecret, OpenError) -> Result<SealedSecret, OpenError>,
+) -> Result<Bytes, ResealError> {
     if mentions(spec, &[]).next().is_none() {
         return Ok(spec.clone());
     }
@@ -174,13 +269,13 @@ pub fn resealed(
             name: &key.name,
             field: &found.location,
         };
-        let plain = keyring
-            .open(place, sealed)
-            .map_err(|error| ResealError::Open(found.pointer.clone(), error))?;
+        let moved = match keyring.open(place, sealed) {
+            Ok(plain) => keyring.seal(place, &String::from_utf8_lossy(&plain), Some(sealed))?,
+            Err(error) => substitute(&own, error)
+                .map_err(|error| ResealError::Open(found.pointer.clone(), error))?,
+        };
         if let Some(value) = document.pointer_mut(&found.pointer) {
-            *value = keyring
-                .seal(place, &String::from_utf8_lossy(&plain), Some(sealed))?
-                .document();
+            *value = moved.document();
         }
     }
     Ok(canonical(&document).map_err(|_| SealError::Cryptography)?)
@@ -269,6 +364,37 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn the_history_keeps_a_secret_whose_key_may_return() {
+        let [old, new] = [&[1], &[2]].map(|bytes| Keyring::of_bytes(bytes));
+        let key = ResourceKey::new(Kind::Certificate, Name::new("a").unwrap());
+        let place = SecretLocation {
+            kind: key.kind,
+            name: &key.name,
+            field: "privateKey",
+        };
+        let sealed = old.seal(place, "secret", None).unwrap().document();
+        let mut state = state_with(&key, &canonical(&json!({"privateKey": sealed})).unwrap());
+        let rewrites = |state: &State, is_lost| resealed_history(&new, state, |_| is_lost, 0);
+        assert_eq!(rewrites(&state, true).unwrap(), []);
+
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: String::new(),
+            body: CommandBody::Transaction(Transaction {
+                operations: vec![Operation::Delete { key }],
+                ..Transaction::default()
+            }),
+        });
+        assert!(rewrites(&state, false).is_err());
+        let dropped = parsed(&rewrites(&state, true).unwrap()[0].spec);
+        let digest = &sealed["secretDigest"];
+        assert_eq!(
+            dropped["privateKey"],
+            json!({"sealed": DROPPED, "keyId": DROPPED, "secretDigest": digest})
+        );
     }
 
     #[test]

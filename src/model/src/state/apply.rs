@@ -94,6 +94,10 @@ impl State {
                 let changed = self.status.apply(effect.as_ref().unwrap_or(changes));
                 self.applied_without_revision(changed)
             }
+            CommandBody::RewriteHistory(rewrites) => {
+                self.history.rewrite(rewrites);
+                self.unchanged(Vec::new())
+            }
             #[cfg(feature = "next-format")]
             CommandBody::SetNote(note) => {
                 self.note.clone_from(note);

@@ -360,6 +360,10 @@ impl State {
             entry.changes.iter().for_each(|change| past.undo(change));
             present = Revision(entry.revision.0 - 1);
         }
+        // A rotation changes the ciphertexts in the history, but a revision keeps its digest.
+        if let Some(entry) = self.history.get(revision) {
+            past.hash = SetHash::with_digest(entry.digest);
+        }
         (present == revision).then_some(past)
     }
 

@@ -224,3 +224,39 @@ fn a_team_cannot_fill_the_memory_of_idempotency_keys() {
     let later = by("a", Vec::new()).proposed_at.plus_millis(3_600_000);
     assert!(state.has_room_for_key("a", &key("a", count), later));
 }
+
+#[test]
+fn a_rewrite_replaces_past_specs_and_changes_no_digest() {
+    let mut state = State::default();
+    let mut digests = Vec::new();
+    for spec in ["old", "other", "old", "present"] {
+        let mut command = change(0, vec![put("a", spec), put("b", spec)]);
+        command.body = CommandBody::Attributed(Box::new(Attributed {
+            credential: access::Credential::Node,
+            message: Some("the reason".to_owned()),
+            body: command.body,
+        }));
+        state.apply(&command);
+        digests.push(state.digest());
+    }
+    let body = CommandBody::RewriteHistory(vec![upkeep::Rewrite {
+        key: key("a"),
+        revisions: vec![Revision(1), Revision(3)],
+        spec: "new".into(),
+    }]);
+    assert_eq!(body.feature_level(), LEVEL_OF_0_8);
+    let (_, rewritten) = state.preview(&Command {
+        body,
+        ..change(0, Vec::new())
+    });
+    let rewritten = rebuilt(&rewritten);
+    assert_eq!(rewritten.state_digest(), state.state_digest());
+    assert_eq!(rewritten.message_at(Revision(1)), Some("the reason"));
+    for (revision, expected) in [(1, ["new", "old"]), (2, ["other"; 2]), (3, ["new", "old"])] {
+        let past = rewritten.at(Revision(revision)).unwrap();
+        let specs = ["a", "b"].map(|name| past.get(&key(name)).unwrap().spec.clone());
+        assert_eq!(specs, expected);
+        assert_eq!(past.digest(), digests[revision as usize - 1]);
+    }
+    assert_eq!(rewritten.difference(Revision(1), Revision(3)), Some(vec![]));
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftgate_model::access::Credential;
+use raftgate_model::upkeep::Rewrite;
 use raftgate_model::{
     Attributed, Command, CommandBody, EndpointChange, EndpointChanges, State, StatusChanges,
     Transaction,
@@ -128,6 +129,17 @@ impl Leadership {
             body: CommandBody::Transaction(transaction),
         }));
         self.write_as(actor, body, timeout).await
+    }
+
+    /// Proposes to replace specs in the history, and waits up to `timeout` for the commit.
+    #[doc(hidden)]
+    pub async fn rewrite_history(
+        &self,
+        rewrites: Vec<Rewrite>,
+        timeout: Duration,
+    ) -> Result<(), WriteError> {
+        let body = CommandBody::RewriteHistory(rewrites);
+        self.write(body, timeout).await
     }
 
     async fn write(&self, body: CommandBody, timeout: Duration) -> Result<(), WriteError> {

@@ -10,7 +10,7 @@ use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use raftgate_model::{Digest, NodeId, Revision, Timestamp};
 use tokio::time::Instant;
 
-use crate::health::troubles;
+use crate::health::{compaction, troubles};
 use crate::membership::cluster_keys::{KeyReport, KeySharing};
 use crate::node_core::Raft;
 use crate::peers::wire::{self, WireError};
@@ -124,6 +124,10 @@ impl Report {
         Duration::from_millis(self.message.round_trip_ms).min(ROUND_TRIP_MAX)
     }
 
+    pub(super) fn compacted_index(&self) -> u64 {
+        self.message.compacted_index
+    }
+
     pub(crate) fn zone(&self) -> &str {
         &self.message.zone
     }
@@ -209,6 +213,7 @@ pub(crate) fn own_status(shared: &Shared, raft: &Raft) -> pb::StatusResponse {
         strays: shared.reception.strays(core),
         zone: shared.attached.zone(),
         round_trip_ms: core.timing.round_trip().as_millis() as u64,
+        compacted_index: compaction::compacted_index(shared, raft),
         signing: shared.ca.signing_of(core, core.node_id()),
         unreached: core
             .other_voters()

@@ -20,6 +20,7 @@ use raftgate_model::upkeep::{ExposedKeys, NewAuthority, Rotation, SoleAuthority}
 use raftgate_model::{Digest, NodeId, State, Stored as _};
 
 use crate::controller::{self, Controller, Leadership};
+use crate::health::compaction::members_to_compact;
 use crate::health::troubles::{Trouble, TroubleKind};
 use crate::membership::cluster_keys::Keys;
 use crate::node::Node;
@@ -41,7 +42,7 @@ pub enum RotationStep {
     Ready(Digest),
     /// The members stop trusting the old CA.
     Distrusting,
-    /// The cluster replaces its own keys, and encrypts all secrets again.
+    /// The cluster replaces its own keys, encrypts all secrets again, and compacts the logs.
     Rekeying,
 }
 
@@ -139,6 +140,10 @@ pub(super) fn progress(shared: &Shared) -> Option<RotationProgress> {
                 .iter()
                 .flat_map(|key| members_behind(core, &shared.attached.keys, key));
             waiting.extend(behind.filter(|&id| core.tiers.is_ephemeral(id)));
+            let compacting = key.and_then(|key| members_to_compact(shared, &key));
+            waiting.extend(compacting.into_iter().flatten());
+            waiting.sort_unstable();
+            waiting.dedup();
             RotationStep::Rekeying
         }
     };
@@ -331,7 +336,7 @@ impl Rotator {
         }
     }
 
-    /// Returns true once no member and no secret uses a key that a holder of the old CA could have received.
+    /// Returns true once no member, secret, log or snapshot uses a key that a holder of the old CA could have received.
     async fn replace_encryption_key(&self, leader: &Leadership) -> Result<bool, Failure> {
         let shared = &self.0;
         let core = &shared.core;
@@ -367,6 +372,9 @@ impl Rotator {
         let Some(new) = rotated_key(core, &shared.attached.keys) else {
             return Ok(false);
         };
+        if members_to_compact(shared, &new).is_none_or(|members| !members.is_empty()) {
+            return Ok(false);
+        }
         // The login key counts as a secret here. Otherwise, the controller that encrypts secrets again could
         // write that key back after the rotation has removed it.
         let remaining = core.blocking.run(move || Ok(unrotated(&state, &new)));

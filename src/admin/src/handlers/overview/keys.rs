@@ -8,6 +8,7 @@ use itertools::Itertools as _;
 use raftgate_checks::{Fact, Finding, codes};
 use raftgate_identity::secrets::rotation::{Holder, unreadable};
 use raftgate_model::Kind;
+use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_table::Snapshot;
 use tokio::time::Instant;
 
@@ -116,25 +117,30 @@ pub(crate) fn problem(shared: &Shared) -> Option<Finding> {
     })
 }
 
-/// Returns a line that says so if `secrets.previous_key_files` can be removed.
+/// Returns a line that says whether `secrets.previous_key_files` can be removed, once no resource needs them.
 pub(super) fn unused(shared: &Shared) -> Option<String> {
     let files = shared.admin.live.keyring().file_ids();
     let (key, previous) = files.split_first()?;
-    let is_done = !previous.is_empty()
-        && shared
-            .admin
-            .cluster
-            .node()?
-            .key_census()
-            .not_sealing_with(key)
-            .is_empty()
-        && problem(shared).is_none();
-    is_done.then_some(())?;
-    Some(format!(
-        "no secret needs `secrets.previous_key_files` ({}); older backups, and replaced secrets \
-         in the history, may still need it",
-        previous.join(", ")
-    ))
+    let node = shared.admin.cluster.node()?;
+    if previous.is_empty()
+        || !node.key_census().not_sealing_with(key).is_empty()
+        || problem(shared).is_some()
+    {
+        return None;
+    }
+    let files = format!("`secrets.previous_key_files` ({})", previous.join(", "));
+    Some(match node.members_to_compact(key).as_deref() {
+        Some([]) => format!("no secret needs {files}; older backups may still need it"),
+        Some(members) => format!(
+            "{files} can still decrypt secrets in the log of {}, until it is compacted",
+            node_list(members)
+        ),
+        None if node.state().feature_level() < LEVEL_OF_0_8 => format!(
+            "keep {files} until the history is encrypted again, which needs `raftgate cluster \
+             raise-feature-level {LEVEL_OF_0_8}`"
+        ),
+        None => format!("keep {files} until the leader has encrypted the remaining secrets again"),
+    })
 }
 
 /// Returns the keys and passwords that expire within a week, and that this node has accepted in the last one.

@@ -21,7 +21,7 @@ use std::io;
 use std::sync::Arc;
 
 use openraft::OptionalSend;
-use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::storage::{IOFlushed, LogState, RaftLogReader as _, RaftLogStorage};
 use parking_lot::{Mutex, MutexGuard};
 use raftgate_observe::{Metrics, crash_point};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -179,6 +179,12 @@ impl std::fmt::Debug for LogStore {
 }
 
 impl LogStore {
+    /// Reads all entries that have not been purged.
+    #[doc(hidden)]
+    pub async fn entries(&mut self) -> io::Result<Vec<Entry>> {
+        self.get_log_reader().await.try_get_log_entries(..).await
+    }
+
     pub(crate) fn new(shared: Arc<LogShared>) -> LogStore {
         LogStore { shared }
     }
