@@ -130,6 +130,10 @@ impl Sealer {
             errors.push(at(format!("/apiKeys/{index}/key"), message));
         }
         let mut warnings = parsed.warnings;
+        let revoked = revoked_keys::revoked_in(self.state.status(), &hashed);
+        warnings.extend(revoked.map(|index| {
+            format!("/apiKeys/{index}/key: this key is rejected, because it was revoked; remove the entry")
+        }));
         let known = present.as_ref().map(expiries).unwrap_or_default();
         let past = expiries(&hashed)
             .into_iter()

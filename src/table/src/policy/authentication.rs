@@ -12,7 +12,7 @@ use raftgate_model::spec::{
     AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
     PolicyOptions, TokenMethods,
 };
-use raftgate_model::{Name, header_value};
+use raftgate_model::{Name, header_value, revoked_keys};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
@@ -351,6 +351,9 @@ fn api_key<'q>(
     let Credential::ApiKey(hash) = &credential else {
         return Err(CredentialError::Wrong("unknown API key"));
     };
+    if revoked_keys::is_revoked(question.matched.snapshot.status(), hash) {
+        return Err(CredentialError::Wrong("the API key was revoked"));
+    }
     let name = consumer
         .spec
         .api_keys

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raftgate_model::login::Logout;
+use raftgate_model::revoked_keys;
 use raftgate_model::spec::SigningKey;
 use raftgate_model::{Digest, Name};
 
@@ -109,7 +110,9 @@ fn keeps(
             let used = former.spec.api_keys.iter().find(|key| *key.name == *name);
             let same = used.and_then(|used| spec.api_keys.iter().find(|key| key.key == used.key));
             same.is_some_and(|key| {
-                !consumers.has_expired(&former.name, &format!("key {}", key.name))
+                let hash = key.key.hash();
+                !hash.is_some_and(|hash| revoked_keys::is_revoked(table.status(), hash))
+                    && !consumers.has_expired(&former.name, &format!("key {}", key.name))
             })
         }
         ("user", name) => {

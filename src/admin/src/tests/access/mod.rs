@@ -5,6 +5,7 @@ mod limits;
 mod local_users;
 mod overlaps;
 mod reach;
+mod revocation;
 mod reading;
 mod scopes;
 mod witnesses;

@@ -2,6 +2,7 @@
 
 mod introspection;
 mod namespaces;
+mod revoked_keys;
 mod tokens;
 
 use raftgate_model::{
