@@ -77,6 +77,9 @@ config: ""
 # Whether all HTTPS listeners also serve HTTP/3, and all Services have their ports for UDP too. The load balancers must support that.
 http3: false
 
+# The senders of PROXY headers for all Gateways, Ingresses and Listeners that list none. Empty allows private addresses and trustedProxies.
+proxyProtocolFrom: []
+
 # The Service for the listeners `default` and `https`, which serve routes from the admin API.
 service:
   type: LoadBalancer

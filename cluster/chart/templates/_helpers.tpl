@@ -59,6 +59,9 @@ http3 = true
 [listener_resources]
 address = "[::]"
 allowed_ports = [8080, 8443, "10000-19999"]
+{{- with .Values.proxyProtocolFrom }}
+proxy_protocol_from = {{ toJson . }}
+{{- end }}
 {{- end }}
 {{- with .Values.config }}
 

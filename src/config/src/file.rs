@@ -184,6 +184,7 @@ pub(super) struct ListenerFile {
 pub(super) struct ListenerResourcesFile {
     pub(super) address: String,
     pub(super) allowed_ports: Vec<toml::Value>,
+    pub(super) proxy_protocol_from: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]

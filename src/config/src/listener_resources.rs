@@ -3,10 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
+use ipnet::IpNet;
 use raftgate_model::spec::{self, ListenerSpec};
 
 use super::file::ListenerResourcesFile;
-use super::validate::{Checked, hides_names};
+use super::validate::{Checked, hides_names, proxy_senders};
 use super::{ClientAuth, ConfigError, ListenerConfig, ListenerTlsConfig, TlsVersion};
 
 /// The addresses that `Listener` resources may use on this node.
@@ -15,6 +16,8 @@ pub struct ListenerResources {
     /// The IP address that is bound.
     pub address: IpAddr,
     allowed_ports: Vec<RangeInclusive<u16>>,
+    /// The senders of PROXY headers for resources that list none. Unlike their field, it needs no feature level.
+    proxy_protocol_from: Option<Vec<IpNet>>,
 }
 
 impl ListenerResources {
@@ -28,6 +31,7 @@ impl ListenerResources {
         let section = ListenerResources {
             address: IpAddr::from([0; 4]),
             allowed_ports: Vec::new(),
+            proxy_protocol_from: None,
         };
         let [first, second] = [one, other].map(|it| section.listener("", it));
         super::disagreement(&first, &second)
@@ -50,6 +54,10 @@ impl ListenerResources {
             },
             session_tickets: tls.session_tickets,
         });
+        let default_senders = self
+            .proxy_protocol_from
+            .as_ref()
+            .filter(|_| spec.proxy_protocol);
         ListenerConfig {
             name: name.to_owned(),
             address: SocketAddr::new(self.address, spec.bind_port),
@@ -59,7 +67,11 @@ impl ListenerResources {
             http2: spec.http2,
             proxy_protocol: spec.proxy_protocol,
             debug_headers: spec.debug_headers,
-            proxy_protocol_from: spec.proxy_protocol_from.clone(),
+            proxy_protocol_from: spec
+                .proxy_protocol_from
+                .as_ref()
+                .or(default_senders)
+                .cloned(),
             hide_names: hides_names(spec.hide_names, self.address),
             min_revision: spec.min_revision,
             trusted_proxies: spec.trusted_proxies.clone(),
@@ -111,8 +123,12 @@ pub(super) fn resolve(file: &ListenerResourcesFile) -> Checked<ListenerResources
             )),
         }
     };
+    let senders = file.proxy_protocol_from.as_deref();
+    let senders =
+        senders.map(|texts| proxy_senders("listener_resources.proxy_protocol_from", texts, true));
     Ok(ListenerResources {
         address,
+        proxy_protocol_from: senders.transpose()?,
         allowed_ports: file
             .allowed_ports
             .iter()

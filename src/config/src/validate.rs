@@ -479,7 +479,11 @@ pub(super) fn hides_names(chosen: Option<bool>, address: IpAddr) -> bool {
     chosen.unwrap_or(!address.to_canonical().is_loopback())
 }
 
-fn proxy_senders(key: &str, texts: &[String], proxy_protocol: bool) -> Checked<Vec<IpNet>> {
+pub(super) fn proxy_senders(
+    key: &str,
+    texts: &[String],
+    proxy_protocol: bool,
+) -> Checked<Vec<IpNet>> {
     if !proxy_protocol {
         Err(ConfigError::key(key, "needs `proxy_protocol = true`"))
     } else if texts.is_empty() {

@@ -218,3 +218,37 @@ fn the_senders_of_proxy_headers_need_the_protocol_and_an_entry() {
         assert_eq!(of_file, of_resource);
     }
 }
+
+#[test]
+fn the_file_names_the_senders_of_proxy_headers_for_resources_without_a_list() {
+    let senders = |line: &str, spec| {
+        let section = load(&format!("{RESOURCES}{line}"))?.listener_resources;
+        let spec = parse_listener(&spec).unwrap().spec;
+        let networks = section.unwrap().listener("a", &spec).proxy_protocol_from;
+        Ok::<_, String>(networks.map(|networks| networks[0].to_string()))
+    };
+    let line = "proxy_protocol_from = ['203.0.113.0/24']";
+    for protocol in ["TCP", "TLS", "HTTP"] {
+        let plain = json!({"port": 80, "protocol": protocol});
+        let mut proxied = plain.clone();
+        proxied["proxyProtocol"] = json!(true);
+        let mut listing = proxied.clone();
+        listing["proxyProtocolFrom"] = json!(["198.51.100.0/24"]);
+        for (line, spec, expected) in [
+            (line, &proxied, Some("203.0.113.0/24")),
+            (line, &listing, Some("198.51.100.0/24")),
+            (line, &plain, None),
+            ("", &proxied, None),
+        ] {
+            let found = senders(line, spec.clone()).unwrap();
+            assert_eq!(found.as_deref(), expected, "{line} {spec}");
+        }
+    }
+    for list in ["[]", "['balancer']"] {
+        let error = load(&format!("{RESOURCES}proxy_protocol_from = {list}")).unwrap_err();
+        assert!(
+            error.contains("listener_resources.proxy_protocol_from"),
+            "{error}"
+        );
+    }
+}
