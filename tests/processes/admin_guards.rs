@@ -45,6 +45,11 @@ fn check_validates_kubernetes_objects_without_a_cluster() {
         (
             "RequestPolicy",
             "externalAuth: {backendRef: {name: 'auth:80'}}",
+            "`intended: [auth-without-path]`",
+        ),
+        (
+            "RequestPolicy",
+            "externalAuth: {backendRef: {name: 'auth:80'}}, intended: [auth-without-path]",
             "",
         ),
         (
@@ -97,6 +102,24 @@ fn check_validates_kubernetes_objects_without_a_cluster() {
             (code == Some(0)) == error.is_empty() && text.contains(error),
             "{spec}: {text}"
         );
+    }
+}
+
+#[test]
+fn check_finds_a_shared_credential_only_within_a_namespace() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("objects.yaml");
+    let consumer = |namespace: &str, name: &str| {
+        format!(
+            "---\n{{apiVersion: raftgate.internal/v1, kind: Consumer, metadata: {{name: {name}, \
+             namespace: {namespace}}}, spec: {{certificates: [{{dns: a.test}}]}}}}\n"
+        )
+    };
+    for (namespace, is_shared) in [("bank", false), ("shop", true)] {
+        fs::write(&file, consumer("shop", "a") + &consumer(namespace, "b")).unwrap();
+        let (code, text) = check(&file, &[]);
+        assert_eq!(code != Some(0), is_shared, "{text}");
+        assert_eq!(text.contains("shared-credential"), is_shared, "{text}");
     }
 }
 

@@ -101,6 +101,15 @@ spec:
                 maxItems: 64
                 nullable: true
                 type: array
+              intended:
+                description: The findings that describe what the resource is meant to do. They then refuse no write, and `status` omits them.
+                items:
+                  enum:
+                  - shared-credential
+                  type: string
+                maxItems: 16
+                nullable: true
+                type: array
               passwords:
                 description: The logins for Basic authentication.
                 items:
@@ -281,12 +290,13 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "enabled groups apiKeys passwords certificates subjects signingKeys",
+        "spec": "enabled groups apiKeys passwords certificates subjects signingKeys intended",
         "spec.apiKeys": "name key expiresAt",
         "spec.apiKeys.key": "secretKeyRef",
         "spec.apiKeys.key.secretKeyRef": "name key",
         "spec.certificates": "uri dns subject sha256",
         "spec.groups": "",
+        "spec.intended": "",
         "spec.passwords": "username password hash expiresAt",
         "spec.passwords.hash": "secretKeyRef",
         "spec.passwords.hash.secretKeyRef": "name key",

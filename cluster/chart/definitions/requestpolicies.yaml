@@ -228,7 +228,7 @@ spec:
                         description: 'Whether a token passes if the response has neither `token_type` nor `exp`, so that it may be a refresh token. Default: `false`.'
                         type: boolean
                       audiences:
-                        description: The accepted audiences; `aud` must contain at least one of them. If omitted, any audience is accepted, and the write returns a warning.
+                        description: 'The accepted audiences; `aud` must contain at least one of them. A policy without them accepts any audience, and needs `intended: [any-audience]`.'
                         items:
                           type: string
                         maxItems: 64
@@ -343,7 +343,7 @@ spec:
                           nullable: true
                           type: array
                         audiences:
-                          description: The accepted audiences; `aud` must contain at least one of them. If omitted, any audience is accepted, and the write returns a warning.
+                          description: 'The accepted audiences; `aud` must contain at least one of them. A policy without them accepts any audience, and needs `intended: [any-audience]`.'
                           items:
                             type: string
                           maxItems: 64
@@ -878,6 +878,18 @@ spec:
                 - backendRef
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              intended:
+                description: The findings that describe what the resource is meant to do. They then refuse no write, and `status` omits them.
+                items:
+                  enum:
+                  - any-address
+                  - any-audience
+                  - auth-without-path
+                  - open-login
+                  type: string
+                maxItems: 16
+                nullable: true
+                type: array
               limits:
                 description: Limits for each request.
                 nullable: true
@@ -1543,7 +1555,7 @@ spec:
     name: spec
   - expression: |-
       {
-        "spec": "targetRefs enabled appliesTo addresses respond rateLimit quota authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier telemetry offeredTo",
+        "spec": "targetRefs enabled appliesTo addresses respond rateLimit quota authentication externalAuth access limits script cache cors securityHeaders compression errorPages requestHeaderModifier responseHeaderModifier telemetry intended offeredTo",
         "spec.access": "allow",
         "spec.access.allow": "groups consumers methods claims",
         "spec.access.allow.claims": "*",
@@ -1623,6 +1635,7 @@ spec:
         "spec.externalAuth.http": "path pathOverride allowedHeaders allowedResponseHeaders",
         "spec.externalAuth.http.allowedHeaders": "",
         "spec.externalAuth.http.allowedResponseHeaders": "",
+        "spec.intended": "",
         "spec.limits": "maxRequestBody",
         "spec.offeredTo": "",
         "spec.quota": "limit per timeZone by groups cost maxInFlight",

@@ -149,6 +149,7 @@ struct SharedFields {
     counts: CountCache,
     /// The lock that keeps calls of `status` from blocking one thread each during a long check of the guards.
     guard_turn: Arc<tokio::sync::Mutex<()>>,
+    openings: impact::openings::Openings,
     losses: Losses,
     trials: trials::controller::Figures,
     arrival: handlers::health::Arrival,
@@ -312,6 +313,7 @@ fn share(admin: AdminState, mut options: ServingOptions) -> Arc<Shared> {
             backups: Arc::new(backups),
             counts: CountCache::default(),
             guard_turn: Arc::default(),
+            openings: Default::default(),
             losses: Losses::default(),
             trials: Default::default(),
             arrival: handlers::health::Arrival::start(),

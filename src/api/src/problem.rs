@@ -6,6 +6,10 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 /// The start of every problem's `type`.
 pub const PROBLEM_TYPE_PREFIX: &str = "urn:raftgate:problem:";
+/// The end of the `type` of a write that is refused because it lacks [`ALLOW_GUARD_LOSS`].
+pub const GUARD_LOSS: &str = "guard-loss";
+/// The query parameter with which a client accepts that requests lose a guard.
+pub const ALLOW_GUARD_LOSS: &str = "allowGuardLoss";
 
 /// An error, in the format of RFC 9457.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -12,6 +12,7 @@ use raftgate_table::witness::FileListener;
 use raftgate_table::{NodeListeners, Snapshot};
 
 use crate::findings::Findings;
+use crate::openings::OwnPorts;
 use crate::written::Written;
 
 /// A check. It returns `None` if it has ended early, as with `?`.
@@ -37,6 +38,8 @@ pub struct Place {
     pub node: Option<Arc<NodeListeners>>,
     /// The node's HTTP and HTTPS listeners.
     pub listeners: Vec<FileListener>,
+    /// The admin and peer ports of the members.
+    pub own_ports: OwnPorts,
     /// Whether the node must not compile the latest revision.
     pub is_frozen: bool,
     /// The client's scope.

@@ -60,6 +60,7 @@ impl Findings {
                 (Class::Warning, count, true) => Some(codes::more_warnings(format!(
                     "at least {count} more warnings"
                 ))),
+                (Class::Opening, count, _) => Some(codes::more_openings(count)),
                 (Class::Risk, count, _) => Some(codes::more_risks(count)),
                 (Class::Loss, count, _) => Some(codes::more_losses(count)),
                 (Class::Advice, ..) => Some(codes::more_advice()),

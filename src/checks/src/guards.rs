@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use raftgate_model::Kind;
+use raftgate_model::{Kind, State};
 use raftgate_table::witness::{self, Class};
 
 use crate::change::{Change, Check};
 use crate::findings::Findings;
+use crate::openings::generated;
 use crate::{Cause, Fact, Finding, codes};
 
 pub(crate) const CHECKS: &[Check] = &[holes_and_losses];
@@ -48,7 +49,12 @@ fn holes_and_losses(change: &Change, found: &mut Findings) -> Option<()> {
         .all
         .iter()
         .filter(|finding| finding.is_new && finding.class != Class::Shadow);
-    found.add(new.map(describe));
+    found.add(new.map(|finding| {
+        // Files with a RequestPolicy are for Kubernetes, so their routes cannot state an intent either.
+        let source = generated::source(&after.state, Kind::Policy, finding.policy.as_str());
+        let source = source.filter(|_| change.place.node.is_none());
+        generated::for_source(describe(finding, &after.state), source.as_ref())
+    }));
     if result.is_incomplete {
         found.push(codes::guards_unchecked(
             "the write or its overlaps with other rules are too large",
@@ -70,7 +76,7 @@ fn holes_and_losses(change: &Change, found: &mut Findings) -> Option<()> {
 }
 
 /// Returns the finding about a request that does not pass a guard.
-pub fn describe(finding: &witness::Finding) -> Finding {
+pub fn describe(finding: &witness::Finding, state: &State) -> Finding {
     let [open, guarded] = [&finding.open, &finding.guarded].map(|route| (route.kind, &route.name));
     // The request shows the conditions of both routes.
     let request = Fact::from(&finding.command)
@@ -79,7 +85,7 @@ pub fn describe(finding: &witness::Finding) -> Finding {
     let rule = Fact::from(format!("rule {} of ", finding.rule)).then(open);
     let policy = (Kind::Policy, &finding.policy);
     let service = (Kind::Service, &finding.service);
-    match finding.class {
+    let described = match finding.class {
         Class::Hole => codes::guard_hole(policy, request, service, rule, guarded),
         Class::OtherHost => codes::guard_other_host(policy, request, service, rule),
         Class::Loss => codes::guard_lost(policy, request, service, rule)
@@ -87,5 +93,6 @@ pub fn describe(finding: &witness::Finding) -> Finding {
         Class::Detached => codes::guard_detached(policy, request, guarded),
         Class::NearMiss => codes::guard_near_miss(policy, request, service, guarded),
         Class::Shadow => codes::guard_shadowed(policy, request, service, rule, guarded),
-    }
+    };
+    generated::for_source(described, generated::source(state, open.0, open.1).as_ref())
 }

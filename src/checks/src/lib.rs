@@ -9,6 +9,8 @@
 //! | `written`, `references` | keep the documents of a write, in bounded memory |
 //! | `change` | compiles the table after a write, once a check needs it |
 //! | `routes`, `services`, `listeners`, `streams`, `certificates`, [`guards`] | the checks of a change; each module lists its own in `CHECKS` |
+//! | [`openings`] | the checks that refuse a write, because it lets somebody in; `status` lists the stored ones |
+//! | `site` | finds the places at which a table's policies apply, for openings and advice |
 //! | [`advice`] | the checks of one table, for `lint`; a write gets the difference |
 //! | [`risks`], [`accounts`] | the checks of deletes and rollbacks, and of accounts |
 //! | [`judge`] | the statistics that find the real effect of a revision |
@@ -23,10 +25,12 @@ mod findings;
 pub mod guards;
 pub mod judge;
 mod listeners;
+pub mod openings;
 mod references;
 pub mod risks;
 mod routes;
 mod services;
+mod site;
 mod streams;
 mod written;
 
@@ -38,6 +42,7 @@ pub use self::certificates::without_any as listeners_without_certificate;
 pub use self::change::{Change, Effect, Place};
 pub use self::findings::Findings;
 pub use self::routes::{inactive, reason_of};
+pub use self::site::Site;
 pub use self::written::Written;
 
 /// Runs all checks of a change.
@@ -49,6 +54,7 @@ pub fn examine(change: &Change) -> Findings {
         streams::CHECKS,
         services::CHECKS,
         guards::CHECKS,
+        openings::CHECKS,
         advice::CHECKS,
     ];
     let mut found = change.written.own.clone();
@@ -72,6 +78,7 @@ pub fn is_light(change: &Change) -> bool {
         && change.written.pattern_count == 0
         && !table.opens_contest(change.written.outlines())
         && table.stream_routes().next().is_none()
+        && (change.written.consumers.is_empty() || table.revision == change.state.revision())
         && !change.may_have_guards()
         && !advice::may_arise(change)
 }

@@ -7,7 +7,7 @@ use raftgate_model::access::Scope;
 use raftgate_model::schema::walk::FoundReference;
 use raftgate_model::spec::{Protocol, parse_service};
 use raftgate_model::spelling::suggestion;
-use raftgate_model::{ResourceKey, State};
+use raftgate_model::{Kind, ResourceKey, State};
 
 use crate::findings::Findings;
 use crate::{Cause, Class, codes};
@@ -47,6 +47,12 @@ impl References {
         }
         self.found
             .extend(found.into_iter().map(|found| (key.clone(), found)));
+    }
+
+    /// Returns the references to resources of a kind, each after the resource that contains it.
+    pub(crate) fn targets(&self, kind: Kind) -> impl Iterator<Item = (&ResourceKey, &ResourceKey)> {
+        let all = self.found.iter().map(|(user, found)| (user, &found.target));
+        all.filter(move |(_, target)| target.kind == kind)
     }
 
     /// Reports each reference that neither this write nor `state` resolves. Those in `gone` do not count.
@@ -126,7 +132,7 @@ mod tests {
 
     use super::*;
     use raftgate_model::schema::walk::references;
-    use raftgate_model::{Kind, Name, Operation};
+    use raftgate_model::{Name, Operation};
 
     #[test]
     fn warns_about_missing_resources() {

@@ -1,52 +1,19 @@
-//! Checks the written services and consumers, and the references of all resources.
+//! Checks the written services, and the references of all resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgate_admission::Content;
 use raftgate_model::schema::walk::references_in;
-use raftgate_model::spec::SigningKey;
 use raftgate_model::spec::{Dns, Registry, parse_discovery};
 use raftgate_model::usage::Totals;
 use raftgate_model::{Kind, Name, ResourceKey, Stored as _};
-use raftgate_table::Credential;
 
 use crate::change::{Change, Check};
 use crate::codes;
 use crate::findings::Findings;
 use crate::written::Document;
 
-pub(crate) const CHECKS: &[Check] = &[credentials, ports, references, abandoned_usage];
-
-fn credentials(change: &Change, found: &mut Findings) -> Option<()> {
-    let removed =
-        change.effect.operations.iter().filter(|operation| {
-            operation.spec().is_none() && operation.key().kind == Kind::Consumer
-        });
-    let removed = BTreeSet::from_iter(removed.map(|operation| &operation.key().name));
-    for Document { key, content, .. } in &change.written.documents {
-        let Content::Consumer(credentials) = content else {
-            continue;
-        };
-        found.add(credentials.iter().filter_map(|credential| {
-            let owner = change
-                .live
-                .consumers()
-                .find(credential)
-                .filter(|owner| owner.name != key.name && !removed.contains(&owner.name))?;
-            let noun = match credential {
-                Credential::ApiKey(_) => "API key",
-                Credential::Username(_) => "username",
-                Credential::Certificate(_) => "certificate",
-                Credential::Token(subject) if SigningKey::is_subject(subject) => {
-                    "signing key's issuer"
-                }
-                Credential::Token(_) => "token subject",
-            };
-            Some(codes::shared_credential(key, (key.kind, &owner.name), noun))
-        }));
-    }
-    Some(())
-}
+pub(crate) const CHECKS: &[Check] = &[ports, references, abandoned_usage];
 
 /// Finds the services whose addresses come from DNS without a port. That is no error, because a service and
 /// its registry may be written in any order.
@@ -69,6 +36,7 @@ fn ports(change: &Change, found: &mut Findings) -> Option<()> {
         key,
         pointer,
         content,
+        ..
     } in &change.written.documents
     {
         if let Content::Service(spec, _) = content

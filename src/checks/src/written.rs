@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raftgate_admission::{self as admission, Content};
+use raftgate_model::intent::Intent;
 use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use raftgate_model::managed::ManagedBy;
 use raftgate_model::spec::{ALL_LISTENERS, RouteSettings, ServiceOptions, ServiceSpec};
 use raftgate_model::{Kind, ResourceKey, State, hostname};
 use raftgate_table::RouteOutline;
@@ -12,6 +14,7 @@ use raftgate_table::witness::FileListener;
 
 use crate::codes;
 use crate::findings::Findings;
+use crate::openings::credentials::Owner;
 use crate::references::References;
 
 /// A written resource.
@@ -21,6 +24,8 @@ pub(crate) struct Document {
     /// The spec's location in the request.
     pub(crate) pointer: String,
     pub(crate) content: Content,
+    /// The spec as it is stored.
+    pub(crate) bytes: Bytes,
 }
 
 /// The documents of a write, including those that change nothing.
@@ -34,6 +39,8 @@ pub struct Written {
     totals: BTreeMap<Kind, (usize, usize)>,
     pub(crate) lacks_routes: bool,
     pub(crate) references: References,
+    /// The consumers, however many there are.
+    pub(crate) consumers: Vec<Owner>,
     /// The resource, its pointer and the listener of each binding.
     bindings: Vec<(ResourceKey, String, String)>,
     /// The HTTP routes. A large write has only those since the last [`Written::settle`].
@@ -63,7 +70,15 @@ impl Written {
         document: admission::Document,
         pointer: &str,
     ) -> Bytes {
-        let content = document.content;
+        let mut content = document.content;
+        if let Content::Consumer(credentials) = &mut content {
+            self.consumers.push(Owner {
+                name: key.name.clone(),
+                credentials: std::mem::take(credentials),
+                may_share: Intent::SharedCredential.is_stated_in(&document.bytes),
+                namespace: ManagedBy::of(&document.bytes).and_then(|source| source.confinement()),
+            });
+        }
         self.own.add(
             document
                 .warnings
@@ -108,6 +123,7 @@ impl Written {
                 key: key.clone(),
                 pointer: pointer.to_owned(),
                 content,
+                bytes: document.bytes.clone(),
             });
         } else {
             self.lacks_routes |= key.kind.is_route();

@@ -28,6 +28,7 @@ mod history;
 pub mod hostname;
 mod idempotency;
 mod ids;
+pub mod intent;
 pub mod kinds;
 pub mod limits;
 pub mod login;

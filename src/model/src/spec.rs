@@ -58,6 +58,7 @@ pub use super::kinds::policy::{parse_policy, parse_policy_settings};
 pub use super::kinds::route::cors::*;
 pub use super::kinds::route::mirror::{Reference, RequestMirror, Share};
 pub use super::kinds::route::options::*;
+pub use super::kinds::route::parse::lookalikes::path_warning;
 pub use super::kinds::route::pattern::{PATTERN_BYTES_MAX, Pattern};
 pub use super::kinds::route::session::SESSION_KEY;
 pub use super::kinds::route::session::{SessionCarrier, SessionPersistence};

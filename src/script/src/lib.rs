@@ -29,5 +29,5 @@ mod tests;
 
 pub use self::job::{Call, Facts, Failure, Job, Step};
 pub use self::message::{Message, Start};
-pub use self::rehearsal::{Checked, check, explain, rehearsed_request};
+pub use self::rehearsal::{Checked, check, explain, rehearsed_request, undeclared_globals};
 pub use self::runner::{Runner, STACK_BYTES};

@@ -1,5 +1,6 @@
 //! Runs a script without a network: its examples before a write, and one request for `explain`.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use raftgate_model::step_verdict::StepVerdict;
 use crate::engine::Engine;
 use crate::engines::Engines;
 use crate::job::{Facts, Failure, Job, Step, printable};
-use crate::lint::mistakes;
+use crate::lint::{mistakes, undeclared};
 use crate::message::{Message, Start};
 use crate::runner::spawn;
 
@@ -61,6 +62,16 @@ pub fn check(policy: &Name, script: &Arc<Script>) -> Result<Checked, Failure> {
             examples: examples.collect(),
         })
     })?
+}
+
+/// Returns the globals that only the script's functions assign, each with the first line that does. This blocks.
+///
+/// # Errors
+///
+/// Fails if the script cannot be compiled in time.
+pub fn undeclared_globals(script: &Arc<Script>) -> Result<BTreeMap<String, usize>, Failure> {
+    let script = Arc::clone(script);
+    isolated(move || undeclared(&script.source))
 }
 
 fn message_of(start: Start, stated: &ExampleMessage) -> Message {

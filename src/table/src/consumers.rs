@@ -63,6 +63,16 @@ impl Consumers {
         self.by_credential.get(credential)?.first()
     }
 
+    /// Returns all consumers that have `credential`, oldest first.
+    pub fn owners(&self, credential: &Credential) -> &[Arc<Consumer>] {
+        self.by_credential.get(credential).map_or(&[], |all| all)
+    }
+
+    /// Returns the credentials that have several owners.
+    pub fn shared(&self) -> impl Iterator<Item = &Credential> {
+        self.shared.iter()
+    }
+
     /// Returns the consumer with the given name.
     pub fn get(&self, name: &Name) -> Option<&Arc<Consumer>> {
         self.by_name.get(name)

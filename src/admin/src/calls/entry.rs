@@ -11,8 +11,8 @@ use raftgate_model::Kind;
 use schemars::JsonSchema;
 
 use super::parameters::{
-    CALL_OPTIONS, CHECK, DRY_RUN, FORCE, GRACE, IDEMPOTENCY_KEY, IMPACT, MESSAGE, READY, STRICT,
-    TRIAL_SETTINGS, WAIT_OR_DRAIN, WITHOUT,
+    ALLOW_GUARD_LOSS, CALL_OPTIONS, CHECK, DRY_RUN, FORCE, GRACE, IDEMPOTENCY_KEY, IMPACT, MESSAGE,
+    READY, STRICT, TRIAL_SETTINGS, WAIT_OR_DRAIN, WITHOUT,
 };
 use crate::Shared;
 
@@ -128,8 +128,8 @@ impl Entry {
     /// Adds the parameters and problems of a call that creates a revision.
     pub(super) fn writes(self) -> Entry {
         self.accepts(&[DRY_RUN, IMPACT, WAIT_OR_DRAIN, STRICT, IDEMPOTENCY_KEY])
-            .accepts(&[READY, CHECK, GRACE, FORCE, WITHOUT])
-            .fails(&[412, 413, 422, 504])
+            .accepts(&[ALLOW_GUARD_LOSS, READY, CHECK, GRACE, FORCE, WITHOUT])
+            .fails(&[409, 412, 413, 422, 504])
     }
 
     /// Adds the parameters of a trial, and its response if one can start.

@@ -172,6 +172,11 @@ pub(super) const STRICT: Parameter = query(
     Values::Flag,
     "Rejects the write with 422 if it has warnings.",
 );
+pub(super) const ALLOW_GUARD_LOSS: Parameter = query(
+    raftgate_api::ALLOW_GUARD_LOSS,
+    Values::Flag,
+    "Accepts that requests lose a guard. Without it, such a write is rejected with 409.",
+);
 pub(super) const REVOKE: Parameter = query(
     "revoke",
     Values::Flag,

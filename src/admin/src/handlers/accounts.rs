@@ -146,9 +146,10 @@ pub(crate) async fn put(
     let callers = &shared.admin.callers;
     let mut warnings = checks::accounts::unusable(&new, callers.oidc_keys().is_some());
     let own_name = name.clone();
-    let search = move || Ok(checks::accounts::of(&own_name, &new, &state));
+    let own_state = state.clone();
+    let search = move || Ok(checks::accounts::of(&own_name, &new, &own_state));
     warnings.append(offload(usize::MAX, search).await?);
-    write.options.check_warnings(&warnings)?;
+    write.options.check(&warnings, &state)?;
     write.warnings = warnings.list().collect();
     let change = AccessChange::Put {
         document,

@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use raftgate_checks::openings::generated;
 use raftgate_checks::{Fact, Finding, codes};
 use raftgate_model::docker::{Container, Engine};
 use raftgate_model::managed::ManagedBy;
@@ -11,13 +12,63 @@ use raftgate_model::spec::parse_docker;
 use raftgate_model::{Kind, Name, ResourceKey, State, Stored as _};
 use raftgate_table::Snapshot;
 
+use crate::Shared;
+use crate::access::Principal;
+use crate::impact::{guards, openings};
+
+/// The number of openings that a `Discovery` lists.
+const OPENINGS_MAX: usize = 20;
+
+/// Returns true if a `Discovery` has the type Docker.
+pub(super) fn is_docker(name: &Name, state: &State) -> bool {
+    let stored = state.get(&ResourceKey::new(Kind::Discovery, name.clone()));
+    let spec = stored.and_then(|stored| serde_json::from_slice(&stored.spec).ok());
+    spec.is_some_and(|spec| parse_docker(&spec).is_some_and(|parsed| parsed.is_ok()))
+}
+
+/// Describes the holes and the other openings that the labels of a `Discovery` take part in, with the names of
+/// Docker's services. This may block.
+pub(super) fn openings(shared: &Shared, discovery: &Name, client: &Principal) -> Vec<String> {
+    let state = shared.admin.cluster.state();
+    let name_of = |kind, name: &str| {
+        let source = generated::source(&state, kind, name)?;
+        (source.discovery == *discovery).then(|| generated::name_of(kind, &source))
+    };
+    let others = openings::current(shared, &state);
+    let all = guards::holes(shared, &state)
+        .into_iter()
+        .chain(others.iter().cloned());
+    let own = all.filter_map(|finding| {
+        let mut renamed = finding.clone();
+        for fact in &mut renamed.facts {
+            fact.rename(name_of);
+        }
+        let is_own = |subject: &String| {
+            let parts = subject.split_once('/');
+            parts.is_some_and(|(kind, name)| {
+                kind.parse().is_ok_and(|kind| name_of(kind, name).is_some())
+            })
+        };
+        let subjects = finding.render(&|_, _| true).subjects;
+        subjects
+            .iter()
+            .any(is_own)
+            .then(|| client.render(&renamed).text)
+    });
+    let mut distinct = own.unique();
+    let mut texts = Vec::from_iter(distinct.by_ref().take(OPENINGS_MAX));
+    if let more @ 1.. = distinct.count() {
+        texts.push(codes::more_openings(more).text());
+    }
+    texts
+}
+
 /// Returns the routes and the notes of a `Discovery`, if it has the type Docker.
 pub(super) fn of_discovery<'a>(
     name: &Name,
     state: &'a State,
 ) -> Option<(Vec<&'a Name>, Vec<String>)> {
-    let stored = state.get(&ResourceKey::new(Kind::Discovery, name.clone()))?;
-    parse_docker(&serde_json::from_slice(&stored.spec).ok()?)?.ok()?;
+    is_docker(name, state).then_some(())?;
     let named = state
         .resources_after(Kind::Route, Some(name))
         .take_while(|route| route.key.name.as_str().starts_with(name.as_str()));

@@ -28,6 +28,7 @@ pub(super) mod rollback;
 mod rollback_plan;
 pub(super) mod route_path;
 pub(super) mod search;
+mod staging;
 mod step_deadlines;
 pub(super) mod transaction;
 pub(super) mod usage;

@@ -22,11 +22,13 @@ use tokio::time::timeout_at;
 
 use crate::Shared;
 use crate::drains::drain::{DrainOptions, Subject};
+use crate::impact::openings::own_ports;
 use crate::protocol::body::Received;
 use crate::protocol::call::{Admitted, Call};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{Reply, json_at};
 use crate::protocol::target::Segments;
+use crate::write::Gate;
 use crate::write::proposal::propose;
 use crate::write::scoped::check_replaced;
 use crate::write::write_result::Served;
@@ -56,6 +58,7 @@ pub(crate) async fn put(
         scope.check_address(&registration.address)?;
     }
     let (mut state, source) = source_of(&shared, &call, &service).await?;
+    check_own_port(&shared, &call, &state, &service, &registration.address)?;
     let document = checked_document(
         &shared,
         &state,
@@ -224,6 +227,23 @@ async fn await_drain(
         address: address?,
     }]);
     Some(Box::pin(options?.after_write(shared, call, subject)).await)
+}
+
+/// Rejects a new endpoint that is a member's admin or peer port. A registered one can still be renewed.
+fn check_own_port(
+    shared: &Shared,
+    call: &Call,
+    state: &Resources,
+    service: &str,
+    address: &str,
+) -> Result<(), Problem> {
+    let Ok(name) = Name::new(service) else {
+        return Ok(());
+    };
+    let key = ResourceKey::new(Kind::Service, name);
+    let table = shared.admin.live.load();
+    let found = own_ports(shared).of_new_endpoint(state, &table, &key, address);
+    Gate::of(call)?.check(&found.into_iter().collect(), state, &call.principal)
 }
 
 /// Rejects a call if the client's scope does not cover both the service and the `stored`

@@ -1,5 +1,6 @@
 //! The status of the service registries, as reported by the node that watches them.
 
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use raftgate_api as api;
@@ -7,6 +8,8 @@ use raftgate_model::{EndpointSource, Kind, Name, ResourceKey, State as Resources
 use raftgate_raft::RegistryStatus;
 use raftgate_table::{Snapshot, has_instances, instances_of, missing_instances};
 
+use super::containers;
+use crate::protocol::body::offload;
 use crate::protocol::call::Admitted;
 use crate::protocol::consistency::only_local;
 use crate::protocol::render::{Reply, ok_at, system_time};
@@ -27,13 +30,25 @@ pub(crate) async fn list(Admitted(shared, call): Admitted) -> Reply {
         .live
         .with_local_endpoints(shared.admin.cluster.state());
     let registries = registries.into_iter().flatten();
-    let body = api::Registries {
+    let mut body = api::Registries {
         node_id,
         registries: registries
             .filter(|status| call.principal.sees(&status.name))
             .map(|status| registry(status, &table, &state))
             .collect(),
     };
+    for registry in &mut body.registries {
+        if let Ok(name) = Name::new(&registry.name)
+            && containers::is_docker(&name, &state)
+        {
+            let shared = Arc::clone(&shared);
+            let client = call.principal.clone();
+            let openings = offload(usize::MAX, move || {
+                Ok(containers::openings(&shared, &name, &client))
+            });
+            registry.problems.extend(openings.await?);
+        }
+    }
     Ok(ok_at(state.revision(), &body))
 }
 
@@ -46,7 +61,7 @@ fn registry(status: RegistryStatus, table: &Snapshot, state: &Resources) -> api:
         .partition(|(_, reason)| reason.is_none());
     let (derived, notes) = name
         .as_ref()
-        .and_then(|name| super::containers::of_discovery(name, state))
+        .and_then(|name| containers::of_discovery(name, state))
         .unwrap_or_default();
     routes.extend(derived.into_iter().map(|route| (route, None)));
     let invalid = invalid

@@ -16,8 +16,8 @@ use raftgate_model::{Operation, Precondition, ResourceKey, Revision, State, Tran
 use tokio::time::Instant;
 
 use super::config_reader::Batch;
-use super::config_upload::{Basis, Upload};
 use super::rollback_plan::{Plan, Target};
+use super::staging::{Basis, Upload};
 use super::step_deadlines::StepDeadlines;
 use crate::Shared;
 use crate::protocol::body::{Received, offload};
@@ -39,7 +39,8 @@ pub(crate) async fn post(
     let (parts, body) = request.into_parts();
     let expected = state_condition(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.budgets.bodies, call.deadline).await?;
-    let options = WriteOptions::read(&parts, &call, &received.bytes)?;
+    let mut options = WriteOptions::read(&parts, &call, &received.bytes)?;
+    options.gate = options.gate.for_rollback();
     let (body, _share) = received.json().await?;
     let target = Target::read(&body).map_err(Problem::invalid)?;
     if let Target::Undo(revision) = target
@@ -86,7 +87,7 @@ async fn roll_back(
             ..Effect::default()
         };
         warnings.append(examine(shared, call, state.clone(), Written::default(), effect).await);
-        options.check_warnings(&warnings)?;
+        options.check(&warnings, &state)?;
         let ready = options
             .await_ready(shared, pace.step(Duration::ZERO), &operations, is_partial)
             .await?;

@@ -1,4 +1,4 @@
-//! Reports the [holes and losses](raftgate_table::witness) of the live table as notices.
+//! Reports the [holes and losses](raftgate_table::witness) of the live table in `status`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -66,6 +66,13 @@ fn reported<'a>(
     distinct.filter(|finding| !is_wholly_dismissed(state, finding.dismissal(state)))
 }
 
+/// Returns the holes that this node has found, unless they are dismissed.
+pub(crate) fn holes(shared: &Shared, state: &State) -> Vec<Finding> {
+    let findings = shared.admin.live.guard_findings();
+    let holes = reported(findings.all.iter(), state).filter(|finding| finding.class.is_hole());
+    holes.map(|finding| describe(finding, state)).collect()
+}
+
 /// Returns the losses that this node has found, for the other members.
 pub(crate) fn losses(shared: &Shared) -> Vec<witness::Finding> {
     let state = shared.admin.cluster.state();
@@ -81,12 +88,9 @@ fn refresh(shared: &Shared) {
         .admin
         .live
         .examine_guards(&state, Some(listeners(shared)));
-    let reported = reported(findings.all.iter(), &state);
-    shared
-        .admin
-        .metrics
-        .guard_findings
-        .set(reported.count() as i64);
+    let count = reported(findings.all.iter(), &state).count()
+        + super::openings::current(shared, &state).len();
+    shared.admin.metrics.guard_findings.set(count as i64);
 }
 
 /// Examines the live table. Returns false if that takes too long; the check then continues.
@@ -188,7 +192,7 @@ fn notice(finding: &witness::Finding, count: usize, state: &State, client: &Prin
     let entry = state
         .history_at(revision)
         .filter(|_| finding.class.is_loss());
-    let mut example = client.render(&describe(finding)).text;
+    let mut example = client.render(&describe(finding, state)).text;
     example.extend((count > 1).then(|| format!(" (and {} more with this cause)", count - 1)));
     let code = if entry.is_some() {
         codes::guard_was_lost

@@ -9,5 +9,6 @@
 
 pub(crate) mod dismissals;
 pub(crate) mod guards;
+pub(crate) mod openings;
 pub(crate) mod prediction;
 pub(crate) mod wording;

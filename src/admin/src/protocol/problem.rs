@@ -199,6 +199,29 @@ impl Problem {
         }])
     }
 
+    /// 422: the write would let somebody in. `errors` has the findings.
+    pub(crate) fn opening(errors: Vec<FieldError>) -> Problem {
+        Problem {
+            slug: "opening",
+            title: "The write would let in more than it states",
+            ..Problem::invalid(errors)
+        }
+    }
+
+    /// 409: requests would lose a guard, and the client has not accepted that. `errors` has the findings.
+    pub(crate) fn guard_loss(errors: Vec<FieldError>) -> Problem {
+        let problem = Problem {
+            status: StatusCode::CONFLICT,
+            slug: api::GUARD_LOSS,
+            title: "Requests would lose a guard",
+            ..Problem::invalid(errors)
+        };
+        let parameter = api::ALLOW_GUARD_LOSS;
+        problem.with_note(&format!(
+            "to accept that, repeat the call with `{parameter}=true`"
+        ))
+    }
+
     /// 422: the idempotency key was already used for a different request.
     pub(crate) fn idempotency_key_reused() -> Problem {
         let detail = "this Idempotency-Key was already used for a different request; use a new \

@@ -10,7 +10,7 @@ use super::*;
 use crate::check_resources;
 
 /// Writes the resource `x` through each call that accepts a spec.
-async fn write_each_way(
+pub(super) async fn write_each_way(
     api: &Api,
     kind: &str,
     plural: &str,

@@ -71,8 +71,8 @@ async fn every_described_response_of_every_call_occurs() {
         ),
         (
             "PUT /v1/policies/b",
-            json!({"listeners": ["x"],
-                "authentication": {"oidc": {"issuer": "https://accounts.google.com", "clientId": "a"}}}),
+            json!({"listeners": ["x"], "access": {"allow": [{"methods": ["PROPFND"]}]},
+                "authentication": {"oidc": {"issuer": "https://login.test", "clientId": "a"}}}),
         ),
         (
             "POST /v1/logouts?wait=live",
@@ -107,12 +107,15 @@ async fn every_described_response_of_every_call_occurs() {
         ("GET /v1/services/a/users", Value::Null),
         (
             "POST /v1/advice/dismissals",
-            json!({"rule": "open-login", "kind": "Policy", "name": "b"}),
+            json!({"rule": "unknown-method", "kind": "Policy", "name": "b"}),
         ),
         ("PUT /v1/services/a/endpoints/1?wait=live", registration),
         ("POST /v1/transactions", json!({"operations": operations})),
         ("PUT /v1/config", api.get("/v1/config").await.body),
-        ("POST /v1/rollback", json!({"toRevision": Kind::ALL.len()})),
+        (
+            "POST /v1/rollback?allowGuardLoss=true",
+            json!({"toRevision": Kind::ALL.len()}),
+        ),
         ("POST /v1/cluster/members", json!({"peerAddress": "h:1"})),
         ("PATCH /v1/cluster/members/4", json!({"role": "voter"})),
         (

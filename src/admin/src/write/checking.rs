@@ -10,13 +10,13 @@ use raftgate_table::Snapshot;
 use tokio::time::Instant;
 
 use crate::Shared;
+use crate::impact::openings::own_ports;
 use crate::protocol::body::offload;
 use crate::protocol::call::{Call, wait_published};
 use crate::protocol::render::now;
 use crate::queries;
 
-/// Returns the findings about a write to `state`. The table is loaded immediately, so the future can run
-/// while the write is committed.
+/// Returns the findings about a write to `state`.
 pub(crate) fn examine<'s>(
     shared: &'s Shared,
     call: &Call,
@@ -28,6 +28,7 @@ pub(crate) fn examine<'s>(
     let place = Place {
         node: Some(shared.admin.node_listeners()),
         listeners: shared.admin.http_listeners(),
+        own_ports: own_ports(shared),
         is_frozen: live.is_frozen(),
         scope: call.principal.scope.clone(),
         now: now(),

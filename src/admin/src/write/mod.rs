@@ -6,7 +6,8 @@
 //! | turn a request's documents into operations | `content`; `offline` without a cluster |
 //! | validate each spec, and protect its secrets | the crate `admission`, and `secret_use` |
 //! | check a scoped write against the current configuration | `scoped` and `claims`; `growth` for its limits |
-//! | warn about effects across resources | the crate `checks`, through `checking` |
+//! | find the effects across resources | the crate `checks`, through `checking` |
+//! | refuse an opening, or a lost guard without consent | `gate` |
 //! | record the keys that a write revokes | `revocation` |
 //! | propose, and wait | `proposal`; `first_reports` waits for registries, and `ports` for listeners |
 //! | respond | `write_result`, or `failure` |
@@ -20,6 +21,7 @@ pub(super) mod checking;
 pub(super) mod failure;
 mod fallbacks;
 mod first_reports;
+mod gate;
 pub(super) mod growth;
 mod managed;
 pub(super) mod offline;
@@ -30,12 +32,10 @@ pub(super) mod scoped;
 pub(super) mod secret_use;
 pub(super) mod write_result;
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use http::header;
 use http::request::Parts;
-use raftgate_admission::at;
 use raftgate_api as api;
 use raftgate_checks::{Effect, Findings, risks};
 use raftgate_model::trial::Settings;
@@ -47,6 +47,7 @@ use sha2::{Digest as _, Sha256};
 use self::checking::{examine, present};
 use self::content::{Content, check_limits, gone};
 use self::failure::Shape;
+pub(crate) use self::gate::Gate;
 use self::proposal::{byte_count, preview, propose, result_of};
 use self::write_result::{Served, WriteResult, deleted};
 use super::Shared;
@@ -73,8 +74,8 @@ pub(crate) struct WriteOptions {
     drain: Option<DrainOptions>,
     /// The options, if the write waits until its new endpoints are ready.
     ready: Option<ProbeOptions>,
-    /// Whether any warning causes the write to be rejected.
-    pub(crate) strict: bool,
+    /// The findings that stop the write.
+    pub(crate) gate: Gate,
     /// Whether the API keys that the write removes are revoked permanently.
     revokes: bool,
     /// The settings, if the write is to become a trial.
@@ -110,7 +111,7 @@ impl WriteOptions {
             wait_live,
             drain,
             ready: ProbeOptions::of_write(call)?,
-            strict: parameters.flag("strict")?,
+            gate: Gate::of(call)?,
             revokes: parameters.flag("revoke")?,
             trial: trials::start::settings(call)?,
             idempotency: None,
@@ -138,34 +139,9 @@ impl WriteOptions {
         }
     }
 
-    /// Rejects a strict write that has warnings. Each warning becomes an error without a path.
-    pub(crate) fn check_warnings(&self, warnings: &Findings) -> Result<(), Problem> {
-        let failures = warnings.failures().filter(|_| self.strict);
-        let errors =
-            Vec::from_iter(failures.map(|finding| at("", self.client.render(&finding).text)));
-        if errors.is_empty() {
-            Ok(())
-        } else {
-            Err(Problem::invalid(errors))
-        }
-    }
-
-    /// Runs `write`, and adds the `examined` findings to `warnings`. Only a strict write waits for
-    /// them first.
-    pub(crate) async fn write_checked<T>(
-        &self,
-        write: impl Future<Output = Result<T, Problem>>,
-        examined: impl Future<Output = Findings>,
-        warnings: &mut Findings,
-    ) -> Result<T, Problem> {
-        if self.strict {
-            warnings.append(examined.await);
-            self.check_warnings(warnings)?;
-            return write.await;
-        }
-        let (result, examined) = tokio::join!(write, examined);
-        warnings.append(examined);
-        result
+    /// Refuses a write to `state` whose findings stop it.
+    pub(crate) fn check(&self, findings: &Findings, state: &State) -> Result<(), Problem> {
+        self.gate.check(findings, state, &self.client)
     }
 
     /// Adds the request's idempotency key, given the SHA-256 digest of the body.
@@ -243,7 +219,7 @@ pub(crate) async fn transact(
     check_limits(&content.operations)?;
     let options = options.guarded(shared, content.written.had_plain_secret);
     content.check_patterns(&shared.admin.live.load())?;
-    let state = shared.admin.cluster.state();
+    let state = checked_state(shared, call).await?;
     let deletes = content
         .operations
         .iter()
@@ -272,25 +248,31 @@ pub(crate) async fn transact(
             operation.key() == key && operation.spec() == state.get(key).map(|stored| &stored.spec)
         })
     });
-    let examined = examine(shared, call, state, written, effect);
+    warnings.append(Box::pin(examine(shared, call, state.clone(), written, effect)).await);
+    options.check(&warnings, &state)?;
+    drop(state);
     let transaction = Transaction {
         preconditions,
         operations: content.operations,
         idempotency: options.idempotency.clone(),
     };
-    // Both futures are large, and pinning them here saves several copies.
-    let write = pin!(async {
-        let ready = options
-            .await_ready(shared, call, &transaction.operations, false)
-            .await?;
-        let result = perform(shared, call, transaction, &options, shape).await?;
-        Ok(WriteResult { ready, ..result })
-    });
-    let result = options
-        .write_checked(write, pin!(examined), &mut warnings)
+    let ready = options
+        .await_ready(shared, call, &transaction.operations, false)
         .await?;
+    let result = perform(shared, call, transaction, &options, shape).await?;
     warnings.add(trials::reverted::abort(shared, call, reverted, options.dry_run).await?);
-    Ok((result, warnings))
+    Ok((WriteResult { ready, ..result }, warnings))
+}
+
+/// Returns the state against which a write is checked. A follower may lack the write that the same client has just
+/// made through another node, so it asks the leader first.
+async fn checked_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
+    let cluster = &shared.admin.cluster;
+    let status = cluster.status();
+    if status.leader == Some(status.node_id) {
+        return Ok(cluster.state());
+    }
+    call.read(shared).await
 }
 
 /// Commits or previews `transaction`, depending on the options.

@@ -15,6 +15,7 @@ use raftgate_model::{Kind, Operation, ResourceKey, State};
 use raftgate_table::Snapshot;
 use serde_json::Value;
 
+use super::Gate;
 use crate::protocol::fields::Fields;
 use crate::protocol::render::now;
 
@@ -39,10 +40,12 @@ pub fn check_resources(
     effect
         .operations
         .retain(|operation| !effect.is_partial || !Written::is_numerous(operation.key().kind));
-    Ok(examine(check.written, effect)
-        .failures()
-        .map(|finding| finding.text())
-        .collect())
+    let found = examine(check.written, effect);
+    let openings = Gate::openings(&found, |finding| finding.render(&|_, _| true));
+    if !openings.is_empty() {
+        return Err(openings);
+    }
+    Ok(found.failures().map(|finding| finding.text()).collect())
 }
 
 pub(super) fn examine(written: Written, effect: Effect) -> Findings {
@@ -206,7 +209,7 @@ mod tests {
             ),
             ("{kty: OKP, d: c2VjcmV0}", "Ok", "is a private key"),
         ] {
-            let jwt = format!("[{{issuer: a, keys: {{keys: [{key}]}}}}]");
+            let jwt = format!("[{{issuer: a, audiences: [a], keys: {{keys: [{key}]}}}}]");
             let result = check(&[&format!(
                 "{{kind: Policy, name: p, spec: {{authentication: {{jwt: {jwt}}}}}}}"
             )]);

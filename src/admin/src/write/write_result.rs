@@ -199,7 +199,7 @@ impl WriteResult {
             revision: self.revision,
             changed: self.changed,
             results: self.results.iter().map(Written::result).collect(),
-            warnings: texts(&[Class::Risk, Class::Warning, Class::Remark]),
+            warnings: texts(&[Class::Opening, Class::Risk, Class::Warning, Class::Remark]),
             risks: texts(&[Class::Risk]),
             lost_guards: texts(&[Class::Loss]),
             notes: texts(&[Class::Unchecked, Class::Note, Class::Hint]),

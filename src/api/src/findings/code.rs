@@ -8,6 +8,8 @@ use super::codes::ALL;
 /// The consequences of a finding. Those of `status` name their alert in `cluster/monitoring/alerts.yml`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
+    /// A way for somebody to get in, which the resource does not state as its intent.
+    Opening,
     /// An effect of a write that is hard to repair.
     Risk,
     /// A write that will not work as it seems to.
@@ -40,7 +42,8 @@ impl Class {
     /// Returns the word that precedes the message.
     pub fn level(self) -> &'static str {
         match self {
-            Class::Risk
+            Class::Opening
+            | Class::Risk
             | Class::Warning
             | Class::Remark
             | Class::Loss
@@ -55,7 +58,7 @@ impl Class {
 
     /// Returns true if a strict write is refused.
     pub fn fails_strict(self) -> bool {
-        matches!(self, Class::Risk | Class::Warning)
+        matches!(self, Class::Opening | Class::Risk | Class::Warning)
     }
 
     /// Returns the name of the alert, without `Raftgate`.
@@ -73,9 +76,10 @@ impl Class {
     /// Describes the consequences for the manual.
     pub fn consequences(self) -> &'static str {
         match self {
-            Class::Risk => "fails `--strict`; needs a confirmation",
+            Class::Opening => "refuses the write",
+            Class::Risk => "fails `--strict`; needs `--yes`",
             Class::Warning => "fails `--strict`",
-            Class::Loss => "stops `--undo-on-harm`; fails `--max-harm`",
+            Class::Loss => "needs `--yes`; stops `--undo-on-harm`; fails `--max-harm`",
             Class::Unchecked => "stops `--undo-on-harm`",
             Class::Advice => "fails `lint`; can be dismissed",
             Class::Critical(_) | Class::Problem(_) => "fails `status --check`",

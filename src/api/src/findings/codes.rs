@@ -7,8 +7,8 @@
 //! | `{route:plain}` | `Route shop` |
 //! | `{route:name}` | `shop` |
 //!
-//! A text after `|` replaces a fact that the reader may not see. Names and classes are released, so they
-//! never change. A new code must not fail a check for a configuration that passed and works.
+//! A text after `|` replaces a fact that the reader may not see. Programs rely on names and classes,
+//! so a change of either needs an upgrade step in the changelog.
 
 use super::Class::*;
 use super::{Code, Fact, Finding};
@@ -37,6 +37,74 @@ macro_rules! codes {
 }
 
 codes! {
+    // Openings. Each shows a request that gets through, the fix, and the way to state an intent.
+    guard_hole(policy, request, service, rule, guarded): Opening,
+        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
+         {rule|another team's route} takes it from the guarded rule of {guarded|another team's route}"
+        fix "attach the policy to the service or the listener with `appliesTo`, or to that rule too; if this is \
+            intended, add `bypasses: [{policy:name|POLICY}]` to that rule";
+    guard_other_host(policy, request, service, rule): Opening,
+        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
+         {rule|another team's route} takes another host to a covered path"
+        fix "limit that route's hosts, add them to `appliesTo`, or attach the policy to the service without \
+            `hostnames`; if this is intended, add `bypasses: [{policy:name|POLICY}]` to that rule";
+    guard_on_literal(route, pointer, request, policy, problem): Opening,
+        "{route}: {pointer}: {request} does not meet {policy|a policy}, because {problem}"
+        fix "if you mean exactly that path, write a RegularExpression that escapes it and ends with `$`";
+    any_address(policy, request): Opening,
+        "{policy}: /addresses: {request|a request} passes from every address, because no network is listed"
+        fix "set `allow` or `deny`; if this is intended, add `intended: [any-address]` to the policy's spec";
+    any_audience(policy, pointer, request, issuer, cause): Opening,
+        "{policy}: {pointer}: {request|a request} passes with a token that {issuer} has issued for another service, \
+         because {cause}"
+        fix "list your service's own value in `audiences`; if this is intended, add `intended: [any-audience]` to \
+            the policy's spec";
+    auth_without_path(policy, request, service): Opening,
+        "{policy}: /externalAuth: {request|a request for /ping} passes without a credential if {service} has a page \
+         /ping, because it gets the client's path"
+        fix "set `http.pathOverride`, or a prefix in `http.path`; if this is intended, add \
+            `intended: [auth-without-path]` to the policy's spec";
+    open_login(policy, pointer, request, issuer): Opening,
+        "{policy}: {pointer}: {request|a request} passes with any account of {issuer}, where anybody can create one"
+        fix "name the users in `access`, or in a login's `emailDomains`; if this is intended, add \
+            `intended: [open-login]` to the policy's spec";
+    undeclared_global(policy, line, request, name): Opening,
+        "{policy}: /script/source: line {line}: {request|a request} can read another user's value of `{name}`, \
+         because a function assigns that global, and requests share globals"
+        fix "put `local` before it; if requests are meant to share it, declare `local {name}` outside the functions";
+    every_service(discovery, request, registry): Opening,
+        "{discovery}: /routes: {request} reaches any service in {registry}, including databases, because none is \
+         selected"
+        fix "set `routes.tags` or `routes.include`; if this is intended, set `routes.include: [\"*\"]`";
+    shared_credential(consumer, other, credential): Opening,
+        "{consumer}: {other:lower} has the same {credential}, so a request with it passes as the older of the two, \
+         and still passes after one of them has lost it"
+        fix "give each consumer its own; if this is intended, add `intended: [shared-credential]` to the spec of one";
+    own_port(resource, request, endpoint, port, node): Opening,
+        "{resource}: {request|a request} reaches the {port} port of node {node} at {endpoint}, which takes every \
+         client for the node itself"
+        fix "correct the address; if this is intended, add `intended: [own-port]` to the service's spec";
+    generated_hole(policy, request, service, rule, guarded): Opening,
+        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
+         {rule|another team's route} takes it from the guarded rule of {guarded|another team's route}"
+        fix "narrow the open rule, give it the same guard, or guard the whole service; if this is intended, give the \
+            open requests a path of their own inside the guarded one";
+    generated_other_host(policy, request, service, rule): Opening,
+        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
+         {rule|another team's route} takes another host to a covered path"
+        fix "limit that route's hosts, add them to `appliesTo`, or attach the policy to the service without \
+            `hostnames`; if this is intended, an administrator can write that route in raftgate, and state it there";
+    generated_literal(route, request, policy, path, pattern, exact): Opening,
+        "{route}: {request} does not meet {policy|a policy}, because the path {path} does not match like the pattern \
+         that it resembles"
+        fix "{pattern}; if you mean exactly that path, {exact}";
+    generated_own_port(resource, request, endpoint, port, node): Opening,
+        "{resource}: {request|a request} reaches the {port} port of node {node} at {endpoint}, which takes every \
+         client for the node itself"
+        fix "correct the backend's address or port; if this is intended, an administrator can write the route and \
+            its service in raftgate, and state it there";
+    more_openings(count): Opening, "and {count} more such findings";
+
     // One resource.
     field_warning(resource, message): Warning, "{resource}: {message}";
     missing_reference(resource, pointer, target, effect): Warning,
@@ -47,8 +115,6 @@ codes! {
         "{service}: {pointer}/discovery/port: the DNS addresses of \"{host}\" have no port, so they receive no requests"
         fix "set `port`, or set `service` to an SRV name such as \"_http._tcp.{host}\"";
     missing_root(service, nodes, root): Warning, "{service}: {nodes} has `files.roots.{root}`, so its requests get 503";
-    shared_credential(consumer, other, credential): Warning,
-        "{consumer}: {other:lower} has the same {credential}; the older consumer is used";
     usage_left(resource, policy): Remark,
         "{resource}: the usage of this period stays with the old name, so a new name starts at zero"
         fix "keep the name, or see `raftgate usage --policy {policy:name}`";
@@ -192,15 +258,6 @@ codes! {
         "trial {trial} {tense} aborted, because this write keeps {resource} as it is";
 
     // Guards. Older command lines look for the words "not checked".
-    guard_hole(policy, request, service, rule, guarded): Warning,
-        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
-         {rule|another team's route} precedes the guarded rule of {guarded|another team's route}"
-        fix "attach the policy to the service or the listener with `appliesTo`, or to that rule too";
-    guard_other_host(policy, request, service, rule): Warning,
-        "{request|a request} reaches {service|a service} without {policy|a policy}, because \
-         {rule|another team's route} takes another host to a covered path"
-        fix "limit that route's hosts, add them to `appliesTo`, or attach the policy to the \
-            service without `hostnames`";
     guard_near_miss(policy, request, service, guarded): Note,
         "{request|a request} reaches {service|a service} without {policy|a policy}, because it \
          just misses the guarded rule of {guarded|another team's route}"
@@ -249,23 +306,17 @@ codes! {
         fix "see `raftgate status` afterwards";
 
     // Advice. A dismissal is stored under the code's name.
-    open_login(policy, issuer): Advice, "every account of {issuer} can log in" fix "add `emailDomains` or `access`";
     any_consumer(policy, other): Advice,
         "the consumers that are meant for {other} pass here too" fix "name the allowed ones in `access`";
     still_accepted(consumer, policy): Advice, "{policy} still accepts the removed certificate or subject"
         fix "keep the consumer with `enabled: false`, or add `access`";
     shared_access_token(policy, field): Advice, "every backend behind its `{field}` gets the users' access tokens"
         fix "set `forwardAccessToken` only in a policy for your own routes";
-    auth_without_path(policy, service): Advice,
-        "{service} gets the client's path, so a page such as its /ping admits anybody"
-        fix "set `http.pathOverride`";
     no_method(policy): Advice, "`authentication.jwt` is empty, so every request is refused" fix "add an issuer";
     template_stops_cache(policy, route, header): Advice,
         "a template sets {header} for {route}, so only its responses with `public` or `s-maxage` are cached"
         fix "list the header in `cache.unkeyedHeaders` if no response depends on it, or else in `cache.key.headers`";
     unknown_method(resource, method): Advice, "{method} is not a registered method" fix "check its spelling";
-    every_service(discovery, registry): Advice, "every service in {registry}, including databases, gets a route"
-        fix "set `routes.tags` or `routes.include`, which may be `[\"*\"]`";
     sticky_drain(service, route): Advice,
         "the sessions of {route} stay on the endpoints with weight 0"
         fix "remove those endpoints to move them";
@@ -420,9 +471,11 @@ codes! {
     harm_of_endpoints(harm, change): Notice("RouteFailing"), "{harm}" detail "This began after {change}.";
     change_harmful(revision, harm, advice): Effect("ChangeHarmful"),
         "Since revision {revision}, {harm}" detail "{advice}";
-    guard_skipped(revision, policy, example): Effect("GuardSkipped"),
+    guard_skipped(revision, policy, example): Problem("GuardSkipped"),
         "Requests can get around {policy:plain|a policy}" detail "{example}."
-        fix "If this is intended, run `raftgate dismiss {revision}`.";
+        fix "For a generated route, run `raftgate dismiss {revision}` instead.";
+    resource_open(resource, source, finding): Problem("GuardSkipped"),
+        "{resource:plain}{source} lets in more than it states" detail "{finding}.";
     guard_was_lost(revision, policy, example): Effect("GuardSkipped"),
         "Since revision {revision}, requests have lost a guard of {policy:plain|a policy}" detail "{example}."
         fix "If this is intended, run `raftgate dismiss {revision}`.";

@@ -1,24 +1,4 @@
 # For each rule, pairs of resources without its advice and of the changes that cause it. Null deletes a resource.
-open-login:
-- Policy/a: &google {authentication: {oidc: {issuer: "https://accounts.google.com", clientId: c}}}
-  Policy/staff: {access: &staff {allow: [{groups: [staff]}]}}
-  Route/r: {policies: [a, staff], rules: &app [{backendRefs: [{name: app}]}]}
-- Route/r: {policies: [a], rules: *app}
-# A script on another listener.
-- Policy/a: *google
-  Policy/script: {listeners: [public], script: &script {source: "function envoy_on_request(request) end"}}
-  Route/r: {listeners: [public], policies: [a], rules: *app}
-- Policy/script: {listeners: [internal], script: *script}
-# A check for another host, for fewer paths, and with an exception.
-- &placed
-  Policy/a: *google
-  Policy/staff: {listeners: ["*"], access: *staff, appliesTo: {hostnames: [a.test], paths: [/admin]}}
-  Route/r: {hostnames: [a.test], policies: [a], rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: app}]}]}
-- Policy/staff: {listeners: ["*"], access: *staff, appliesTo: {hostnames: [b.test]}}
-- *placed
-- Policy/staff: {listeners: ["*"], access: *staff, appliesTo: {paths: [/admin/users]}}
-- *placed
-- Policy/staff: {listeners: ["*"], access: *staff, appliesTo: {exceptPaths: [/admin/help]}}
 any-consumer:
 - Policy/a: {listeners: ["*"], authentication: {apiKey: {}}}
   Policy/api: {authentication: {apiKey: {}}}
@@ -31,9 +11,6 @@ still-accepted:
 shared-access-token:
 - Policy/a: {authentication: &forwarding {oidc: {issuer: "https://id.test", clientId: c, renewal: {}, forwardAccessToken: true}}}
 - Policy/a: {offeredTo: [shop], authentication: *forwarding}
-auth-without-path:
-- Policy/a: {externalAuth: {backendRef: {name: auth}, style: GatewayAPI}}
-- Policy/a: {externalAuth: {backendRef: {name: auth}}}
 no-method:
 - Policy/a: {authentication: {jwt: [], apiKey: {}}}
 - Policy/a: {authentication: {jwt: []}}
@@ -43,14 +20,11 @@ template-stops-cache:
     requestHeaderModifier: {set: [{name: X-Real-IP, template: "{address}"}]}}]}]}
 - Policy/a: {cache: {}}
 - Policy/a: {listeners: ["*"], cache: {}}
-  Route/r: {rules: *app}
+  Route/r: {rules: &app [{backendRefs: [{name: app}]}]}
 - Route/r: {rules: [{backendRefs: [{name: app}], filters: *address}]}
 unknown-method:
 - Policy/a: {access: {allow: [{methods: [PROPFIND]}]}}
 - Policy/a: {access: {allow: [{methods: [PROPFND]}]}}
-every-service:
-- Discovery/a: {type: Consul, addresses: ["http://127.0.0.1:8500"], routes: {include: ["*"]}}
-- Discovery/a: {type: Consul, addresses: ["http://127.0.0.1:8500"], routes: {}}
 sticky-drain:
 - Service/a: {endpoints: [{address: "a:1", weight: 0}]}
   Route/r: {rules: [{backendRefs: [{name: a}]}]}
@@ -62,7 +36,7 @@ nginx-variable:
 - Policy/a: {requestHeaderModifier: {set: [{name: X-Price, value: $5}]}}
 - Policy/a: {requestHeaderModifier: {set: [{name: X-Real-IP, value: $remote_addr}]}}
 unused-guard:
-- Policy/a: {access: *staff}
+- Policy/a: {access: &staff {allow: [{groups: [staff]}]}}
   Route/r: {policies: [a], rules: *app}
 - Route/r: null
 - Policy/a: {access: *staff, offeredTo: [shop]}

@@ -5,7 +5,6 @@
 
 mod places;
 mod rules;
-mod site;
 #[cfg(test)]
 mod tests;
 
@@ -16,10 +15,9 @@ use raftgate_model::{Kind, Operation, ResourceKey, Revision, State, Stored};
 use raftgate_table::Snapshot;
 use serde::{Deserialize, Serialize};
 
-pub use self::site::Site;
-
 use crate::change::{Change, Check, apply};
 use crate::findings::Findings;
+use crate::site::Site;
 use crate::written::Written;
 use crate::{Code, Finding};
 

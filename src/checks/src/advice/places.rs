@@ -8,7 +8,7 @@ use raftgate_model::spec::{Filter, Place, Sections};
 use raftgate_table::decision::Facts;
 use raftgate_table::{AttachedPolicy, CompiledRule, RequestView};
 
-use super::site::Site;
+use crate::site::Site;
 use crate::{Fact, Finding, codes};
 
 fn guarded_place(policy: Sections<'_>) -> Option<&Place> {

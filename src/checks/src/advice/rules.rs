@@ -1,29 +1,23 @@
 //! The rules. Each has a case that triggers it, and a close one that does not, in `cases.yaml`.
 
-use std::collections::BTreeMap;
-
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::spec::{
-    AuthStyle, Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections, SigningKey,
-    route_template_of,
+    Authentication, ConsumerSpec, Cors, Filter, Listed, Rule, Sections, SigningKey,
 };
 use raftgate_model::{Kind, ResourceKey, known_method};
 use raftgate_table::policy::{identity_by_rule, personal_template};
 use raftgate_table::{AttachedPolicy, CompiledRule};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::places;
-use super::site::Site;
+use crate::site::Site;
 use crate::{Finding, codes};
 
 type PolicyRule = fn(&Site<'_>, &ResourceKey, Sections<'_>) -> Option<Finding>;
 
 const OF_POLICIES: &[PolicyRule] = &[
-    open_login,
     any_consumer,
     shared_access_token,
-    auth_without_path,
     no_method,
     template_stops_cache,
     unknown_in_policy,
@@ -34,22 +28,11 @@ const OF_POLICIES: &[PolicyRule] = &[
     places::useless_exception,
 ];
 
-/// The providers at which anybody can create an account.
-const PUBLIC_ISSUERS: [&str; 5] = [
-    "accounts.google.com",
-    "gitlab.com",
-    "appleid.apple.com",
-    "www.facebook.com",
-    "login.microsoftonline.com/9188040d-6c67-4c5b-b112-36a304b66dad/v2.0",
-];
-
 /// The fields that the table does not keep.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Uncompiled {
     offered_to: Vec<String>,
-    r#type: String,
-    routes: BTreeMap<String, IgnoredAny>,
 }
 
 fn uncompiled(site: &Site<'_>, key: &ResourceKey) -> Option<Uncompiled> {
@@ -67,7 +50,6 @@ pub(super) fn about(site: &Site<'_>, key: &ResourceKey) -> Vec<Finding> {
             .into_iter()
             .chain(fallback_lacks_identity(site, key))
             .collect(),
-        Kind::Discovery => Vec::from_iter(every_service(site, key)),
         Kind::UDP_ROUTE => Vec::from_iter(open_to_all(site, key)),
         _ => {
             let rules = site.table.rules_of(key).unwrap_or_default().iter();
@@ -129,18 +111,6 @@ pub(super) fn of_route<'r>(
         .iter()
         .find_map(|filter| nginx_variable(key, filter));
     [method, host, variable].into_iter().flatten().collect()
-}
-
-fn open_login(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
-    let login = policy.options?.login.as_ref()?;
-    let issuer = login
-        .tokens
-        .issuer
-        .trim_start_matches("https://")
-        .trim_end_matches('/');
-    let is_public = PUBLIC_ISSUERS.contains(&issuer) || login.parameters.contains_key("hd");
-    (is_public && login.email_domains.is_empty() && site.uses().unchecked.contains(&key.name))
-        .then(|| codes::open_login(key, issuer))
 }
 
 fn any_consumer(site: &Site<'_>, key: &ResourceKey, _: Sections<'_>) -> Option<Finding> {
@@ -227,15 +197,6 @@ fn shared_access_token(
     ];
     let (field, _) = fields.iter().find(|(_, entries)| !entries.is_empty())?;
     Some(codes::shared_access_token(key, *field))
-}
-
-fn auth_without_path(_: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Option<Finding> {
-    let auth = policy.spec.external_auth.as_ref()?;
-    let is_standard = policy
-        .options
-        .is_some_and(|options| options.auth.style == AuthStyle::GatewayApi);
-    (auth.path.is_empty() && auth.path_override.is_none() && !is_standard)
-        .then(|| codes::auth_without_path(key, (Kind::Service, &auth.service)))
 }
 
 fn template_stops_cache(
@@ -392,14 +353,6 @@ fn unused_guard(site: &Site<'_>, key: &ResourceKey, policy: Sections<'_>) -> Opt
     let is_offered = scopes.any(|scope| scope.knows(key.kind, name) && !scope.owns(name))
         || !uncompiled(site, key)?.offered_to.is_empty();
     (!is_offered).then(|| codes::unused_guard(key))
-}
-
-fn every_service(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {
-    route_template_of(&site.state.get(key)?.spec).filter(|routes| !routes.is_opt_in())?;
-    // The compiled default equals an explicit `*`.
-    let written =
-        uncompiled(site, key).filter(|written| !written.routes.contains_key("include"))?;
-    Some(codes::every_service(key, written.r#type))
 }
 
 fn sticky_drain(site: &Site<'_>, key: &ResourceKey) -> Option<Finding> {

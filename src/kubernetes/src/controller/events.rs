@@ -1,5 +1,6 @@
 //! Reports the findings of each Ingress in one Event, because its status has no conditions. A
 //! RequestPolicy gets an Event if requests skip or lose its guard, and any object if its change does harm.
+//! An opening gets an Event too, unless its object is a route, which has a condition for it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,7 +12,7 @@ use raftgate_model::managed::ManagedBy;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::findings::SKIPPED;
+use super::findings::{ByObject, SKIPPED};
 use super::status::View;
 use crate::server::{Call, Id, Object, ObjectKind};
 use crate::translation::{Fault, digest};
@@ -30,9 +31,26 @@ pub(super) struct Events {
     reported: BTreeMap<Id, (String, SystemTime)>,
     repeat_at: Option<Instant>,
     /// The findings that [`Events::due`] last saw.
-    findings: Rc<BTreeMap<Id, Fault>>,
+    findings: Rc<ByObject>,
     /// The object and the description of each Event about harm.
     harms: BTreeMap<Id, (Id, Fault)>,
+    /// The same for the Events about openings, which are repeated while those last.
+    openings: BTreeMap<Id, (Id, Fault)>,
+}
+
+/// Returns the Events about the openings of objects, and about the holes in the guards of Ingresses.
+fn of_openings(findings: &ByObject) -> BTreeMap<Id, (Id, Fault)> {
+    let holes = findings.guards.iter();
+    let holes =
+        holes.filter(|(id, fault)| id.kind == ObjectKind::Ingress && fault.reason == SKIPPED);
+    let others = findings.openings.iter();
+    let others = others.filter(|(id, _)| id.kind.route().is_none());
+    let event = |(id, fault): (&Id, &Fault)| {
+        let name = format!("{}/{}/{}", fault.reason, id.kind, id.name);
+        let event = Id::new(ObjectKind::Event, &id.namespace, &name);
+        (event, (id.clone(), fault.clone()))
+    };
+    holes.chain(others).map(event).collect()
 }
 
 impl Events {
@@ -90,9 +108,10 @@ impl Events {
         let former = std::mem::replace(&mut self.findings, Rc::clone(view.findings));
         let is_due = |(id, fault): &(&Id, &Fault)| {
             id.kind == ObjectKind::RequestPolicy
-                && (former.get(id) != Some(fault) || (is_repeated && fault.reason == SKIPPED))
+                && (former.guards.get(id) != Some(fault)
+                    || (is_repeated && fault.reason == SKIPPED))
         };
-        let policies = view.findings.iter().filter(is_due);
+        let policies = view.findings.guards.iter().filter(is_due);
         let mut due = Vec::from_iter(policies.map(|(id, _)| {
             Id::new(
                 ObjectKind::Event,
@@ -100,6 +119,12 @@ impl Events {
                 &format!("{OF_POLICY}{}", id.name),
             )
         }));
+        if !Rc::ptr_eq(&former, view.findings) {
+            let former = std::mem::replace(&mut self.openings, of_openings(view.findings));
+            let all = self.openings.iter();
+            let new = all.filter(|(id, opening)| former.get(id) != Some(opening));
+            due.extend(new.map(|(id, _)| id.clone()));
+        }
         if is_repeated {
             self.repeat_at = None;
             let reported = std::mem::take(&mut self.reported).into_keys();
@@ -113,12 +138,12 @@ impl Events {
         let View {
             translation, store, ..
         } = view;
-        if let Some((object, fault)) = self.harms.get(id).cloned() {
+        if let Some((object, fault)) = self.harms.get(id).or(self.openings.get(id)).cloned() {
             return Some(self.write(id, view, store.get(&object)?, "Warning", &fault));
         }
         if let Some(name) = id.name.strip_prefix(OF_POLICY) {
             let policy = store.get(&Id::new(ObjectKind::RequestPolicy, &id.namespace, name))?;
-            let fault = view.findings.get(&policy.id)?;
+            let fault = view.findings.guards.get(&policy.id)?;
             return Some(self.write(id, view, policy, "Warning", fault));
         }
         let ingress = store
@@ -161,7 +186,9 @@ impl Events {
         let at = known.map_or_else(SystemTime::now, |(_, at)| *at);
         let time = humantime::format_rfc3339_seconds(at).to_string();
         let uid = &object.metadata.uid;
-        let topic = if fault.reason == HARMFUL { HARMFUL } else { "" };
+        // The Events of one object must not replace each other.
+        let has_own_topic = fault.reason == HARMFUL || self.openings.contains_key(id);
+        let topic = if has_own_topic { fault.reason } else { "" };
         let name = format!(
             "raftgate.{}",
             digest(&format!(

@@ -10,6 +10,7 @@ mod events;
 mod findings;
 mod infrastructure;
 mod loss;
+mod openings;
 mod resources;
 mod served;
 mod status;

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::blocks::{self, Block};
+use super::openings::{Openings, Search, own_ports};
 use crate::server::ObjectKind;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,6 +49,7 @@ pub(super) struct Served {
     /// The requests that get around a guard, or have lost one.
     pub(super) findings: Arc<Findings>,
     pub(super) blocks: Arc<BTreeSet<Block>>,
+    pub(super) openings: Openings,
 }
 
 impl Served {
@@ -60,8 +62,9 @@ impl Served {
                 .or(Some("the change is not stored yet"));
         }
         // Only a policy's status claims that no request gets around it.
-        (kind == ObjectKind::RequestPolicy && revision > self.findings.until)
-            .then_some("it is served, and is being checked for requests that get around it")
+        (kind == ObjectKind::RequestPolicy
+            && revision > self.findings.until.min(self.openings.until))
+        .then_some("it is served, and is being checked for requests that get around it")
     }
 }
 
@@ -111,6 +114,7 @@ async fn track(
     let mut queried = None;
     // An examination can take seconds, for which the routes of other namespaces must not wait.
     let mut examination = JoinSet::new();
+    let mut search = Search::default();
     loop {
         let state = states.borrow().clone();
         let revision = state.revision();
@@ -133,8 +137,8 @@ async fn track(
         served.obstacle = check.await.err();
         served.issuers = issuer_problems(&options, revision).await;
         let live = Arc::clone(&options.live);
-        let state = options.node.state();
         let table = live.load();
+        let state = options.node.state();
         if let Some(result) = examination.try_join_next() {
             checked(result);
         }
@@ -143,6 +147,7 @@ async fn track(
             let state = state.clone();
             examination.spawn_blocking(move || live.examine_guards(&state, None));
         }
+        served.openings = search.advance(&table, &state, own_ports(&options));
         if let Some(found) =
             checked(tokio::task::spawn_blocking(move || blocks::find(&table, &state)).await)
         {
@@ -160,13 +165,14 @@ async fn track(
         tokio::select! {
             Ok(_) = states.wait_for(|it| it.revision() != revision) => {}
             Some(_) = async { checked(examination.join_next().await?) } => {}
+            Some(()) = search.finished() => {}
             () = sleep(PORTS_INTERVAL) => {}
         }
     }
 }
 
 /// Returns the result of a check of the guards, and logs its failure.
-fn checked<T>(result: Result<T, tokio::task::JoinError>) -> Option<T> {
+pub(super) fn checked<T>(result: Result<T, tokio::task::JoinError>) -> Option<T> {
     result
         .inspect_err(|error| tracing::warn!(%error, "the guards of a revision were not checked"))
         .ok()

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftgate_checks::openings::{Monitor, OwnPorts};
 use raftgate_model::{Kind, Revision, State};
 use raftgate_table::{Live, NodeListeners, Snapshot};
 use raftgate_testing::wait::until;
@@ -14,6 +15,7 @@ use tokio::time::Instant;
 use super::busy::Busy;
 use super::events::Events;
 use super::infrastructure::{Infrastructure, dependents};
+use super::openings::Openings;
 use super::served::{Pods, Served, Tracker};
 use super::status::{Statuses, View, affects_ingresses};
 use crate::server::{Call, Change, Id, ObjectKind, Store};
@@ -27,6 +29,7 @@ pub(crate) struct Writer {
     events: Events,
     served: Served,
     live: Live,
+    monitor: Monitor,
     /// The objects that may need a write.
     pub(crate) dirty: BTreeSet<Id>,
     /// The failures of earlier writes.
@@ -42,6 +45,7 @@ impl Writer {
             events: Events::default(),
             served: Served::default(),
             live: Live::new(),
+            monitor: Monitor::default(),
             dirty: BTreeSet::new(),
             errors: BTreeMap::new(),
             now: Instant::now(),
@@ -91,6 +95,13 @@ impl Writer {
         self.live.store(Arc::new(table.clone()));
         self.served.findings = self.live.examine_guards(state, None);
         self.served.blocks = super::blocks::find(&self.live.load(), state).into();
+        let member = (1, ["127.0.0.1:9081", "127.0.0.1:7081"]);
+        let ports = OwnPorts::of(
+            [(member.0, member.1.map(str::to_owned))].into_iter(),
+            member.1.map(|address| address.parse().unwrap()),
+        );
+        self.served.openings =
+            Openings::find(&mut self.monitor, &self.live.load(), state, &ports).unwrap();
         let findings = self
             .statuses
             .findings(&self.served, state, &translation.settings.discovery);
@@ -158,6 +169,8 @@ fn only_a_policy_waits_for_the_examination_of_guards() {
     };
     assert_eq!(waits(&served, 2), [false, true]);
     Arc::make_mut(&mut served.findings).until = Revision(3);
+    assert_eq!(waits(&served, 2), [false, true]);
+    served.openings.until = Revision(3);
     assert_eq!(waits(&served, 2), [false, false]);
     assert_eq!(waits(&served, 3), [true, true]);
 }

@@ -172,6 +172,32 @@ async fn policies_and_consumers_become_ready_and_survive_a_new_controller_unchan
 }
 
 #[tokio::test]
+async fn a_policy_with_an_opening_becomes_ready_and_gets_an_event() {
+    let (server, leader) = start().await;
+    server.put(
+        "requestpolicies/auth",
+        "spec: {targetRefs: [{kind: HTTPRoute, name: app}], externalAuth: {backendRef: {name: 'a:80'}}}",
+    );
+    leader.follow(&server, "{gateway: {}, policies: {}}").await;
+    let ready = |field| {
+        server.get(
+            "requestpolicies/auth",
+            &format!("/status/conditions/0/{field}"),
+        )
+    };
+    until("it is ready", || ready("status") == "True").await;
+    assert!(ready("message").to_string().contains("auth-without-path"));
+    let has_event = || {
+        let contents = server.contents.borrow();
+        contents
+            .objects
+            .values()
+            .any(|object| object["reason"] == "Opening")
+    };
+    until("it has an Event", has_event).await;
+}
+
+#[tokio::test]
 async fn the_history_names_policies_that_change_break_or_go() {
     let (server, leader) = start().await;
     leader.follow(&server, "{gateway: {}, policies: {}}").await;

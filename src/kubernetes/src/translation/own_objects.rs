@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use raftgate_model::intent::Intent;
+use raftgate_model::limits::LEVEL_OF_0_8;
 use raftgate_model::managed::{ObjectType, Resolver, SECRET_LABEL, validated};
 use raftgate_model::schema::walk::feature_level;
 use raftgate_model::spec::{check_bundle, may_be_guard};
 use raftgate_model::{Kind, Name};
 use raftgate_table::FALLBACK_CHAIN_MAX;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::admissions::Admissions;
 use super::backends::Backends;
@@ -28,7 +30,8 @@ pub(crate) struct ObjectReport {
     pub(crate) is_enabled: bool,
     /// Whether it is a RequestPolicy that can refuse requests.
     pub(crate) is_guard: bool,
-    /// Whether it has `addresses` without a network, as `kubectl apply` leaves an empty `allow:`.
+    /// Whether it has `addresses` without a network, as `kubectl apply` leaves an empty `allow:`, and does
+    /// not state that intent.
     pub(crate) has_empty_addresses: bool,
     /// The first credential of a Consumer that its Secret lacks.
     pub(crate) missing_credential: Option<Fault>,
@@ -257,13 +260,35 @@ pub(super) fn backend_fields(reader: &Reader<'_>, policy: &Object, plans: bool) 
     if let Some(valid) = valid.as_object_mut() {
         valid.retain(|name, _| fields.get(name).is_some());
     }
-    // The cluster would refuse the whole write.
-    let level = feature_level(Kind::Service, valid.to_string().as_bytes());
+    check_level(reader, Kind::Service, valid.to_string().as_bytes())?;
+    Ok(valid)
+}
+
+/// Fails if a spec needs a higher feature level, because the cluster would refuse the controller's whole write.
+pub(super) fn check_level(reader: &Reader<'_>, kind: Kind, spec: &[u8]) -> Checked {
+    let level = feature_level(kind, spec);
     if level > reader.feature_level() {
         let message = format!("it needs `raftgate cluster raise-feature-level {level}`");
         return Err(Fault::new(INVALID, message));
     }
-    Ok(valid)
+    Ok(())
+}
+
+/// Removes `intended` while older members cannot read it, and returns a warning about that. An intent changes no
+/// request, so it must not make its object invalid.
+fn postpone_intent(reader: &Reader<'_>, kind: Kind, spec: &mut Value) -> Checked<Option<String>> {
+    if spec["intended"].is_null() || reader.feature_level() >= LEVEL_OF_0_8 {
+        return Ok(None);
+    }
+    let intended = spec
+        .as_object_mut()
+        .and_then(|spec| spec.remove("intended"));
+    // A wrong value must not wait for the higher level to break the object.
+    validated(kind, json!({"intended": intended}))
+        .map_err(|error| Fault::new(INVALID, format!("/spec{error}")))?;
+    Ok(Some(format!(
+        "`intended` takes effect after `raftgate cluster raise-feature-level {LEVEL_OF_0_8}`"
+    )))
 }
 
 /// Returns true for a RequestPolicy that may refuse requests.
@@ -290,10 +315,19 @@ pub(super) fn translate(
     let accepted = match ty {
         ObjectType::BackendPolicy => Some(backend_fields(reader, object, true).map(|_| Vec::new())),
         _ => {
-            let converted = convert(reader, object, ty, true)
-                .and_then(|it| Ok((reader.key(ty.kind(), &object.id, "")?, it)));
+            let converted = convert(reader, object, ty, true).and_then(|(mut spec, secrets)| {
+                let key = reader.key(ty.kind(), &object.id, "")?;
+                let postponed = postpone_intent(reader, key.kind, &mut spec)?;
+                Ok((key, spec, secrets, postponed))
+            });
             match converted {
-                Ok((key, (spec, secrets))) => admissions.plan(reader, object, key, spec, secrets),
+                Ok((key, spec, secrets, postponed)) => {
+                    let mut planned = admissions.plan(reader, object, key, spec, secrets);
+                    if let Some(Ok(warnings)) = &mut planned {
+                        warnings.extend(postponed);
+                    }
+                    planned
+                }
                 Err(fault) => {
                     admissions.forget(&object.id);
                     Some(Err(fault))
@@ -313,6 +347,7 @@ pub(super) fn translate(
         is_enabled: spec.get("enabled").is_none_or(|it| *it != false),
         is_guard: is_guard(object),
         missing_credential: usable_spec(reader, object).1,
-        has_empty_addresses: spec.get("addresses").is_some_and(lists_nothing),
+        has_empty_addresses: spec.get("addresses").is_some_and(lists_nothing)
+            && !Intent::AnyAddress.is_stated_in(json!(spec).to_string().as_bytes()),
     })
 }

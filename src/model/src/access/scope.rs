@@ -255,6 +255,11 @@ impl Scope {
             Some(_) if field.is_some_and(|it| it.name == "script") => {
                 self.check_entry(SCRIPTS, |it, own| it == own)
             }
+            Some(_) if field.is_some_and(|field| field.name == "bypasses") => {
+                require(self.owns(text), || {
+                    format!("only the owner of the Policy {text:?} may let requests get around it")
+                })
+            }
             None | Some(Reach::Harmless | Reach::MatchedHost | Reach::PastGuards) => Ok(()),
             Some(Reach::Endpoint) => match (text_of("root"), socket_path(text)) {
                 (Some(root), _) => self.check_directory(root, text_of("path").unwrap_or_default()),

@@ -5,7 +5,8 @@
 
 mod bytecode;
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mlua::{Table, Value};
 
@@ -20,6 +21,25 @@ const WARNINGS_MAX: usize = 16;
 const LIBRARIES: [&str; 9] = [
     "bit32", "crypto", "json", "math", "os", "string", "table", "url", "utf8",
 ];
+
+/// Returns the globals that the script assigns outside its functions.
+fn declared_globals(uses: &[Use]) -> BTreeSet<&str> {
+    uses.iter()
+        .filter(|used| used.access == Access::WriteGlobal && !used.is_in_function)
+        .map(|used| &*used.name)
+        .collect()
+}
+
+/// Returns the globals that only functions assign, each with the first line that does.
+pub(crate) fn undeclared(source: &str) -> BTreeMap<String, usize> {
+    let mut uses = bytecode::uses(source.trim_start_matches('\u{feff}')).unwrap_or_default();
+    uses.sort_by_key(|used| Reverse(used.line));
+    let declared = declared_globals(&uses);
+    uses.iter()
+        .filter(|used| used.access == Access::WriteGlobal && !declared.contains(&*used.name))
+        .map(|used| (used.name.clone(), used.line))
+        .collect()
+}
 
 /// Returns the likely mistakes of a loaded script in the order of their lines, once for each name.
 pub(crate) fn mistakes(engine: &Engine) -> Vec<Failure> {
@@ -36,6 +56,7 @@ pub(crate) fn mistakes(engine: &Engine) -> Vec<Failure> {
         )
     };
     let (own_globals, own_fields) = (written(Access::WriteGlobal), written(Access::WriteField));
+    let declared = declared_globals(&uses);
     let globals = engine.globals();
     let has = |table: &Table, name: &str| table.get(name).is_ok_and(|it: Value| !it.is_nil());
     let is_member = |library: &str, name: &str| {
@@ -57,7 +78,7 @@ pub(crate) fn mistakes(engine: &Engine) -> Vec<Failure> {
                  interface"
             ))
         }
-        Access::WriteGlobal if *is_in_function => Some(format!(
+        Access::WriteGlobal if *is_in_function && declared.contains(&**name) => Some(format!(
             "a function assigns the global `{name}`, which other requests share; put `local` \
              before it, or declare it as `local` outside the functions if it is a cache"
         )),

@@ -34,11 +34,7 @@ fn a_name_that_would_fail_or_leak_gets_one_warning() {
             "line 2: the global `ngx` does not exist",
         ),
         (
-            "\nuser = h:headers():get('x')\nprint(user)",
-            "line 3: a function assigns the global `user`",
-        ),
-        (
-            "local function f() count = 1 end",
+            "count = 1 end count = 0 function other()",
             "line 2: a function assigns the global `count`",
         ),
         (

@@ -162,6 +162,12 @@ impl CompiledRule {
         }
     }
 
+    /// Returns true if the rule states that its requests are meant to get around `policy`.
+    pub(crate) fn bypasses(&self, policy: &Name) -> bool {
+        self.options()
+            .is_some_and(|options| options.bypasses.contains(policy))
+    }
+
     /// Returns true if requests that pass the rule's policies get 404.
     #[doc(hidden)]
     pub fn is_not_found(&self) -> bool {

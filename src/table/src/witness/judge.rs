@@ -3,8 +3,9 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use http::{HeaderMap, HeaderName};
 use raftgate_model::Name;
-use raftgate_model::spec::{PathMatchType, StreamMode};
+use raftgate_model::spec::{PathMatchType, StreamMode, Subject, ValueMatch};
 
 use super::finding::{Class, Finding};
 use super::language::{FILLER, Solver};
@@ -12,7 +13,7 @@ use super::request::{Arrival, Site, Witness};
 use crate::bypass::host_specificity;
 use crate::decision::{Decision, Facts, Gate, Obstacle};
 use crate::impact::RouteId;
-use crate::{AttachedPolicy, CompiledRule, Matched, Snapshot};
+use crate::{AttachedPolicy, CompiledRule, Matched, RequestView, Snapshot};
 
 /// Returns a host that a pattern matches, and that no other route is likely to name.
 pub(super) fn example_host(pattern: &str) -> String {
@@ -40,13 +41,17 @@ impl Arrival<'_> {
         }
     }
 
+    /// Describes the request as a finding, unless its rule is meant to get around the policy.
     pub(super) fn finding(
         &self,
         class: Class,
         policy: &Name,
         decision: &Decision<'_>,
         guarded: &CompiledRule,
-    ) -> Finding {
+    ) -> Option<Finding> {
+        if self.matched.rule.bypasses(policy) {
+            return None;
+        }
         let id = |rule: &CompiledRule| RouteId {
             kind: self
                 .listener
@@ -56,7 +61,7 @@ impl Arrival<'_> {
                 .map_or(rule.kind(), StreamMode::route_kind),
             name: rule.route.to_string(),
         };
-        Finding {
+        Some(Finding {
             class,
             policy: policy.clone(),
             open: id(&self.matched.rule),
@@ -70,7 +75,7 @@ impl Arrival<'_> {
             is_new: true,
             witness: None,
             page: None,
-        }
+        })
     }
 
     /// Returns the guards that the witness passed in the `former` table, and now does not.
@@ -109,10 +114,9 @@ impl Arrival<'_> {
                         self.request.method,
                         &|| solver.spend(1).is_some(),
                     );
-                    findings
-                        .extend(lost.into_iter().map(|policy| {
-                            self.finding(class, policy, after, &former.matched.rule)
-                        }));
+                    findings.extend(lost.into_iter().filter_map(|policy| {
+                        self.finding(class, policy, after, &former.matched.rule)
+                    }));
                 } else if let Some(
                     Obstacle::Detached(rule, policy) | Obstacle::GuardedCall(rule, policy),
                 ) = decision.obstacle()
@@ -124,7 +128,7 @@ impl Arrival<'_> {
                     });
                     let gate = self.gate(&after.policies);
                     if !has_new_guard || former.is_opened_by(gate, rule, policy, solver) {
-                        findings.push(self.finding(class, policy, after, rule));
+                        findings.extend(self.finding(class, policy, after, rule));
                     }
                 }
             }
@@ -150,11 +154,33 @@ impl Arrival<'_> {
         !opened.is_empty()
     }
 
+    /// Returns the witness's headers with a body whose fields may have any value, because backends read `1` or
+    /// `"yes"` as true. Only a field whose exact value the witness's rule names is certain.
+    fn as_backends_read_it(&self) -> HeaderMap {
+        let conditions = &self.matched.route_match().headers;
+        let is_certain = |name: &HeaderName| {
+            conditions
+                .iter()
+                .any(|own| own.name == name && matches!(own.value, ValueMatch::Exact(_)))
+        };
+        let mut headers = self.request.headers.clone();
+        for name in self.request.headers.keys() {
+            if Subject::is_field(name) && !is_certain(name) {
+                headers.remove(name);
+            }
+        }
+        Subject::mark_body(&mut headers);
+        headers
+    }
+
     /// Returns the guarded rules that match the witness, but from which an open rule takes it.
     fn outranked(&self, decision: &Decision<'_>, solver: &Solver) -> Vec<Finding> {
-        let Arrival {
-            matched, request, ..
-        } = self;
+        let matched = &self.matched;
+        let headers = self.as_backends_read_it();
+        let request = &RequestView {
+            headers: &headers,
+            ..self.request
+        };
         let table = &matched.snapshot;
         let mut findings = Vec::new();
         let _: ControlFlow<()> = table
@@ -191,13 +217,15 @@ impl Arrival<'_> {
                         } else {
                             Class::Shadow
                         };
+                        // Another backend does not act on the fields that the guarded rule tests.
+                        let is_literal = guarded.route_match().fields().next().is_none();
                         policy
-                            .filter(|_| only_refuses || overlap.takes_all())
+                            .filter(|_| only_refuses || (is_literal && overlap.takes_all()))
                             .map(|policy| (class, policy))
                     }
                 };
                 if let Some((class, policy)) = found.filter(|_| !overlap.is_deliberate()) {
-                    findings.push(self.finding(class, &policy, decision, &guarded.rule));
+                    findings.extend(self.finding(class, &policy, decision, &guarded.rule));
                 }
                 ControlFlow::Continue(())
             });
@@ -346,8 +374,9 @@ impl Site<'_> {
                         .is_some()
             };
             let is_hole = covered.decisions().into_iter().any(is_skipped);
-            is_hole
-                .then(|| arrival.finding(Class::OtherHost, policy, decision, &covered.matched.rule))
+            is_hole.then(|| {
+                arrival.finding(Class::OtherHost, policy, decision, &covered.matched.rule)
+            })?
         })
     }
 
@@ -371,7 +400,7 @@ impl Site<'_> {
                     .any(|attached| attached.name == policy);
                 (!is_attached).then(|| {
                     open.finding(Class::NearMiss, &policy, decision, &guarded.matched.rule)
-                })
+                })?
             })
     }
 }

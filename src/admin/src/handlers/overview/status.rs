@@ -253,6 +253,7 @@ fn problems(
         .iter()
         .flat_map(|(_, report)| &report.lost_guards);
     problems.extend(guards::notices(shared, lost, state, client));
+    problems.extend(crate::impact::openings::problems(shared, state, client));
     problems.extend(crate::handlers::usage::mostly_estimated(&table));
     problems.extend(super::ports::unopened(reports, &table));
     problems.extend(crate::drains::marks::notices(state.status()));

@@ -5,8 +5,8 @@ mod limits;
 mod local_users;
 mod overlaps;
 mod reach;
-mod revocation;
 mod reading;
+mod revocation;
 mod scopes;
 mod witnesses;
 

@@ -15,7 +15,8 @@ fn excesses() -> Vec<(&'static str, &'static str, Value, &'static str)> {
     let off = json!({"type": "Policy", "policy": {"name": "login", "enabled": false}});
     let at = |address: &str| json!({"endpoints": ["10.4.2.1:80", address]});
     let from = |source: &str, name: &str| json!({"discovery": {"source": source, "service": name, "port": 80}});
-    let jwt = |issuer: Value| json!({"authentication": {"jwt": [issuer]}});
+    let jwt =
+        |issuer: Value| json!({"authentication": {"jwt": [issuer]}, "intended": ["any-audience"]});
     let lacks_billing = "`scope.use` lacks \"Service/billing\"";
     let to_shared =
         |filter: Value| own(json!({"filters": [filter], "backendRefs": [{"name": "auth"}]}));
@@ -32,7 +33,7 @@ fn excesses() -> Vec<(&'static str, &'static str, Value, &'static str)> {
         (
             "Policy",
             "shop-x",
-            json!({"externalAuth": {"backendRef": "auth"}}),
+            json!({"externalAuth": {"backendRef": "auth", "http": {"path": "/check"}}}),
             past_guards,
         ),
         (
@@ -174,7 +175,7 @@ fn excesses() -> Vec<(&'static str, &'static str, Value, &'static str)> {
         (
             "Policy",
             "shop-x",
-            json!({"externalAuth": {"backendRef": "billing"}}),
+            json!({"externalAuth": {"backendRef": "billing", "http": {"path": "/check"}}}),
             lacks_billing,
         ),
         (
@@ -210,7 +211,7 @@ fn excesses() -> Vec<(&'static str, &'static str, Value, &'static str)> {
         (
             "Service",
             "shop-x",
-            at("127.0.0.1:9081"),
+            at("127.0.0.1:9000"),
             "`scope.networks`",
         ),
         (
@@ -345,7 +346,8 @@ async fn a_team_can_do_its_own_work() {
         item(
             "Policy",
             "shop-p",
-            &json!({"authentication": {"apiKey": {}}, "externalAuth": {"backendRef": "shop-a"}}),
+            &json!({"authentication": {"apiKey": {}},
+                "externalAuth": {"backendRef": "shop-a", "http": {"path": "/check"}}}),
         ),
         item("Route", "shop-a", &guarded),
         item("Route", "shop-shared", &shared),

@@ -35,37 +35,40 @@ async fn notices(teams: &Teams, token: &str) -> Vec<Value> {
         .collect()
 }
 
+/// Stores a route with a hole, as an undo can.
+async fn restore_hole(teams: &Teams) -> Value {
+    let open = rule("/users/{id}", &[]);
+    let mut stated = open.clone();
+    stated["rules"][0]["bypasses"] = json!(["bank-keys"]);
+    teams.put("routes/shop-a", &stated).await;
+    let operations = [
+        json!({"op": "delete", "kind": "Route", "name": "bank-a"}),
+        put_operation("Route", "shop-a", &open),
+    ];
+    let body = json!({"operations": operations});
+    let call = "POST /v1/transactions?allowGuardLoss=true";
+    let revision = &teams.ok(&teams.admin, call, &body).await["revision"];
+    let earlier = revision.as_u64().unwrap() - 1;
+    let back = json!({"toRevision": earlier, "resources": [{"kind": "Route", "name": "bank-a"}]});
+    teams.ok(&teams.admin, "POST /v1/rollback", &back).await
+}
+
 #[tokio::test]
-async fn a_new_hole_fails_a_strict_write_and_is_a_notice_until_it_is_dismissed() {
+async fn a_stored_hole_is_a_problem_until_it_is_dismissed() {
     let teams = guarded().await;
     let admin = &teams.admin;
+    let restored = restore_hole(&teams).await;
+    assert!(
+        restored["warnings"]
+            .to_string()
+            .contains("/users/bank` reaches")
+    );
     let mut open = rule("/users/{id}", &[]);
-    for (call, body) in [
-        ("PUT /v1/routes/shop-a", open.clone()),
-        (
-            "PUT /v1/config",
-            json!({"items": [item("Route", "shop-a", &open)]}),
-        ),
-        (
-            "POST /v1/transactions",
-            json!({"operations": [put_operation("Route", "shop-a", &open)]}),
-        ),
-    ] {
-        let response = teams
-            .call(admin, &format!("{call}?strict=true"), &body)
-            .await;
-        assert!(
-            response.status == 422 && response.body.to_string().contains("/users/bank` reaches"),
-            "{response:?}"
-        );
-    }
-    assert!(notices(&teams, admin).await.is_empty());
-    teams.put("routes/shop-a", &open).await;
     open["rules"][0]["timeouts"] = json!({"request": "5s"});
     let revision = teams.put("routes/shop-a?strict=true", &open).await;
     let found = notices(&teams, admin).await;
     assert!(
-        found.len() == 1 && found[0]["severity"] == "notice" && found[0]["dismissal"] == revision,
+        found.len() == 1 && found[0]["severity"] == "warning" && found[0]["dismissal"] == revision,
         "{found:?}"
     );
     teams
@@ -82,7 +85,7 @@ async fn a_loss_is_reported_without_traffic_until_it_is_undone() {
     let result = teams
         .ok(
             admin,
-            "PUT /v1/routes/bank-a?strict=true",
+            "PUT /v1/routes/bank-a?strict=true&allowGuardLoss=true",
             &rule("/users/bank", &[]),
         )
         .await;
@@ -118,11 +121,13 @@ async fn a_loss_is_reported_without_traffic_until_it_is_undone() {
 async fn a_team_learns_nothing_about_the_rule_that_it_opens() {
     let teams = guarded().await;
     let shop = teams.shop("editor").await;
-    let result = teams
-        .ok(&shop, "PUT /v1/routes/shop-a", &rule("/users/{id}", &[]))
+    let refused = teams
+        .call(&shop, "PUT /v1/routes/shop-a", &rule("/users/{id}", &[]))
         .await;
+    assert_eq!(refused.status, 422);
+    restore_hole(&teams).await;
     for text in [
-        result.to_string(),
+        refused.text,
         json!(notices(&teams, &shop).await).to_string(),
     ] {
         assert!(
@@ -169,12 +174,13 @@ async fn the_findings_of_a_team_name_nothing_of_another() {
     let teams = guarded().await;
     let shop = teams.shop("editor").await;
     teams.put("services/shoq-b", &shop_service(2)).await;
+    restore_hole(&teams).await;
     let calls =
         json!({"hostnames": ["shop.example"], "rules": [{"backendRefs": [{"name": "shop-b"}]}]});
     for (call, body, code) in [
         (
             "PUT /v1/routes/shop-a",
-            rule("/users/{id}", &[]),
+            rule("/users/{*rest}", &[]),
             "guard-hole",
         ),
         (
@@ -186,7 +192,7 @@ async fn the_findings_of_a_team_name_nothing_of_another() {
         ("GET /v1/status", Value::Null, "not-served"),
         ("DELETE /v1/services/shop-a", Value::Null, "still-used"),
     ] {
-        let text = teams.ok(&shop, call, &body).await.to_string();
+        let text = teams.call(&shop, call, &body).await.text;
         assert!(
             text.contains(code) && !text.contains("bank") && !text.contains("shoq"),
             "{call}: {text}"

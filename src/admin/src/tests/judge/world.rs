@@ -147,7 +147,7 @@ impl World {
         let response = self
             .api
             .send(
-                "POST /v1/transactions",
+                "POST /v1/transactions?allowGuardLoss=true",
                 &[],
                 json!({"operations": operations}).to_string(),
             )

@@ -1,7 +1,7 @@
 //! Converts RequestPolicies, BackendPolicies and Consumers for `raftgate check`, which has no Secrets
 //! and no Services to look at.
 
-use raftgate_model::managed::{OBJECT_GROUP, ObjectType, Resolver, digest};
+use raftgate_model::managed::{ManagedBy, OBJECT_GROUP, ObjectType, Resolver, digest};
 use raftgate_model::{Kind, Name};
 use serde_json::{Value, json};
 
@@ -48,12 +48,21 @@ pub(super) fn resource(ty: ObjectType, fields: Fields) -> Result<(String, String
         .as_str()
         .unwrap_or(NAMESPACE_DEFAULT);
     let converted = ty.convert(&object["spec"], &mut Placeholders { namespace });
-    let spec = converted.map_err(|error| format!("{ty:?} {namespace}/{name}: /spec{error}"))?;
-    let spec = if ty == ObjectType::BackendPolicy {
-        ObjectType::example_service(spec)
-    } else {
-        spec
-    };
+    let mut spec = converted.map_err(|error| format!("{ty:?} {namespace}/{name}: /spec{error}"))?;
+    // The checks then confine credentials to their namespace, and give advice that suits Kubernetes.
+    let discovery = Name::new("k8s").map_err(|error| error.to_string())?;
+    spec["managedBy"] = json!(ManagedBy::new(
+        &discovery,
+        &format!("{ty:?}"),
+        namespace,
+        name
+    ));
+    if ty == ObjectType::BackendPolicy {
+        spec = ObjectType::example_service(spec);
+        // Services with the same endpoint would count as one backend, and so could seem to have a hole.
+        let host = digest(&format!("{namespace}/{name}"));
+        spec["endpoints"] = json!([{"address": format!("{host}.example:443")}]);
+    }
     Ok((ty.kind().to_string(), resource_name(namespace, name)?, spec))
 }
 

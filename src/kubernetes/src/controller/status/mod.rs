@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use raftgate_checks::openings::shared_in_namespaces;
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::{Kind, Name, ResourceKey, Revision, State};
 use raftgate_table::Snapshot;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 pub(super) use self::ingresses::affects_ingresses;
 
-use super::findings::{self, SKIPPED};
+use super::findings::{ByObject, SKIPPED};
 use super::served::Served;
 use crate::server::{Call, Id, Object, ObjectKind, Store};
 use crate::translation::{Fault, Translation, is_parent};
@@ -34,7 +35,7 @@ pub(super) struct View<'a> {
     pub(super) table: &'a Snapshot,
     pub(super) served: &'a Served,
     /// The result of [`Statuses::findings`].
-    pub(super) findings: &'a Rc<BTreeMap<Id, Fault>>,
+    pub(super) findings: &'a Rc<ByObject>,
     /// The failures of writes to the API server.
     pub(super) errors: &'a BTreeMap<Id, String>,
     pub(super) now: Instant,
@@ -46,7 +47,7 @@ pub(super) struct Statuses {
     waiting: BTreeMap<Id, Waiting>,
     /// The facts that [`Statuses::due`] last saw.
     served: Served,
-    findings: Rc<BTreeMap<Id, Fault>>,
+    findings: Rc<ByObject>,
     /// The routes that have lost a conflict, and the consumers that have lost a credential.
     inactive: BTreeSet<ResourceKey>,
     next_check: Option<Instant>,
@@ -63,7 +64,10 @@ struct Waiting {
 impl View<'_> {
     /// Returns the finding about a policy or a route, if it has this reason.
     fn finding(&self, id: &Id, reason: &str) -> Option<&Fault> {
-        self.findings.get(id).filter(|fault| fault.reason == reason)
+        self.findings
+            .guards
+            .get(id)
+            .filter(|fault| fault.reason == reason)
     }
 
     /// Returns the revision from which on the object's resources are as planned.
@@ -126,17 +130,20 @@ impl View<'_> {
 }
 
 impl Statuses {
-    /// Returns the findings about guards by their objects.
+    /// Returns the findings about guards and openings by their objects.
     pub(super) fn findings(
         &self,
         served: &Served,
         state: &State,
         discovery: &Name,
-    ) -> Rc<BTreeMap<Id, Fault>> {
-        if self.served.findings == served.findings && self.served.blocks == served.blocks {
+    ) -> Rc<ByObject> {
+        if self.served.findings == served.findings
+            && self.served.blocks == served.blocks
+            && self.served.openings.all == served.openings.all
+        {
             return Rc::clone(&self.findings);
         }
-        Rc::new(findings::by_object(served, state, discovery))
+        Rc::new(ByObject::of(served, state, discovery))
     }
 
     /// Returns the objects whose status may have changed because of the proxies or the time.
@@ -177,12 +184,10 @@ impl Statuses {
             );
         }
         let former = std::mem::replace(&mut self.findings, Rc::clone(view.findings));
-        let ids = former.keys().chain(view.findings.keys());
-        due.extend(
-            ids.filter(|id| former.get(id) != view.findings.get(id))
-                .cloned(),
-        );
-        let shadowed = view.table.consumers().shadowed();
+        // The status of a Service is not ours, so only an Event reports its openings.
+        let changed = view.findings.differences(&former);
+        due.extend(changed.filter(|id| id.kind != ObjectKind::Service).cloned());
+        let shadowed = shared_in_namespaces(view.state, view.table).into_iter();
         let consumers = shadowed.map(|(name, _)| ResourceKey::new(Kind::Consumer, name.clone()));
         let routes = view.table.waiting().map(|(key, _)| key);
         let inactive: BTreeSet<ResourceKey> = routes.chain(consumers).collect();

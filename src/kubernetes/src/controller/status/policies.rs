@@ -4,15 +4,15 @@
 //! all controllers, so that they agree on it.
 
 use itertools::Itertools as _;
-use raftgate_model::managed::ManagedBy;
-use raftgate_model::{Kind, Name, ResourceKey};
+use raftgate_checks::openings::shared_in_namespaces;
+use raftgate_model::{Kind, Name};
 use raftgate_table::IssuerProblem;
 use serde_json::{Value, json};
 
 use super::View;
 use super::conditions::{Conditions, elements};
 use super::routes::Entries;
-use crate::controller::findings::{BLOCKED, OTHER_BLOCKED, SKIPPED};
+use crate::controller::findings::{self, BLOCKED, OTHER_BLOCKED, SKIPPED};
 use crate::server::{Id, Object, ObjectKind};
 use crate::translation::{ANNOTATION, Checked, DETACHED, Fault, ObjectReport, Use, class_id};
 
@@ -183,7 +183,7 @@ fn obstacle(view: &View<'_>, id: &Id, report: &ObjectReport) -> Checked {
         return Err(Fault::new(
             "Ineffective",
             "`addresses` lists no network, so all clients pass; fill in `allow` or `deny`, or \
-             remove it",
+             remove it; if this is intended, add `intended: [any-address]` to the spec",
         ));
     }
     let mut faults = view
@@ -200,22 +200,16 @@ fn obstacle(view: &View<'_>, id: &Id, report: &ObjectReport) -> Checked {
     }
     let settings = &view.translation.settings;
     let own = view.translation.resources_of(id);
-    let mut shadowed = view.table.consumers().shadowed();
     let is_own = |name: &Name| {
         own.iter()
             .any(|key| key.kind == Kind::Consumer && key.name == *name)
     };
-    if let Some((_, first)) = shadowed.find(|(name, _)| is_own(name)) {
-        let stored = view
-            .state
-            .get(&ResourceKey::new(Kind::Consumer, first.clone()));
-        let name = stored
-            .and_then(|it| ManagedBy::of(&it.spec))
-            .map_or(first.to_string(), |it| it.name);
-        let message = format!(
-            "Consumer {}/{name} has one of its credentials too; give each its own",
-            id.namespace
-        );
+    if id.kind == ObjectKind::Consumer
+        && let Some((_, shared)) = shared_in_namespaces(view.state, view.table)
+            .into_iter()
+            .find(|(name, _)| is_own(name))
+    {
+        let message = findings::message(shared, view.state, &settings.discovery, &id.namespace);
         return Err(Fault::new("Conflicted", message));
     }
     match issuer_problem(view, id).zip(settings.policies.as_ref()) {
@@ -269,6 +263,12 @@ pub(super) fn status(
     let remark = remark.or(view
         .finding(id, OTHER_BLOCKED)
         .map(|fault| fault.message.as_str()));
+    let opening = view.findings.openings.get(id);
+    let opening = opening.filter(|_| id.kind == ObjectKind::RequestPolicy);
+    let remarks = opening
+        .map(|fault| fault.message.as_str())
+        .into_iter()
+        .chain(remark);
     let mut entries = Entries::of_ancestors(view, stored);
     let mut add = |reference: Value, attached: Checked, fails_closed: Checked| {
         entries.add(reference, report.generation, |conditions| {
@@ -277,7 +277,8 @@ pub(super) fn status(
                 .and_then(|warnings| attached.map(|()| warnings));
             match &result {
                 Ok(warnings) => {
-                    let message = warnings.iter().map(String::as_str).chain(remark).join("; ");
+                    let warnings = warnings.iter().map(String::as_str);
+                    let message = warnings.chain(remarks.clone()).join("; ");
                     conditions.set("Accepted", "True", "Accepted", &message);
                 }
                 Err(fault) => conditions.check("Accepted", &Err(fault.clone())),

@@ -111,7 +111,8 @@ pub(super) fn route(
                             .and(policies::check_inherited(view, id)),
                     );
                     policies::flag_affected(view, id, pending, conditions);
-                    conditions.flag("raftgate.internal/GuardSkipped", view.finding(id, SKIPPED));
+                    let skipped = view.finding(id, SKIPPED).or(view.findings.openings.get(id));
+                    conditions.flag("raftgate.internal/GuardSkipped", skipped);
                     conditions.flag("raftgate.internal/Blocked", view.finding(id, BLOCKED));
                     conditions.flag(
                         "PartiallyInvalid",

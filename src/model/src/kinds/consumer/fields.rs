@@ -1,5 +1,6 @@
 //! Declares the fields of a `Consumer`.
 
+use crate::intent::{self, Intent};
 use crate::schema::{Field, Protection, Type};
 
 /// The maximum number of entries in each list.
@@ -43,6 +44,7 @@ pub(super) fn spec() -> Type {
             "The identities in the consumer's tokens.",
         ),
         super::signing_key::field(ENTRIES_MAX),
+        intent::field(Intent::OF_CONSUMERS),
         crate::managed::field().since(crate::limits::INGRESS_LEVEL),
     ])
 }

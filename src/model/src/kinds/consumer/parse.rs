@@ -7,6 +7,7 @@ use zeroize::Zeroizing;
 
 use super::fields::{TEXT_BYTES_MAX, stored_secret};
 use crate::Name;
+use crate::intent::{self, Intent};
 use crate::kinds::policy::parse::group;
 use crate::schema::Type;
 use crate::schema::cursor::{Cursor, Object};
@@ -28,6 +29,7 @@ pub(crate) fn consumer(
     report: &mut Report,
 ) -> Option<super::ConsumerSettings> {
     let object = cursor.object(report)?;
+    intent::check(&object, Intent::OF_CONSUMERS, report);
     let enabled = object.boolean("enabled", report);
     let groups = object.each("groups", |field, report| field.read(group, report), report);
     let api_keys = entries(&object, "apiKeys", api_key, |key| &key.name, report);

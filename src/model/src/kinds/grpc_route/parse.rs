@@ -33,11 +33,12 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         seen,
         report,
     );
-    let (mut filters, options) = if has_known_filters(&object, report) {
+    let (mut filters, mut options) = if has_known_filters(&object, report) {
         filters::of_rule(&object, None, report)
     } else {
         Default::default()
     };
+    options.bypasses = object.each("bypasses", Cursor::name, report);
     seen.keep(options);
     let backends = object.list("backendRefs", report);
     if backends.is_empty() && !seen.may_respond(&filters) {

@@ -8,6 +8,7 @@ use super::parse::has_spaced_group;
 use super::parse::jwt::ENCODINGS;
 use super::{error_pages, modifiers, token_methods};
 use crate::Kind;
+use crate::intent::{self, Intent};
 use crate::kinds::route::fields::{backend, capitalise, cors, methods};
 
 use crate::kinds::service::fields::tls;
@@ -99,6 +100,7 @@ pub(super) fn spec() -> Type {
         modifiers::request_field(),
         modifiers::response_field(),
         super::telemetry::field(),
+        intent::field(Intent::OF_POLICIES).harmless(),
         crate::managed::offers_field(),
         crate::managed::field().since(crate::limits::INGRESS_LEVEL),
     ])

@@ -79,7 +79,7 @@ pub fn parse_policy_settings(
 fn is_section(name: &str) -> bool {
     !matches!(
         name,
-        "enabled" | "listeners" | "appliesTo" | "offeredTo" | "managedBy"
+        "enabled" | "listeners" | "appliesTo" | "intended" | "offeredTo" | "managedBy"
     )
 }
 

@@ -117,8 +117,8 @@ pub(super) fn claim_fields() -> [Field; 3] {
         Field::new(
             "audiences",
             TEXT.list(ENTRIES_MAX),
-            "The accepted audiences; `aud` must contain at least one of them. If omitted, any \
-             audience is accepted, and the write returns a warning.",
+            "The accepted audiences; `aud` must contain at least one of them. A policy without \
+             them accepts any audience, and needs `intended: [any-audience]`.",
         ),
         Field::new(
             "claimHeaders",
@@ -269,19 +269,6 @@ fn without_keys(object: &Object<'_>, report: &mut Report) -> Option<JwtMethod> {
 /// Works like [`without_keys`], and also parses the [`claim_fields`].
 pub(super) fn with_claims(object: &Object<'_>, report: &mut Report) -> Option<JwtMethod> {
     let method = without_keys(object, report);
-    match object.get("audiences") {
-        None => report.warn(
-            object.path(),
-            "there are no `audiences`, so tokens that were issued for other services are also accepted (RFC 8725 3.9)",
-        ),
-        Some(field) if method.iter().flat_map(|method| &method.audiences).any(|name| &**name == "account") => {
-            let message = "Keycloak puts the audience `account` into the tokens of all its clients, \
-                           so all of them are accepted; add an audience mapper there, and list its \
-                           value";
-            report.warn(field.path(), message);
-        }
-        Some(_) => {}
-    }
     let claim_headers = claim_headers(object, report);
     let groups_claim = object.string("groupsClaim", report);
     Some(JwtMethod {

@@ -171,6 +171,14 @@ impl RuleParts {
             )
             .harmless(),
             session::field(),
+            Field::new(
+                "bypasses",
+                Type::Name.list(ENTRIES_MAX),
+                "The policies that the rule's requests are meant to get around, because a guarded rule matches them \
+                 too. It switches no policy off.",
+            )
+            .harmless()
+            .since(crate::limits::LEVEL_OF_0_8),
         ];
         Type::object(shared_fields.into_iter().chain(own_fields)).list(ENTRIES_MAX)
     }

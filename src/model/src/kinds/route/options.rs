@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::Name;
 use crate::request_text::UrlTemplate;
 use crate::spec::{RouteSpec, TemplatePart};
 
@@ -44,6 +45,8 @@ pub struct RuleOptions {
     pub written_indexes: Vec<u16>,
     /// The number of responses to each datagram, after which a UDP flow ends.
     pub responses: Option<u32>,
+    /// The policies whose holes and losses through this rule are intended.
+    pub bypasses: Vec<Name>,
 }
 
 /// Changes of the query. Each name occurs once.

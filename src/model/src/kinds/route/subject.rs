@@ -93,8 +93,13 @@ impl Subject<'_> {
         let address = client.map(|address| address.to_string());
         headers.insert(Subject::ADDRESS, Subject::encode(address.as_deref()));
         if has_body {
-            headers.insert(HAS_BODY, ABSENT);
+            Subject::mark_body(headers);
         }
+    }
+
+    /// Notes that the request has a body, so that each field that has not been read meets every condition.
+    pub fn mark_body(headers: &mut HeaderMap) {
+        headers.insert(HAS_BODY, ABSENT);
     }
 }
 

@@ -9,6 +9,7 @@ use super::schemes::remove_schemes;
 use super::spec::Protocol;
 use super::{balancing, credentials, failover, options};
 use crate::Kind;
+use crate::intent::{self, Intent};
 use crate::kinds::route::fields::{WEIGHT, header};
 use crate::kinds::{discovery, policy};
 use crate::limits::{
@@ -120,6 +121,8 @@ pub(crate) fn spec() -> Type {
         .reach(Reach::Registry)
         .since(DISCOVERY_LEVEL),
         policy::fields::policies("The policies that apply to all requests to the service."),
+        intent::field(Intent::OF_SERVICES)
+            .reach(Reach::Cluster("the service could publish a node's admin API")),
         crate::managed::field(),
     ])
     .respelled_by(remove_schemes)

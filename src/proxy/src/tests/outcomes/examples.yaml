@@ -23,6 +23,7 @@ Policy:
   errorPages: "excused: it changes only the body of an error"
   requestHeaderModifier: [{remove: [X-API-Key]}, {set: [{name: X-Set, value: a}]}]
   responseHeaderModifier: [{set: [{name: X-Set, value: a}]}]
+  intended: &intent "skipped: it changes no request, and the crate `checks` covers its findings"
   offeredTo: "excused: only the Kubernetes controller reads it"
   managedBy: &managed "excused: the property test of the crate `kubernetes` covers it"
 Policy.appliesTo:
@@ -80,6 +81,7 @@ Route.rules:
   preservePath: [true]
   literalPath: [true]
   notFound: [true]
+  bypasses: *intent
 Route.rules.matches:
   path: generated
   method: [GET, POST]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method};
 use itertools::Itertools as _;
-use raftgate_model::spec::{ALL_LISTENERS, PathMatch, PathMatchType};
+use raftgate_model::spec::{ALL_LISTENERS, PathMatch, PathMatchType, Subject};
 use raftgate_model::{Name, ResourceKey};
 
 use super::changes::{Area, Changes, all_areas, common_host};
@@ -279,6 +279,7 @@ impl<'a> Search<'a> {
                 .filter(|area| self.changes.is_guarded(area.rule))
             {
                 witness.path.clone_from(&examples[0]);
+                self.try_other_values(area, &witness)?;
                 self.try_near_misses(area, &witness)?;
             }
             for border in [None].into_iter().chain(borders.iter().map(Some)) {
@@ -463,6 +464,24 @@ impl<'a> Search<'a> {
             self.found.insert(key, finding);
         }
         (self.found.len() < FINDINGS_MAX).then_some(())
+    }
+
+    /// Judges bodies that miss the conditions of a guarded match, although a backend may read them alike.
+    fn try_other_values(&mut self, area: &Area<'_>, inside: &Witness) -> Option<()> {
+        for name in area.conditions.fields() {
+            let value = inside.headers.get(name).and_then(Subject::decode)?;
+            let respelled = match &*value {
+                b"true" | b"1" => "yes".to_owned(),
+                b"false" | b"0" => "no".to_owned(),
+                other => format!("{} ", String::from_utf8_lossy(other)),
+            };
+            for text in [respelled.as_str(), FILLER] {
+                let mut outside = inside.clone();
+                outside.headers.insert(name, Subject::encode(Some(text)));
+                self.judge(&outside)?;
+            }
+        }
+        Some(())
     }
 
     /// Tries the requests that a reader would expect a guarded match to include, although it does not.

@@ -478,8 +478,9 @@ impl<'a> Search<'a> {
                     });
                 Some((*opened.first()?, *rule))
             });
-            if let Some([(policy, rule), ..]) = opened.collect::<Option<Vec<_>>>().as_deref() {
-                let mut finding = arrival.finding(Class::Loss, policy, decision, rule);
+            if let Some([(policy, rule), ..]) = opened.collect::<Option<Vec<_>>>().as_deref()
+                && let Some(mut finding) = arrival.finding(Class::Loss, policy, decision, rule)
+            {
                 finding.service = service.to_string();
                 let former = backend
                     .services

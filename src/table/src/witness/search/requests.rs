@@ -7,7 +7,7 @@ use http::{HeaderMap, Method};
 use itertools::Itertools as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use raftgate_model::header_value;
-use raftgate_model::spec::{PathMatch, Subject};
+use raftgate_model::spec::{PathMatch, Subject, ValueMatch};
 
 use super::{Search, rewrites_path};
 use crate::decision::CALL_TYPE;
@@ -34,9 +34,14 @@ impl Search<'_> {
         let wanted = areas.iter().flat_map(|area| &area.conditions.headers);
         for header in wanted.clone() {
             let same = wanted.clone().filter(|other| other.name == header.name);
-            let value = self
-                .solver
-                .value(&same.map(|other| &other.value).collect_vec())?;
+            let values = same.map(|other| &other.value).collect_vec();
+            // A backend may read a value that an expression accepts as the one that the other rule names.
+            let of_expression = || {
+                let mut all = values.iter().filter(|_| Subject::is_field(&header.name));
+                let expression = all.find(|value| !matches!(value, ValueMatch::Exact(_)))?;
+                self.solver.value(&[expression])
+            };
+            let value = self.solver.value(&values).or_else(of_expression)?;
             let computed =
                 Subject::is_computed(&header.name).then(|| Subject::encode(Some(&value)));
             headers.insert(&header.name, computed.or_else(|| header_value(value).ok())?);

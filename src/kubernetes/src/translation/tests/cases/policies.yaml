@@ -139,7 +139,7 @@
 - resources Consumer == k8s_shop_acme
 - resource Consumer k8s_shop_acme => no Zr8sLq
 - Consumer copy: {apiKeys: [{name: ci, key: {secretKeyRef: {name: keys, key: acme}}}]}
-- object Consumer copy /status/conditions/0/message => Consumer shop/acme has one of its credentials
+- object Consumer copy /status/conditions/0/message => Consumer shop/acme has the same API key
 - object Consumer acme /status/conditions/0/status == True
 - patch Consumer copy: {spec: {apiKeys: []}}
 - object Consumer copy /status/conditions/0/status == True

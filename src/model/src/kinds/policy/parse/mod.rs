@@ -14,6 +14,7 @@ use super::networks::{Networks, parse_network};
 use super::{KIND, error_pages, is_section};
 use crate::Name;
 use crate::header_value;
+use crate::intent::{self, Intent};
 use crate::kinds::route::parse::cors::method;
 use crate::kinds::route::parse::matches::header_name;
 use crate::kinds::route::parse::{backend, cors};
@@ -78,6 +79,7 @@ pub(crate) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
         );
     }
     super::offers::check(&object, report);
+    intent::check(&object, Intent::OF_POLICIES, report);
     let mut sections = KIND.spec().fields().filter(|field| is_section(field.name));
     if sections.all(|section| object.get(section.name).is_none()) {
         report.warn(
@@ -116,12 +118,6 @@ fn address_rules(cursor: &Cursor<'_>, report: &mut Report) -> Option<AddressRule
     let deny = networks(&object, "deny", report);
     if let Some(field) = object.get("allow").filter(Cursor::is_empty_list) {
         field.fail(report, "must not be empty: omit it to allow all clients");
-    }
-    if allow.is_empty() && deny.is_empty() {
-        report.warn(
-            cursor.path(),
-            "neither `allow` nor `deny` lists a network, so all clients are allowed",
-        );
     }
     Some(AddressRules {
         allow: Some(allow).filter(|allow| !allow.is_empty()),

@@ -8,7 +8,7 @@ use crate::template::parameter_name;
 
 /// Returns a warning that suggests a replacement match if the syntax of `path` does not suit its
 /// match type.
-pub(crate) fn path_warning(match_type: PathMatchType, path: &str) -> Option<String> {
+pub fn path_warning(match_type: PathMatchType, path: &str) -> Option<String> {
     if !path.contains(['*', ':', '{', '<', '[', '|', '\\', '^', '$', '+']) {
         return None;
     }

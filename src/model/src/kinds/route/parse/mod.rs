@@ -194,6 +194,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         }
     }
     options.written_indexes = std::mem::take(&mut seen.written_indexes);
+    options.bypasses = object.each("bypasses", Cursor::name, report);
     seen.keep(options);
     let retry = object.optional("retry", |field| retry::retry(field, report).map(Box::new))?;
     let limits = object.optional("limits", |field| limits(field, report).map(Box::new));

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::balancing;
 use super::options::{TCP, UDP, check_socket, socket_path};
 use super::schemes::split_url;
+use crate::intent::{self, Intent};
 use crate::kinds::{discovery, policy};
 use crate::schema::cursor::{Cursor, Object, Pointer};
 use crate::schema::host;
@@ -28,6 +29,7 @@ pub(super) const PROTOCOLS: [Protocol; 4] = [
 /// Parses a `Service` spec.
 pub(crate) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceSpec> {
     let object = cursor.object(report)?;
+    intent::check(&object, Intent::OF_SERVICES, report);
     let protocols = PROTOCOLS.map(|protocol| (protocol.as_str(), protocol));
     // The released type has no variant for TCP and UDP, whose checks of type HTTP use HTTP/1.1.
     let protocols = [

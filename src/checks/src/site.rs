@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use itertools::iproduct;
-use raftgate_model::spec::{Filter, Guard, Place};
+use raftgate_model::spec::{AccessRule, Filter, Guard, Place, Sections};
 use raftgate_model::{Kind, Name, ResourceKey, State, hostname};
 use raftgate_table::witness::FileListener;
 use raftgate_table::{AttachedPolicy, CompiledRule, Snapshot};
@@ -13,21 +13,21 @@ use raftgate_table::{AttachedPolicy, CompiledRule, Snapshot};
 /// A configuration that is examined.
 #[derive(Debug)]
 pub struct Site<'a> {
-    pub(super) state: &'a State,
-    pub(super) table: &'a Arc<Snapshot>,
+    pub(crate) state: &'a State,
+    pub(crate) table: &'a Arc<Snapshot>,
     listeners: &'a [FileListener],
-    pub(super) is_of_write: bool,
+    pub(crate) is_of_write: bool,
     uses: OnceCell<Uses>,
     unnamed: OnceCell<BTreeSet<ResourceKey>>,
 }
 
 /// The result of one pass over all rules.
 #[derive(Debug, Default)]
-pub(super) struct Uses {
+pub(crate) struct Uses {
     /// The policies that apply to some request without any check of the caller's identity.
-    pub(super) unchecked: BTreeSet<Name>,
+    pub(crate) unchecked: BTreeSet<Name>,
     /// A route with sessions for each service that has one.
-    pub(super) sticky: BTreeMap<Name, ResourceKey>,
+    pub(crate) sticky: BTreeMap<Name, ResourceKey>,
 }
 
 impl<'a> Site<'a> {
@@ -48,7 +48,7 @@ impl<'a> Site<'a> {
     }
 
     /// Omits the hints about unused policies, because a policy is usually written before its routes.
-    pub(super) fn of_write(self) -> Site<'a> {
+    pub(crate) fn of_write(self) -> Site<'a> {
         Site {
             is_of_write: true,
             ..self
@@ -56,7 +56,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the policies that no resource names.
-    pub(super) fn unnamed(&self) -> &BTreeSet<ResourceKey> {
+    pub(crate) fn unnamed(&self) -> &BTreeSet<ResourceKey> {
         self.unnamed.get_or_init(|| {
             let all = BTreeSet::from_iter(
                 self.state
@@ -72,7 +72,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the listeners of a rule that names none. The empty name stands for an unknown one.
-    pub(super) fn open_listeners(&self) -> BTreeSet<&str> {
+    pub(crate) fn open_listeners(&self) -> BTreeSet<&str> {
         let open = self.listeners.iter().map(|listener| {
             (
                 listener.open.name(),
@@ -95,7 +95,7 @@ impl<'a> Site<'a> {
         if names.is_empty() { [""].into() } else { names }
     }
 
-    pub(super) fn uses(&self) -> &Uses {
+    pub(crate) fn uses(&self) -> &Uses {
         self.uses.get_or_init(|| {
             let table = self.table;
             let open = self.open_listeners();
@@ -128,7 +128,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns a rule's policies on each of its listeners. `open` has those of a rule that names none.
-    pub(super) fn chains_of<'s>(
+    pub(crate) fn chains_of<'s>(
         &'s self,
         rule: &'s CompiledRule,
         open: &'s BTreeSet<&str>,
@@ -210,7 +210,14 @@ impl<'a> Site<'a> {
                 chain.iter().copied().filter_map(applying),
                 [Guard::Access, Guard::ExternalAuth, Guard::Script]
             );
-            applying(policy).is_some() && !checks.any(|(sections, guard)| sections.protects(guard))
+            applying(policy).is_some()
+                && !checks.any(|(sections, guard)| tells_users_apart(sections, guard))
         })
     }
+}
+
+/// Returns true if a section can refuse one user and admit another. Rules that name only methods cannot.
+fn tells_users_apart(sections: Sections<'_>, guard: Guard) -> bool {
+    let mut rules = sections.spec.access.iter().flatten();
+    sections.protects(guard) && (guard != Guard::Access || rules.any(AccessRule::needs_caller))
 }

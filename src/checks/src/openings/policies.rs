@@ -1,0 +1,230 @@
+//! Finds the sections of a policy that admit more callers than they seem to.
+
+use raftgate_model::intent::Intent;
+use raftgate_model::spec::{AuthStyle, Guard, PathMatchType, Sections};
+use raftgate_model::{Kind, ResourceKey};
+use raftgate_table::CompiledRule;
+use serde_json::Value;
+
+use crate::site::Site;
+use crate::{Fact, Finding, codes};
+
+/// The providers of logins at which anybody can create an account.
+const PUBLIC_LOGINS: [&str; 15] = [
+    "access.line.me",
+    "accounts.google.com",
+    "api.login.yahoo.com",
+    "appleid.apple.com",
+    "codeberg.org",
+    "discord.com",
+    "gitea.com",
+    "gitlab.com",
+    "id.twitch.tv/oauth2",
+    "login.microsoftonline.com/9188040d-6c67-4c5b-b112-36a304b66dad/v2.0",
+    "login.microsoftonline.com/consumers/v2.0",
+    "orcid.org",
+    "slack.com",
+    "www.facebook.com",
+    "www.linkedin.com/oauth",
+];
+
+/// The issuers whose users can get a token for any audience, in a pipeline of their own.
+const PUBLIC_PIPELINES: [&str; 2] = ["gitlab.com", "token.actions.githubusercontent.com"];
+
+/// A policy that is examined.
+struct Policy<'a> {
+    site: &'a Site<'a>,
+    key: &'a ResourceKey,
+    sections: Sections<'a>,
+}
+
+/// Returns the openings of a policy that it does not state as its intent.
+pub(super) fn of(site: &Site<'_>, key: &ResourceKey) -> Option<Vec<Finding>> {
+    let stored = &site.state.get(key)?.spec;
+    let sections = site
+        .table
+        .sections(&key.name)
+        .filter(|sections| sections.spec.enabled)?;
+    let policy = Policy {
+        site,
+        key,
+        sections,
+    };
+    let is_unstated = |intent: Intent| !intent.is_stated_in(stored);
+    let mut found = policy.undeclared_globals();
+    if is_unstated(Intent::AnyAddress) {
+        found.extend(policy.any_address());
+    }
+    if is_unstated(Intent::AnyAudience) && sections.spec.authentication.is_some() {
+        found.extend(policy.any_audience(&serde_json::from_slice(stored).ok()?));
+    }
+    if is_unstated(Intent::AuthWithoutPath) {
+        found.extend(policy.auth_without_path());
+    }
+    if is_unstated(Intent::OpenLogin) {
+        found.extend(policy.open_logins());
+    }
+    Some(found)
+}
+
+/// Returns true if a policy trusts a provider at which anybody can create an account.
+pub(super) fn is_public(site: &Site<'_>, key: &ResourceKey) -> bool {
+    site.table
+        .sections(&key.name)
+        .is_some_and(|sections| public_issuers(sections).next().is_some())
+}
+
+/// Returns the public providers whose accounts the policy does not limit, each with the pointer of its settings.
+fn public_issuers(sections: Sections<'_>) -> impl Iterator<Item = (&'static str, &str)> {
+    fn bare(issuer: &str) -> &str {
+        issuer.trim_start_matches("https://").trim_end_matches('/')
+    }
+    let login = sections
+        .options
+        .and_then(|options| options.login.as_ref())
+        .filter(|login| {
+            // Google's parameter `hd` only preselects a domain, and the user can remove it.
+            let is_public = PUBLIC_LOGINS.contains(&bare(&login.tokens.issuer))
+                || login.parameters.contains_key("hd");
+            is_public && login.email_domains.is_empty()
+        })
+        .map(|login| ("/authentication/oidc", bare(&login.tokens.issuer)));
+    let pipelines = sections
+        .spec
+        .authentication
+        .iter()
+        .flat_map(|methods| methods.jwt.iter())
+        .map(|method| ("/authentication/jwt", bare(&method.issuer)))
+        .filter(|(_, issuer)| PUBLIC_PIPELINES.contains(issuer));
+    login.into_iter().chain(pipelines)
+}
+
+/// Returns a command that sends a request for a host pattern and a path.
+pub(super) fn command(host: Option<&str>, path: &str) -> String {
+    let host = host.unwrap_or("localhost").replace('*', "x");
+    format!("`curl {host}{path}`")
+}
+
+impl Policy<'_> {
+    /// Returns a request to which the policy applies, or would apply.
+    fn request(&self) -> Fact {
+        self.request_below("")
+    }
+
+    /// Works like [`Policy::request`], and appends `end` to the path.
+    fn request_below(&self, end: &str) -> Fact {
+        let table = self.site.table;
+        let open = self.site.open_listeners();
+        let has_policy = |rule: &CompiledRule| {
+            let mut attached = self.site.chains_of(rule, &open).flatten();
+            attached.any(|policy| policy.name == self.key.name && policy.spec().is_some())
+        };
+        let is_everywhere = !self.sections.spec.listeners.is_empty();
+        let rule = table
+            .all_rules()
+            .find(|rule| (is_everywhere || table.may_have_own_guard(rule)) && has_policy(rule));
+        let place = table.place_of(&self.key.name);
+        let host = place
+            .and_then(|place| place.hostnames.first())
+            .map(String::as_str)
+            .or_else(|| rule?.hostnames().next());
+        let of_rule = || {
+            let path = &rule?.rule.matches.first()?.path;
+            matches!(
+                path.match_type,
+                PathMatchType::Exact | PathMatchType::PathPrefix
+            )
+            .then_some(path.value.as_str())
+        };
+        let start = place
+            .and_then(|place| place.paths.first())
+            .map(String::as_str)
+            .or_else(of_rule)
+            .unwrap_or("/");
+        let request = Fact::from(match end {
+            "" => command(host, start),
+            _ => command(host, &[start.trim_end_matches('/'), end].concat()),
+        });
+        match rule {
+            Some(rule) => request.revealing(rule.kind(), &rule.route),
+            None => request,
+        }
+    }
+
+    fn any_address(&self) -> Option<Finding> {
+        let is_empty =
+            self.sections.spec.addresses.is_some() && !self.sections.protects(Guard::Addresses);
+        is_empty.then(|| codes::any_address(self.key, self.request()))
+    }
+
+    fn any_audience(&self, spec: &Value) -> Vec<Finding> {
+        let methods = &spec["authentication"];
+        let issuers = methods["jwt"].as_array().into_iter().flatten().enumerate();
+        let issuers = issuers.map(|(index, method)| (format!("jwt/{index}"), method));
+        let introspection = Some(("introspection".to_owned(), &methods["introspection"]));
+        let all = issuers.chain(introspection.filter(|(_, method)| method.is_object()));
+        all.filter_map(|(pointer, method)| {
+            let audiences = method["audiences"].as_array().map_or(&[][..], |all| all);
+            let cause = if audiences.is_empty() {
+                "there are no `audiences` (RFC 7519, 4.1.3)"
+            } else if audiences.iter().any(|name| name == "account") {
+                "Keycloak puts the audience `account` into the tokens of all its clients"
+            } else {
+                return None;
+            };
+            Some(codes::any_audience(
+                self.key,
+                format!("/authentication/{pointer}"),
+                self.request(),
+                method["issuer"]
+                    .as_str()
+                    .unwrap_or("the provider")
+                    .to_owned(),
+                cause,
+            ))
+        })
+        .collect()
+    }
+
+    fn auth_without_path(&self) -> Option<Finding> {
+        let auth = self.sections.spec.external_auth.as_ref()?;
+        let is_standard = self
+            .sections
+            .options
+            .is_some_and(|options| options.auth.style == AuthStyle::GatewayApi);
+        (auth.path.is_empty() && auth.path_override.is_none() && !is_standard).then(|| {
+            codes::auth_without_path(
+                self.key,
+                self.request_below("/ping"),
+                (Kind::Service, &auth.service),
+            )
+        })
+    }
+
+    fn open_logins(&self) -> Vec<Finding> {
+        public_issuers(self.sections)
+            .filter(|_| self.site.uses().unchecked.contains(&self.key.name))
+            .map(|(pointer, issuer)| {
+                codes::open_login(self.key, pointer, self.request(), issuer.to_owned())
+            })
+            .collect()
+    }
+
+    fn undeclared_globals(&self) -> Vec<Finding> {
+        let script = self
+            .sections
+            .options
+            .and_then(|options| options.script.as_ref());
+        match script.map(raftgate_script::undeclared_globals) {
+            None => Vec::new(),
+            Some(Err(_)) => vec![codes::check_failed()],
+            Some(Ok(globals)) if globals.is_empty() => Vec::new(),
+            Some(Ok(globals)) => {
+                let request = self.request();
+                let finding =
+                    |(name, line)| codes::undeclared_global(self.key, line, request.clone(), name);
+                globals.into_iter().map(finding).collect()
+            }
+        }
+    }
+}
