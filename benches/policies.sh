@@ -38,7 +38,7 @@ policy() {
         limit) echo '{rateLimit: {requests: 10000000, per: 1s}}' ;;
         key) echo '{authentication: {apiKey: {}}}' ;;
         jwt) echo "{authentication: {jwt: [{issuer: 'https://login.example.com', audiences: [orders], keys: {keys: [{kty: RSA, kid: k, n: $modulus, e: AQAB}]}}]}}" ;;
-        auth) echo '{externalAuth: {backendRef: {name: auth}}}' ;;
+        auth) echo '{externalAuth: {backendRef: {name: auth}}, intended: [auth-without-path]}' ;;
         *) echo "{compression: {encodings: [$1]}}" ;;
     esac
 }

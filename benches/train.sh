@@ -50,7 +50,7 @@ route() {
     route two two
     route key one 'authentication: {apiKey: {}}, rateLimit: {requests: 10000000, per: 1s}'
     route token one "$token_policy, securityHeaders: {}, cors: {allowOrigins: ['https://a.test']}"
-    route external one 'externalAuth: {backendRef: {name: one}}'
+    route external one 'externalAuth: {backendRef: {name: one}}, intended: [auth-without-path]'
     route compressed one 'compression: {}'
     route cached one 'cache: {}'
     route script one 'script: {source: "function envoy_on_request(h) h:headers():replace([[x-b]], [[c]]) end"}'

@@ -28,8 +28,11 @@ async fn members_that_are_down_or_removed() {
     let remove = "all_up() { raftgate cluster status | grep '^3 .* yes'; }; soon all_up; raftgate \
                   cluster remove 3";
     cluster
+        .expect(remove, 1, &["is a healthy voter", "pass --yes", "!Type"])
+        .await;
+    cluster
         .expect(
-            remove,
+            &format!("{remove} --yes"),
             0,
             &["is a healthy voter", "node 3 removed", "!Type"],
         )

@@ -115,7 +115,8 @@ async fn unusual_applications_are_served_or_reported() {
         Router::new().route("/eureka/apps", get(list)),
     )
     .await;
-    let mut spec = json!({"type": "Eureka", "addresses": [format!("http://{}", server.address)], "routes": {}});
+    let mut spec = json!({"type": "Eureka", "addresses": [format!("http://{}", server.address)],
+        "routes": {"include": ["*"]}});
     cluster.put(0, "/v1/discoveries/e", &spec).await;
     for (name, ..) in &cases[..7] {
         let url = cluster.nodes[0].proxy(&format!("/{}", name.to_lowercase()));

@@ -56,7 +56,7 @@ async fn a_write_shows_each_cause_once_and_says_what_fails_strict() {
     expect(&cluster, &apply("s", &["p"]), 0, "revision").await;
     let output = expect(
         &cluster,
-        &(apply("s", &[]) + " --strict"),
+        &(apply("s", &[]) + " --strict --yes"),
         0,
         "(and 7 more with this cause) [guard-lost; passes --strict]",
     )
@@ -71,7 +71,7 @@ async fn a_write_shows_each_cause_once_and_says_what_fails_strict() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_wrong_port_is_one_problem_until_it_has_ended() {
     let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
-    shop.succeed("route set api --to 127.0.0.1:1").await;
+    shop.succeed("route set api --to 127.0.0.1:1 --yes").await;
     let revision = shop.revision().await;
     let status = async |part: &str| {
         eventually(part, || async {

@@ -80,7 +80,8 @@ impl Shop {
             format!("{{kind: Policy, name: {name}, spec: {{listeners: ['*'], {spec}}}}}")
         };
         let all = "{kind: Route, name: all, spec: {hostnames: [shop.test], rules: [{matches: \
-                   [{path: {type: RegularExpression, value: /.*}}], backendRefs: [site]}]}}";
+                   [{path: {type: RegularExpression, value: /.*}}], backendRefs: [site], \
+                   bypasses: [keys]}]}}";
         for (name, text) in [
             ("shop", SHOP),
             ("all", all),
@@ -523,7 +524,7 @@ async fn some_mistakes_need_no_traffic_and_a_team_sees_only_its_own() {
     )
     .await;
     let rest = "{kind: Route, name: rest, spec: {hostnames: [shop.test], rules: [{matches: \
-                [{path: {type: PathTemplate, value: '/{*rest}'}}], backendRefs: [site]}]}}";
+                [{path: {type: PathTemplate, value: '/{*rest}'}}], backendRefs: [site], bypasses: [keys]}]}}";
     shop.cluster.write("rest.yaml", rest);
     let output = shop
         .prints(

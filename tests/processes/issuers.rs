@@ -178,7 +178,7 @@ async fn require(cluster: &Cluster, authentication: Value) {
         .put(
             0,
             "/v1/policies/login",
-            &json!({"listeners": ["*"], "authentication": authentication}),
+            &json!({"listeners": ["*"], "authentication": authentication, "intended": ["any-audience"]}),
         )
         .await;
 }

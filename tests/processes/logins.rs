@@ -244,7 +244,7 @@ async fn a_providers_logout_is_an_error_and_its_token_grants_nothing() {
         .await
         .unwrap();
     assert!(
-        written["warnings"].to_string().contains("Keycloak"),
+        written["errors"].to_string().contains("Keycloak"),
         "{written}"
     );
 }

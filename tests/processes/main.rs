@@ -15,6 +15,7 @@ mod certificates;
 mod command_line;
 mod commands;
 mod conflicts;
+mod consent;
 mod counterparts;
 mod crashes;
 mod deploys;

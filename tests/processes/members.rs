@@ -64,7 +64,12 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_continue() {
         text.contains("remove it first") && text.contains("--join"),
         "{text}"
     );
-    let removed = run_ok(&cluster, rest[0], &format!("cluster remove {}", lost + 1)).await;
+    let removed = run_ok(
+        &cluster,
+        rest[0],
+        &format!("cluster remove {} --yes", lost + 1),
+    )
+    .await;
     assert!(removed.contains("never be reused"), "{removed}");
     let new = cluster.join(rest[1]);
     cluster.wait_ready(new).await;

@@ -157,7 +157,8 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
         "one"
     );
     // A recreated service starts without registered endpoints.
-    cluster.command(1, "delete service orders").await;
+    let (code, text) = cluster.command(1, "delete service orders --yes").await;
+    assert_eq!(code, Some(0), "{text}");
     cluster
         .put(1, "/v1/services/orders", &json!({"endpoints": []}))
         .await;

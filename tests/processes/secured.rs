@@ -270,7 +270,7 @@ async fn the_certificate_of_a_removed_node_is_refused_also_on_open_connections()
         .unwrap();
     assert_eq!(watch.status(), StatusCode::OK);
 
-    let (code, output) = cluster.command(0, "cluster remove 3").await;
+    let (code, output) = cluster.command(0, "cluster remove 3 --yes").await;
     assert!(
         code == Some(0) && output.contains("the encryption key"),
         "{output}"

@@ -30,7 +30,7 @@ async fn advice_fails_only_lint_and_can_be_dismissed() {
             ("status --check", 0, ""),
             ("lint", 3, advice),
             ("dismiss unknown policy/dav", 1, "unknown-method"),
-            ("dismiss open-login policy/dav", 1, "has no advice"),
+            ("dismiss any-consumer policy/dav", 1, "has no advice"),
             ("dismiss unknown-method policy/dav", 0, "dismissed"),
             ("lint", 0, "no advice"),
             ("delete policy dav", 0, ""),
@@ -47,7 +47,7 @@ async fn advice_fails_only_lint_and_can_be_dismissed() {
     expect(
         &shop,
         &[
-            ("apply -f keys.yaml", 0, ""),
+            ("apply -f keys.yaml --yes", 0, ""),
             ("lint --open", 0, "/admin/health"),
         ],
     )
@@ -86,6 +86,11 @@ async fn commands_name_their_surprising_effects() {
             ("apply -f two.yaml -f keys.yaml", 0, ""),
             (
                 "route set two --host two.test --to 127.0.0.1:3",
+                1,
+                "pass --yes",
+            ),
+            (
+                "route set two --host two.test --to 127.0.0.1:3 --yes",
                 0,
                 "replaces all 2 endpoints",
             ),
@@ -150,7 +155,7 @@ async fn check_status() -> Shop {
     shop.cluster.write(
         "inner.yaml",
         "{kind: Policy, name: inner, spec: {addresses: {allow: \
-        [127.0.0.0/8]}, authentication: {jwt: [{issuer: 'http://127.0.0.1:1'}]}}}",
+        [127.0.0.0/8]}, authentication: {jwt: [{issuer: 'http://127.0.0.1:1', audiences: [a]}]}}}",
     );
     shop.succeed("apply -f inner.yaml").await;
     shop.cluster

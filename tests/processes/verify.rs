@@ -29,12 +29,12 @@ async fn harm_is_shown_and_undone_unless_that_weakens_a_guard() {
             ("get routes --verify", 2, "creates no revision"),
             ("apply -f shop.yaml --verify", 0, "no new revision"),
             (
-                "route set idle --host idle.test --to site --verify=1s",
+                "route set idle --host idle.test --to site --yes --verify=1s",
                 0,
                 "too few affected requests",
             ),
             (
-                "route set api --to 127.0.0.1:1 --undo-on-harm --verify 25s",
+                "route set api --to 127.0.0.1:1 --yes --undo-on-harm --verify 25s",
                 4,
                 "was undone by revision",
             ),
@@ -225,7 +225,7 @@ async fn a_verdict_names_a_service_that_never_responds() {
     let shop = Shop::start(Cluster::start_single("").await, BRISK).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
-    shop.succeed(&format!("route set api --to {address} --wait"))
+    shop.succeed(&format!("route set api --to {address} --yes --wait"))
         .await;
     let url = shop.cluster.nodes[0].proxy("/api/search");
     let client = shop.cluster.client.clone();

@@ -83,7 +83,8 @@ async fn run(context: &TestContext) -> anyhow::Result<Infallible> {
         ("/v1/services/guard", json!({"endpoints": [addresses[2]]})),
         (
             "/v1/policies/guard",
-            json!({"externalAuth": {"backendRef": {"name": "guard"}, "timeout": "3s"}}),
+            json!({"externalAuth": {"backendRef": {"name": "guard"}, "timeout": "3s"},
+                "intended": ["auth-without-path"]}),
         ),
         (
             "/v1/routes/app",

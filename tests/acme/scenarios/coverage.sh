@@ -24,7 +24,7 @@ rm fault
 
 # Hosts wait for the wildcard that is being ordered.
 issuer ca "$FRONT" "routes: {hostnames: ['*.w.test']}, $dns"
-raftgate delete certificate wild
+raftgate delete certificate wild --yes
 echo 6 > processing
 certificate w ca "'*.w.test'"
 routes 1 5 'h%g.w.test'

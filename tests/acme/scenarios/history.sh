@@ -16,11 +16,11 @@ is_unchanged() { test "$(serials)" = "$expected" -a "$(orders)" = 4; }
 raftgate get all -o yaml > all.yaml
 for command in 'rollback 1' 'delete certificate shop' 'delete issuer ca' 'apply --prune -f -'; do
     # shellcheck disable=SC2086 # The command has several words.
-    raftgate $command <<< '{kind: Service, name: other, spec: {}}'
-    raftgate apply -f all.yaml --prune --wait
+    raftgate $command --yes <<< '{kind: Service, name: other, spec: {}}'
+    raftgate apply -f all.yaml --prune --wait --yes
     is_unchanged
 done
-raftgate rollback 3 --wait
+raftgate rollback 3 --wait --yes
 is_unchanged
 
 # After a key change, the leader encrypts everything again, so the old key can go.

@@ -107,7 +107,7 @@ put Route late '{hostnames: [late.test], listeners: [late-https], rules: [{backe
 prints 'cannot share port 5900 with the older listener "late"' strict Listener second '{port: 5900}'
 prints 'Listener "late-tls": is not served' strict Listener late-https '{port: 5901, protocol: HTTPS, connectionsMax: 9}'
 prints 'TCPRoute "late" names it' strict Listener late '{port: 5900}'
-prints 'TCPRoute "late" names it' raftgate delete listener late
+prints 'TCPRoute "late" names it' raftgate delete listener late --yes
 prints 'takes the connections for "late.test"' strict TLSRoute late '{hostnames: [late.test], listeners: [late-tls], rules: [{backendRefs: [one]}]}'
 prints 'because it has no `hostnames`' strict TLSRoute late '{listeners: [late-tls], rules: [{backendRefs: [one]}]}'
 prints 'has `protocol` tcp or udp' strict Route late '{rules: [{backendRefs: [one]}]}'

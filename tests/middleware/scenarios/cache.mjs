@@ -34,7 +34,7 @@ const identities = {
   key: [{ authentication: { apiKey: {} } }, keyOf],
   basic: [{ authentication: { basic: {} } }, (name) => ({ authorization: `Basic ${btoa(`${name}:${name.repeat(4)}`)}` })],
   jwt: [{ authentication: { jwt: [{ issuer: 'login', audiences: ['a'], secret, claimHeaders: { 'X-Who': 'sub' } }] } }, (name) => ({ authorization: `Bearer ${token(name)}` })],
-  service: [{ externalAuth: { backendRef: { name: 'authorizer' }, http: { allowedHeaders: ['x-name'], allowedResponseHeaders: ['x-who'] } } }, (name) => ({ 'x-name': name })],
+  service: [{ externalAuth: { backendRef: { name: 'authorizer' }, http: { path: '/check', allowedHeaders: ['x-name'], allowedResponseHeaders: ['x-who'] } } }, (name) => ({ 'x-name': name })],
   script: [{ script: { source: 'function envoy_on_request(h) h:headers():add("x-computed", h:headers():get("x-name")) end' } }, (name) => ({ 'x-name': name })],
   template: [{ requestHeaderModifier: { set: [{ name: 'x-filled', template: '${header:x-name}' }] } }, (name) => ({ 'x-name': name })],
   bearer: [{ securityHeaders: {} }, (name) => ({ authorization: `Bearer ${name}` })],

@@ -67,7 +67,7 @@ const resourcesOf = (base, change) =>
     if (rule) spec.rules = [{ ...spec.rules[0], ...rule }];
     return { kind, name, spec: fields ? spec : undefined };
   });
-const write = (base, change) => api(admin(1), 'POST /v1/transactions?wait=live', { operations: resourcesOf(base, change).map((resource) => ({ op: resource.spec ? 'put' : 'delete', ...resource })) });
+const write = (base, change) => api(admin(1), 'POST /v1/transactions?wait=live&allowGuardLoss=true', { operations: resourcesOf(base, change).map((resource) => ({ op: resource.spec ? 'put' : 'delete', ...resource })) });
 
 for (const id of [1, 2, 3]) writeNode(id, { ALLOWED_PORTS: '"10000-11000"' });
 for (const id of [1, 2, 3]) startNode(id);
@@ -143,7 +143,7 @@ for (const [index, name] of ['a missing intermediate', 'a wrong port of a listen
   const timer = setInterval(() => call(shop, 'page', (status) => results.push([status, Date.now()])), 10);
   await until('there is a control group', () => results.length > 300);
   results.length = 0;
-  const command = execFile(process.env.PROGRAM, ['--server', admin(1), 'apply', '-f', '-', '--undo-on-harm'], (_, ...texts) => console.log(texts.join('').trim()));
+  const command = execFile(process.env.PROGRAM, ['--server', admin(1), 'apply', '-f', '-', '--yes', '--undo-on-harm'], (_, ...texts) => console.log(texts.join('').trim()));
   command.stdin.end(JSON.stringify(resourcesOf(shop.base, shop.mistakes[name].change)));
   assert.deepEqual(await once(command, 'close'), [4, null]);
   await until('the requests succeed again', () => results.slice(-100).every(([status]) => status === 200));

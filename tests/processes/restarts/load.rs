@@ -246,7 +246,7 @@ async fn a_udp_port_shares_its_number_with_tcp_and_stays_open() {
         () = talking => {}
         () = restarts => {}
     }
-    cluster.command(0, "delete listener udp --wait").await;
+    cluster.command(0, "delete listener udp --wait --yes").await;
     std::net::UdpSocket::bind((host, 5000)).unwrap();
     std::net::TcpStream::connect((host, 5000)).unwrap();
 }

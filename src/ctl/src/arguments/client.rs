@@ -308,7 +308,7 @@ pub enum ClusterCommand {
     Remove {
         /// Node ID
         id: u64,
-        /// Do not prompt for confirmation
+        /// Accept the warnings without a prompt
         #[arg(long, short)]
         yes: bool,
     },
@@ -419,7 +419,7 @@ pub struct ApplyArguments {
     /// The resources that the files stand for
     #[command(flatten)]
     pub selection: SelectionArguments,
-    /// Do not prompt before a risky change, such as one that would harm recent requests
+    /// Accept a lost guard or a risky change without a prompt
     #[arg(long, short)]
     pub yes: bool,
     /// Wait until all nodes serve the change; a dry run has nothing to wait for
@@ -478,7 +478,7 @@ pub struct DeleteArguments {
     /// The prediction
     #[command(flatten)]
     pub impact: super::ImpactArguments,
-    /// Do not prompt for confirmation
+    /// Accept the warnings without a prompt
     #[arg(long, short)]
     pub yes: bool,
     /// The trial
@@ -519,7 +519,7 @@ pub struct RouteArguments {
     /// Wait until all nodes serve the change
     #[arg(long)]
     pub wait: bool,
-    /// Do not prompt before a change that would harm recent requests
+    /// Accept a lost guard or a risky change without a prompt
     #[arg(long, short)]
     pub yes: bool,
     /// The trial

@@ -152,6 +152,9 @@ pub struct DeployArguments {
     /// Switch to these endpoints, undo that if it harms requests, and drain the former ones; may be repeated
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub to: Vec<String>,
+    /// Switch even if requests lose a guard
+    #[arg(long, short, requires = "to")]
+    pub yes: bool,
     /// Run the command once for all endpoints, while requests wait
     #[arg(long, conflicts_with = "to")]
     pub all: bool,

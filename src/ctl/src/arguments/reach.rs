@@ -46,7 +46,7 @@ pub struct RollbackOptions {
     /// Fail without changing anything if there are warnings
     #[arg(long)]
     pub strict: bool,
-    /// Do not prompt for confirmation
+    /// Accept a lost guard or a risky change without a prompt
     #[arg(long, short)]
     pub yes: bool,
     /// The trial

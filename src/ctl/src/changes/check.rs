@@ -73,11 +73,10 @@ pub(crate) fn validate_files(
             bail!(
                 errors
                     .iter()
-                    .map(|error| format!(
-                        "{}: {}",
-                        files.locate(&error.path, &items),
-                        error.message
-                    ))
+                    .map(|error| match error.path.as_str() {
+                        "" => files.locate_warning(&error.message, &items),
+                        path => format!("{}: {}", files.locate(path, &items), error.message),
+                    })
                     .join("\n  ")
             )
         }

@@ -156,55 +156,57 @@ pub(crate) struct Checked {
     confirmed_share: Option<f64>,
     /// The reason why there was no prediction.
     obstacle: Option<String>,
+    /// Whether the user has accepted that requests lose a guard.
+    allows_guard_loss: bool,
 }
 
 /// The findings of a dry run that need no traffic, and that a person must confirm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Confirms {
-    Nothing,
+    /// Lost guards and risky changes.
     Risks,
+    /// Lost guards, and the warnings that fail `--strict`.
     Warnings,
 }
 
 impl Checked {
-    /// Predicts a write with `dry_run`, and prints its risks. On a terminal without `yes`, it then
-    /// asks. A failed prediction does not stop the write, which reports its own errors.
+    /// Predicts a write with `dry_run`, and prints its risks. Without `yes`, it then asks. Without a terminal, it
+    /// fails instead, unless there is only predicted harm.
     pub(crate) async fn before_write<F: Future<Output = Result<WriteResult, CallError>>>(
         yes: bool,
         confirms: Confirms,
         dry_run: impl Fn(ImpactArguments) -> F,
     ) -> anyhow::Result<Checked> {
         let asks = should_prompt(yes);
-        let predicted =
-            match tokio::time::timeout(TIMEOUT, dry_run(ImpactArguments::automatic(true))).await {
-                Ok(Err(CallError::Refused(problem)))
-                    if problem.status == 400 && problem.detail.contains("impact") =>
-                {
-                    Err("the node is too old".to_owned())
-                }
-                Ok(result) => result.map_err(|error| error.to_string()),
-                Err(_) => Err("it took over a second".to_owned()),
-            };
+        let predicted = tokio::time::timeout(TIMEOUT, dry_run(ImpactArguments::automatic(true)));
+        let predicted = match predicted.await {
+            // The write reports that error itself.
+            Ok(Err(CallError::Refused(problem))) if problem.status < 500 => {
+                return Ok(Checked::unpredicted(yes, Some(problem.detail)));
+            }
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(_) => Err("it took over a second".to_owned()),
+        };
         let (mut preview, obstacle) = match predicted {
             Ok(preview) => {
                 let obstacle = preview.impact.as_ref().and_then(unavailable);
                 (preview, obstacle)
             }
-            Err(reason) if asks && confirms != Confirms::Nothing => (
+            Err(reason) if yes => (WriteResult::default(), Some(reason)),
+            Err(reason) => (
                 dry_run(ImpactArguments::automatic(false)).await?,
                 Some(reason),
             ),
-            Err(reason) => (WriteResult::default(), Some(reason)),
         };
         let impact = preview.impact.take().unwrap_or_default();
         let is_loss = |finding: &Rendered| class_of(finding) == Some(Class::Loss);
         let mut shown = messages(&preview, |finding| {
-            asks && match confirms {
-                Confirms::Warnings => finding.level == "warning",
-                Confirms::Risks if is_risk(&preview, finding) => true,
-                _ => is_loss(finding),
+            !yes && match confirms {
+                Confirms::Warnings => is_loss(finding) || finding.fails_strict,
+                Confirms::Risks => is_loss(finding) || is_risk(&preview, finding),
             }
         });
+        let needs_consent = !shown.is_empty();
         // The findings already name the guards that the recent requests lose.
         let losses = preview
             .findings
@@ -217,13 +219,27 @@ impl Checked {
             0
         });
         shown.extend(risks.map(|risk| format!("{} [passes --strict]", printable(risk))));
-        confirm_warnings(&shown, !asks)?;
+        confirm_warnings(&shown, !asks && !needs_consent)?;
         let is_confirmed = asks && !impact.risks.is_empty() && impact.expected_share > 0.0;
         Ok(Checked {
             shown,
             confirmed_share: is_confirmed.then_some(impact.expected_share),
             obstacle,
+            allows_guard_loss: yes || losses > 0,
         })
+    }
+
+    fn unpredicted(yes: bool, obstacle: Option<String>) -> Checked {
+        Checked {
+            obstacle,
+            allows_guard_loss: yes,
+            ..Checked::default()
+        }
+    }
+
+    /// Returns the client for the write itself.
+    pub(crate) fn client(&self, client: &Client) -> Client {
+        client.allowing_guard_loss(self.allows_guard_loss)
     }
 
     /// Notes that the user expects harm to this share of the requests, so that it raises no notice.
@@ -234,12 +250,11 @@ impl Checked {
     }
 
     /// Returns the result for an input that is too large to predict. `shown` was printed already.
-    pub(crate) fn too_large(shown: Vec<String>) -> Checked {
+    pub(crate) fn too_large(shown: Vec<String>, allows_guard_loss: bool) -> Checked {
         let obstacle = Some("the input is larger than one transaction".to_owned());
         Checked {
             shown,
-            obstacle,
-            ..Checked::default()
+            ..Checked::unpredicted(allows_guard_loss, obstacle)
         }
     }
 

@@ -115,8 +115,8 @@ pub(crate) async fn dismiss(
     resource: Option<ResourceKey>,
 ) -> anyhow::Result<()> {
     let key = resource.context(
-        "name a revision, or a rule and a resource, as in `raftgate dismiss open-login \
-         policy/login`",
+        "name a revision, or a rule and a resource, as in `raftgate dismiss any-consumer \
+         policy/keys`",
     )?;
     let body = AdviceDismissal {
         rule,

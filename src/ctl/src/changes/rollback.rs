@@ -45,7 +45,7 @@ async fn send(client: &Client, body: &Rollback, options: &RollbackOptions) -> an
     let waits = options.wait && !options.dry_run;
     options.impact.check(options.dry_run)?;
     options.trial.check(waits)?;
-    let write = async |is_dry_run: bool, impact: ImpactArguments| {
+    let write = async |client: &Client, is_dry_run: bool, impact: ImpactArguments| {
         let flags = [
             (is_dry_run, "dryRun=true"),
             (waits && !is_dry_run, "wait=live"),
@@ -60,10 +60,11 @@ async fn send(client: &Client, body: &Rollback, options: &RollbackOptions) -> an
     };
     let mut checked = Checked::default();
     if !options.dry_run {
-        let dry_run = async |impact| write(true, impact).await;
+        let dry_run = async |impact| write(client, true, impact).await;
         checked = Checked::before_write(options.yes, Confirms::Risks, dry_run).await?;
     }
-    let mut response = write(options.dry_run, options.impact.clone()).await?;
+    let writer = checked.client(client);
+    let mut response = write(&writer, options.dry_run, options.impact.clone()).await?;
     if let Some(trial) = response.trial.take() {
         return options.trial.follow(client, checked, response, trial).await;
     }

@@ -8,6 +8,7 @@
 //! requests a [`Value`] instead, which keeps the fields that this version does not know.
 
 mod download;
+mod error;
 pub(crate) mod older_nodes;
 mod own_node;
 mod problem;
@@ -30,11 +31,11 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use thiserror::Error;
 use uuid::Uuid;
 
 use crate::arguments::Connection;
 pub(crate) use download::OtherCluster;
+pub(crate) use error::{CallError, RETRY_ADVICE, UPLOAD_ABORTED};
 pub(crate) use ready::{PROBE_TIMEOUT, ReadyGate};
 pub(crate) use upload::RESPONSE_TIME_MAX;
 pub(crate) use waiting::QUIET_TIME;
@@ -42,61 +43,10 @@ pub(crate) use waiting::QUIET_TIME;
 /// The maximum size of a buffered response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// An error from an admin API call.
-#[derive(Debug, Error)]
-pub(crate) enum CallError {
-    /// No server responded.
-    #[error("no server responded:{}", lines(.0))]
-    Unreachable(Vec<String>),
-    /// A server rejected the call.
-    #[error("{}", problem::Shown(.0))]
-    Refused(Problem),
-    /// The response did not come from an admin API.
-    #[error("{server}: {message}")]
-    InvalidResponse {
-        /// The server that responded.
-        server: String,
-        /// The problem with the response.
-        message: String,
-    },
-    /// A successful response does not have the expected structure.
-    #[error(
-        "the call succeeded, but its response cannot be read: {0}; use the same version of \
-         raftgate as the node"
-    )]
-    Unreadable(#[from] serde_json::Error),
-    /// An upload ended without a response.
-    #[error("{server}: {message}\n  {}", after_upload(*.is_sent))]
-    Aborted {
-        /// The server that the upload was sent to.
-        server: String,
-        /// The cause of the failure.
-        message: String,
-        /// Whether the server may have received the complete body.
-        is_sent: bool,
-    },
-}
-
-fn after_upload(is_sent: bool) -> String {
-    if is_sent {
-        format!("it may have been applied anyway; {RETRY_ADVICE}")
-    } else {
-        UPLOAD_ABORTED.to_owned()
-    }
-}
-
-/// The message for an upload that did not complete.
-pub(crate) const UPLOAD_ABORTED: &str = "the upload was aborted, and nothing was applied";
-
-/// The advice for an upload that may have been applied.
-pub(crate) const RETRY_ADVICE: &str =
-    "it is safe to run the same command again, because unchanged resources are skipped";
-
-fn lines(reasons: &[String]) -> String {
-    reasons
-        .iter()
-        .map(|reason| format!("\n  {reason}"))
-        .collect()
+/// Adds the parameter that accepts a lost guard.
+fn with_consent(path: &str) -> String {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    format!("{path}{separator}{}=true", raftgate_api::ALLOW_GUARD_LOSS)
 }
 
 /// A client for the servers of one cluster.
@@ -122,6 +72,8 @@ pub(crate) struct Client {
     timeout: Duration,
     /// The probes that the new endpoints of each write must pass first.
     gate: Option<ReadyGate>,
+    /// Whether the user has accepted that requests lose a guard.
+    allows_guard_loss: bool,
     /// The cluster of the first download, which a resumed one must also come from.
     downloaded_from: OnceLock<HeaderValue>,
 }
@@ -197,6 +149,7 @@ impl Client {
             .collect();
         let account = std::env::var("RAFTGATE_ACCOUNT").ok();
         Ok(Client {
+            allows_guard_loss: false,
             downloaded_from: OnceLock::new(),
             http,
             servers,
@@ -231,6 +184,14 @@ impl Client {
     pub(crate) fn with_message(&self, message: &str) -> Client {
         Client {
             message: Some(message.to_owned()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a client whose writes may lose a guard, if `is_allowed`.
+    pub(crate) fn allowing_guard_loss(&self, is_allowed: bool) -> Client {
+        Client {
+            allows_guard_loss: is_allowed,
             ..self.clone()
         }
     }
@@ -319,12 +280,29 @@ impl Client {
     }
 
     async fn call<T: DeserializeOwned>(&self, call: &Call<'_>) -> Result<T, CallError> {
-        let response = match self.gate.as_ref().filter(|_| ready::applies_to(call)) {
-            Some(gate) => Box::pin(self.write_when_ready(call, gate)).await?,
-            None => self.first_response(call).await?.1,
+        let response = match self.response(call).await {
+            Err(CallError::Refused(problem))
+                if self.allows_guard_loss && problem::is_guard_loss(&problem) =>
+            {
+                let consenting = Call {
+                    path: &with_consent(call.path),
+                    body: call.body.clone(),
+                    key: call.key.clone(),
+                    ..*call
+                };
+                Box::pin(self.response(&consenting)).await?
+            }
+            response => response?,
         };
         self.note_revision(&response);
         Ok(serde_json::from_value(response)?)
+    }
+
+    async fn response(&self, call: &Call<'_>) -> Result<Value, CallError> {
+        match self.gate.as_ref().filter(|_| ready::applies_to(call)) {
+            Some(gate) => Box::pin(self.write_when_ready(call, gate)).await,
+            None => Ok(self.first_response(call).await?.1),
+        }
     }
 
     /// Returns the first server that can handle the call, and its response.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use raftgate_api::{FieldError, Problem, WriteOutcome};
+use raftgate_api::{FieldError, GUARD_LOSS, PROBLEM_TYPE_PREFIX, Problem, WriteOutcome};
 use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -17,6 +17,11 @@ pub(super) fn read(status: StatusCode, body: &Value) -> Problem {
         problem.title = status.canonical_reason().unwrap_or("refused").to_owned();
     }
     problem
+}
+
+/// Returns true if a write was refused because requests would lose a guard.
+pub(super) fn is_guard_loss(problem: &Problem) -> bool {
+    problem.r#type.strip_prefix(PROBLEM_TYPE_PREFIX) == Some(GUARD_LOSS)
 }
 
 /// A problem as the command line shows it.
@@ -42,6 +47,9 @@ impl fmt::Display for Shown<'_> {
                 "" => write!(f, "\n  {message}")?,
                 path => write!(f, "\n  {path}: {message}")?,
             }
+        }
+        if is_guard_loss(problem) {
+            write!(f, "\n  to accept that, pass --yes")?;
         }
         if problem.status == 401 {
             write!(

@@ -15,7 +15,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Attempt, Call, CallError, Client, receive, root_cause};
+use super::{Attempt, Call, CallError, Client, receive, root_cause, with_consent};
 
 /// The server-side timeout for each step of an upload, sent as `Raftgate-Timeout`. This is the
 /// largest allowed value, because reading a file can delay the next chunk.
@@ -97,6 +97,8 @@ impl Client {
     ) -> Result<WriteResult, CallError> {
         let (report, mut progress) = watch::channel(Progress::Waiting);
         let body = Body::wrap_stream(reported(chunks, report));
+        let consenting = self.allows_guard_loss.then(|| with_consent(path));
+        let path = consenting.as_deref().unwrap_or(path);
         let request = self.request(&Method::PUT, server, path, STEP_TIME_MAX.max(self.timeout));
         let request = request.header(CONTENT_TYPE, "application/json").body(body);
         let response = async { receive(request.send().await?).await };

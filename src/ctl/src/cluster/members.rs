@@ -12,7 +12,7 @@ use reqwest::Method;
 use crate::arguments::{ClusterCommand, Output};
 use crate::client::Client;
 use crate::output::print::{BAD, GOOD, WARN, note, or_dash, out, print_or_parse, styled, table};
-use crate::output::prompt::{confirm_warnings, is_redirected};
+use crate::output::prompt::confirm_warnings;
 
 /// The number of digest characters in a table.
 const DIGEST_CHARS: usize = 12;
@@ -60,10 +60,7 @@ pub(crate) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
                 .await
                 .map(|status| status.problems)
                 .unwrap_or_default();
-            confirm_warnings(
-                &removal_warnings(&status.members, &problems, id),
-                yes || is_redirected(),
-            )?;
+            confirm_warnings(&removal_warnings(&status.members, &problems, id), yes)?;
             let response: Membership = client.remove(&format!("/v1/cluster/members/{id}")).await?;
             let removed = styled(GOOD, "removed");
             out(format!("node {id} {removed}; its id will never be reused"));

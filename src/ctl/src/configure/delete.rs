@@ -13,7 +13,6 @@ use crate::configure::apply::print_written;
 use crate::input::documents::{Item, ItemReceiver as _, read_files};
 use crate::input::reading::Reading;
 use crate::output::print::{GOOD, out, styled, warning};
-use crate::output::prompt::is_redirected;
 
 /// Deletes the resources that are named on the command line or defined in files.
 pub(crate) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow::Result<()> {
@@ -36,7 +35,7 @@ pub(crate) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         preconditions: Vec::new(),
         operations: keys.iter().map(delete).collect(),
     };
-    let send = async |path: &str| {
+    let send = async |client: &Client, path: &str| {
         let mut outcome = client.write(Method::POST, path, &body).await;
         if let Err(CallError::Refused(problem)) = &mut outcome {
             problem
@@ -47,11 +46,14 @@ pub(crate) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         outcome
     };
     let dry_run = async |impact: ImpactArguments| {
-        send(&with_query(
-            "/v1/transactions",
-            &[(true, "dryRun=true")],
-            &[impact.query(), arguments.trial.query()].concat(),
-        ))
+        send(
+            client,
+            &with_query(
+                "/v1/transactions",
+                &[(true, "dryRun=true")],
+                &[impact.query(), arguments.trial.query()].concat(),
+            ),
+        )
         .await
     };
     if arguments.dry_run {
@@ -59,14 +61,9 @@ pub(crate) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         print_written(&response, false)?;
         return arguments.impact.report(&response);
     }
-    let yes = arguments.yes || is_redirected();
-    let checked = Checked::before_write(yes, Confirms::Warnings, dry_run).await?;
-    let mut response = send(&with_query(
-        "/v1/transactions",
-        &[],
-        &arguments.trial.query(),
-    ))
-    .await?;
+    let checked = Checked::before_write(arguments.yes, Confirms::Warnings, dry_run).await?;
+    let path = with_query("/v1/transactions", &[], &arguments.trial.query());
+    let mut response = send(&checked.client(client), &path).await?;
     if let Some(trial) = response.trial.take() {
         return arguments
             .trial

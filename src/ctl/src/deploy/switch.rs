@@ -45,8 +45,9 @@ pub(super) async fn run(
     let mut body = Transaction::default();
     add_if_unchanged(&mut body, put("Service", service, spec), Some(&stored));
     let path = with_query("/v1/transactions", &[], &arguments.trial.query());
+    let writer = client.allowing_guard_loss(arguments.yes);
     let mut written = in_flags(
-        client.write(Method::POST, &path, &body).await,
+        writer.write(Method::POST, &path, &body).await,
         &[("/endpoints", "--to")],
     )?;
     report.ready.extend(

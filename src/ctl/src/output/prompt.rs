@@ -12,8 +12,7 @@ pub(crate) fn should_prompt(yes: bool) -> bool {
     !yes && terminal().is_some()
 }
 
-/// Returns true if stdin or stderr is redirected. `delete` and `cluster remove` then never prompt,
-/// because scripts that are started from a terminal rely on that.
+/// Returns true if stdin or stderr is redirected.
 pub(crate) fn is_redirected() -> bool {
     !(stdin().is_terminal() && stderr().is_terminal())
 }
@@ -26,13 +25,20 @@ fn terminal() -> Option<File> {
     is_interactive.then(open)?.ok()
 }
 
-/// Prints `warnings` and, if there are any, prompts an interactive user for confirmation.
+/// Prints `warnings` and, if there are any, needs `yes` or a confirmation. A question that cannot be asked counts as
+/// "no".
 pub(crate) fn confirm_warnings(warnings: &[String], yes: bool) -> anyhow::Result<()> {
     warnings.iter().for_each(|text| warning(text));
-    if let Some(mut terminal) = terminal().filter(|_| !yes && !warnings.is_empty()) {
-        writeln!(terminal, "{QUESTION}")?;
-        anyhow::ensure!(is_yes(BufReader::new(terminal))?, "nothing was changed");
+    if yes || warnings.is_empty() {
+        return Ok(());
     }
+    let Some(mut terminal) = terminal() else {
+        anyhow::bail!(
+            "nothing was changed, because this needs a confirmation and there is no terminal; to accept it, pass --yes"
+        );
+    };
+    writeln!(terminal, "{QUESTION}")?;
+    anyhow::ensure!(is_yes(BufReader::new(terminal))?, "nothing was changed");
     Ok(())
 }
 

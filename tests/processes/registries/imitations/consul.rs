@@ -101,7 +101,7 @@ async fn start(orders: Reply) -> (Scenario, watch::Sender<Agent>) {
 async fn streamed_changes_and_a_token_for_some_services_cause_no_error() {
     let (scenario, agent) = start(listing(10, &[])).await;
     scenario
-        .follow(json!({"token": "t", "routes": {}, "guard": {"hold": "0s"}}))
+        .follow(json!({"token": "t", "routes": {"include": ["*"]}, "guard": {"hold": "0s"}}))
         .await;
     scenario.wait_for_report("1 routes: registry:orders").await;
     scenario

@@ -198,7 +198,7 @@ async fn a_refusal_affects_only_its_service() {
         add_service(&scenario, name).await;
     }
     scenario
-        .follow(json!({"username": "a", "password": PASSWORD, "routes": {}}))
+        .follow(json!({"username": "a", "password": PASSWORD, "routes": {"include": ["*"]}}))
         .await;
     wait_for_port(&scenario, 1).await;
     scenario
@@ -274,7 +274,7 @@ async fn a_nacos_that_registers_late_probes_and_resets_connections_is_followed()
     let nacos = start(&scenario, 0).await;
     scenario
         .follow(
-            json!({"username": "a", "password": PASSWORD, "routes": {}, "guard": {"hold": "0s"}}),
+            json!({"username": "a", "password": PASSWORD, "routes": {"include": ["*"]}, "guard": {"hold": "0s"}}),
         )
         .await;
     wait_for_port(&scenario, 1).await;

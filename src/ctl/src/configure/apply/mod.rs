@@ -17,6 +17,7 @@ use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
+use raftgate_api::findings::Class;
 use raftgate_api::{FieldError, WriteOutcome, WriteResult};
 use raftgate_model::Kind;
 use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
@@ -35,11 +36,10 @@ use crate::client::{
 use crate::input::documents::{DocumentError, Files, Item};
 use crate::input::reading::Reading;
 use crate::output::differences::diff_lines;
-use crate::output::findings::messages;
-use crate::output::findings::print_findings;
+use crate::output::findings::{class_of, messages, print_findings};
 use crate::output::node_warning::reworded;
 use crate::output::print::{out, warning};
-use crate::output::prompt::{confirm_warnings, should_prompt};
+use crate::output::prompt::confirm_warnings;
 
 /// Creates or updates the resources in the files.
 pub(crate) async fn run(client: &Client, arguments: &ApplyArguments) -> anyhow::Result<()> {
@@ -108,15 +108,14 @@ async fn send(
 ) -> anyhow::Result<(WriteResult, Checked)> {
     let mut items = Vec::new();
     let is_complete = fill(&mut reading, &mut items).await?;
-    let asks =
-        arguments.prune && !arguments.dry_run && should_prompt(arguments.yes || arguments.strict);
+    let asks = arguments.prune && !(arguments.dry_run || arguments.yes || arguments.strict);
     let preview = |impact| ApplyArguments {
         dry_run: true,
         wait: false,
         impact,
         ..arguments.clone()
     };
-    let mut checked = Checked::too_large(Vec::new());
+    let mut checked = Checked::too_large(Vec::new(), arguments.yes);
     let response = if is_complete {
         ensure!(
             !(items.is_empty() && arguments.prune),
@@ -133,15 +132,10 @@ async fn send(
             .map_err(|error| anyhow!("{error}\n  nothing was applied"))?;
         if !arguments.dry_run {
             let files = reading.files();
-            let confirms = if arguments.prune {
-                Confirms::Risks
-            } else {
-                Confirms::Nothing
-            };
             let dry_run = async |impact| transact(client, &preview(impact), &items, &files).await;
-            checked = Checked::before_write(arguments.yes, confirms, dry_run).await?;
+            checked = Checked::before_write(arguments.yes, Confirms::Risks, dry_run).await?;
         }
-        transact(client, arguments, &items, &reading.files()).await?
+        transact(&checked.client(client), arguments, &items, &reading.files()).await?
     } else if asks {
         // The input is too large to keep, so it is read twice.
         ensure!(
@@ -152,13 +146,15 @@ async fn send(
             "a large input from a pipe cannot be previewed; pass --yes or --strict"
         );
         let previewed = upload(client, &preview(Default::default()), items, reading).await?;
-        let shown = messages(&previewed, |finding| is_risk(&previewed, finding));
+        let shown = messages(&previewed, |finding| {
+            is_risk(&previewed, finding) || class_of(finding) == Some(Class::Loss)
+        });
         confirm_warnings(&shown, arguments.yes)?;
-        checked = Checked::too_large(shown);
+        checked = Checked::too_large(shown, !previewed.lost_guards.is_empty());
         let reading = Reading::of(arguments.files.clone(), arguments.gateways.clone());
-        upload(client, arguments, Vec::new(), reading).await?
+        upload(&checked.client(client), arguments, Vec::new(), reading).await?
     } else {
-        upload(client, arguments, items, reading).await?
+        upload(&checked.client(client), arguments, items, reading).await?
     };
     Ok((response, checked))
 }

@@ -23,7 +23,7 @@ use crate::configure::apply::print_written;
 use crate::configure::stored::{add_if_unchanged, find, put};
 use crate::output::node_warning::in_flags;
 use crate::output::print::out;
-use crate::output::prompt::{confirm_warnings, should_prompt};
+use crate::output::prompt::confirm_warnings;
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
@@ -110,7 +110,7 @@ pub(crate) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
     let mut attempt = 1;
     loop {
         let Write { body, parts, risks } = Write::of(client, arguments, target.as_ref()).await?;
-        confirm_warnings(&risks, arguments.dry_run || !should_prompt(arguments.yes))?;
+        confirm_warnings(&risks, arguments.dry_run || arguments.yes)?;
         let dry_run = async |impact: ImpactArguments| {
             let path = with_query(
                 "/v1/transactions",
@@ -122,9 +122,10 @@ pub(crate) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
         let checked = if arguments.dry_run {
             Checked::default()
         } else {
-            Checked::before_write(arguments.yes, Confirms::Nothing, dry_run).await?
+            Checked::before_write(arguments.yes, Confirms::Risks, dry_run).await?
         };
-        match client.write(Method::POST, &path, &body).await {
+        let writer = checked.client(client);
+        match writer.write(Method::POST, &path, &body).await {
             Err(CallError::Refused(problem)) if problem.status == 412 => {
                 let name = &arguments.name;
                 ensure!(

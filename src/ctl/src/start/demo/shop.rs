@@ -194,7 +194,7 @@ async fn risks(admin: &Client, change: &Change) -> String {
 async fn apply(admin: &Client, change: &Change) -> anyhow::Result<u64> {
     let admin = admin.with_message(&change.message);
     let body = change.transaction();
-    let path = "/v1/transactions?wait=live";
+    let path = "/v1/transactions?wait=live&allowGuardLoss=true";
     let written = admin.write(Method::POST, path, &body).await;
     let written = written.with_context(|| format!("cannot apply {:?}", change.message))?;
     Ok(written.revision.0)

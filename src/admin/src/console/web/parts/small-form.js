@@ -8,7 +8,7 @@ import { query, redraw } from '../core/store.js';
 import { button, card, field } from './basics.js';
 import { DRY_RUN, impactOf } from './impact.js';
 import { isWriting, perform, reportWrite } from './notices.js';
-import { banner, findings, hasPassed, verdict } from './states.js';
+import { banner, consent, findings, hasPassed, verdict } from './states.js';
 
 /** @import { Api, Parameters } from '../core/api.js' */
 /** @import { Child } from '../core/dom.js' */
@@ -76,7 +76,7 @@ export function smallForm({ title, section: [kind = '', ...path], fields, resour
   const dryRun = tried && { ...tried, isCurrent: tried.isCurrent && checked === typed };
   const onsubmit = withFields(() =>
     perform(async () => {
-      reportWrite(await write(written, message, { wait: 'live' }));
+      reportWrite(await write(written, message, { wait: 'live', ...consent(dryRun?.data) }));
       done(entries);
     }),
   );

@@ -83,6 +83,12 @@ export function findings({ data, error }) {
 }
 
 /**
+ * Returns the parameter that accepts the lost guards, if a dry run has shown any to the user.
+ * @param {Api['WriteResult'] | undefined} dryRun
+ */
+export const consent = (dryRun) => (dryRun?.lostGuards?.length ? { allowGuardLoss: true } : {});
+
+/**
  * Returns true if a dry run shows that the write would succeed and change something.
  * @param {Result<Api['WriteResult']>} dryRun
  */

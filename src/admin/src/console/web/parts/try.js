@@ -4,6 +4,7 @@ import { h, withText } from '../core/dom.js';
 import { href } from '../core/place.js';
 import { button } from './basics.js';
 import { notify, perform } from './notices.js';
+import { consent } from './states.js';
 
 /** @import { Api, Parameters } from '../core/api.js' */
 
@@ -22,7 +23,7 @@ export function tryControl(dryRun, disabled, write) {
   if (dryRun?.changes?.some(({ kind }) => !TRIABLE.includes(kind))) return null;
   const onclick = () =>
     perform(async () => {
-      const { trial } = await write({ trial: length });
+      const { trial } = await write({ trial: length, ...consent(dryRun) });
       if (trial) location.hash = href(['trials', trial.id]);
       else notify('good', 'Nothing had to change.');
     });

@@ -14,7 +14,7 @@ import { difference } from '../parts/difference.js';
 import { looks, resourceLink } from '../parts/kinds.js';
 import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
-import { banner, empty, findings, hasPassed, loaded, verdict } from '../parts/states.js';
+import { banner, consent, empty, findings, hasPassed, loaded, verdict } from '../parts/states.js';
 import { tryControl } from '../parts/try.js';
 
 /** @import { Api, ApiError, Options } from '../core/api.js' */
@@ -136,7 +136,7 @@ function form(kind, name, draft, blocker) {
   const dryRun = checked && { ...checked, isCurrent: checked.isCurrent && draft.text === draft.checkedText };
   const onsubmit = withFields(() =>
     perform(async () => {
-      reportWrite(await call(pathOf(target, { wait: 'live' }), { ...writeOptions(draft), message: draft.message }));
+      reportWrite(await call(pathOf(target, { wait: 'live', ...consent(dryRun?.data) }), { ...writeOptions(draft), message: draft.message }));
       drafts.delete(draft.key);
       location.hash = href(hasSeveral(draft) ? [kind.plural] : path);
     }),

@@ -11,7 +11,7 @@ import { difference } from '../parts/difference.js';
 import { mark } from '../parts/icons.js';
 import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
-import { banner, findings, hasPassed, verdict } from '../parts/states.js';
+import { banner, consent, findings, hasPassed, verdict } from '../parts/states.js';
 import { tryControl } from '../parts/try.js';
 
 /** @import { Api, Parameters } from '../core/api.js' */
@@ -92,7 +92,7 @@ export function goBack(revision, changes) {
   const disabled = !hasPassed(dryRun) || isOutdated || isWriting();
   const onsubmit = withFields(() =>
     perform(async () => {
-      const result = await write({ wait: 'live' });
+      const result = await write({ wait: 'live', ...consent(dryRun.data) });
       reportWrite(result);
       location.hash = href(['history', result.revision]);
     }),

@@ -10,7 +10,7 @@ import { button, card, copyButton, field, pageHeader } from '../parts/basics.js'
 import { newKey, shownKey } from '../parts/new-key.js';
 import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
-import { banner, empty, findings, hasPassed, verdict } from '../parts/states.js';
+import { banner, consent, empty, findings, hasPassed, verdict } from '../parts/states.js';
 import { tryControl } from '../parts/try.js';
 
 /** @import { Api } from '../core/api.js' */
@@ -180,7 +180,7 @@ export function newRouteView() {
   const onsubmit = withFields(() =>
     perform(async () => {
       const written = checked;
-      reportWrite(await create(resources, { wait: 'live' }));
+      reportWrite(await create(resources, { wait: 'live', ...consent(dryRun?.data) }));
       created = written;
       entries = checked = blank();
     }),

@@ -13,7 +13,7 @@ import { isRoute, isStreamRoute, requestFilter, titleOf } from '../parts/kinds.j
 import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { problemList, problemsOf } from '../parts/problems.js';
-import { banner, failure, findings, hasPassed, loaded, verdict } from '../parts/states.js';
+import { banner, consent, failure, findings, hasPassed, loaded, verdict } from '../parts/states.js';
 import { cacheCard } from './cache.js';
 import { validityCard } from './certificates.js';
 import { editor } from './editor.js';
@@ -204,7 +204,7 @@ function deletion(kind, name) {
   const headers = { 'if-match': `"${query(`opened ${path}`, read).data?.revision}"` };
   const onsubmit = withFields(({ message }) =>
     perform(async () => {
-      reportWrite(await call(pathOf(path, { wait: 'live' }), { method: 'DELETE', message, headers }));
+      reportWrite(await call(pathOf(path, { wait: 'live', ...consent(dryRun.data) }), { method: 'DELETE', message, headers }));
       location.hash = href([kind.plural]);
     }),
   );
