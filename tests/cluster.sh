@@ -28,7 +28,7 @@ is() {
 }
 
 # Usage: put KIND NAME SPEC_IN_YAML
-put() { raftgate apply --wait -f - <<< "{kind: $1, name: $2, spec: $3}"; }
+put() { raftgate apply --wait --yes -f - <<< "{kind: $1, name: $2, spec: $3}"; }
 
 # Usage: write_node N. Nodes 1 to $FOUNDERS found the cluster, and the others join it, with EPHEMERAL=1 without an ID.
 # $TOP_KEYS, $CLUSTER_KEYS, $ADMIN_KEYS and $LISTENER_KEYS are added to their tables. $NODE_HOST replaces the node's address.

@@ -30,7 +30,7 @@ export function fails(words, pattern, options) {
   assert.match(text, pattern);
 }
 
-export const apply = (resources, env) => succeeds('apply --wait -f -', { input: JSON.stringify(resources), env });
+export const apply = (resources, env) => succeeds('apply --wait --yes -f -', { input: JSON.stringify(resources), env });
 export const service = (name, address, more) => ({ kind: 'Service', name, spec: { endpoints: [{ address }], ...more } });
 export const policy = (name, spec) => ({ kind: 'Policy', name, spec });
 export const route = (name, policies, backend, rule, hostnames) => ({

@@ -62,7 +62,7 @@ async fn members_that_are_down_or_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash and script"]
-async fn deleting_a_resource_in_use_prompts_on_a_terminal_and_warns_in_a_script() {
+async fn deleting_a_resource_in_use_prompts_on_a_terminal_and_fails_in_a_script() {
     let cluster = Cluster::start_single("").await;
     for (script, code, part) in [
         (
@@ -77,11 +77,16 @@ async fn deleting_a_resource_in_use_prompts_on_a_terminal_and_warns_in_a_script(
         ),
         ("on_terminal raftgate delete service shop --yes", 0, "!Type"),
         (
-            "on_terminal 'raftgate delete service shop </dev/null'",
-            0,
-            "!Type",
+            "echo no | on_terminal 'raftgate delete service shop </dev/null'",
+            1,
+            "Type \"yes\"",
         ),
-        ("raftgate delete service shop", 0, "Service shop deleted"),
+        ("raftgate delete service shop", 1, "pass --yes"),
+        (
+            "raftgate delete service shop --yes",
+            0,
+            "Service shop deleted",
+        ),
     ] {
         cluster
             .expect(

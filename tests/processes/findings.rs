@@ -58,7 +58,7 @@ async fn a_write_shows_each_cause_once_and_says_what_fails_strict() {
         &cluster,
         &(apply("s", &[]) + " --strict --yes"),
         0,
-        "(and 7 more with this cause) [guard-lost; passes --strict]",
+        "(and 7 more with this cause) [guard-lost]",
     )
     .await;
     assert_eq!(output.matches("warning:").count(), 1, "{output}");

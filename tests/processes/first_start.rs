@@ -9,7 +9,8 @@ async fn a_node_starts_without_a_configuration_and_init_takes_it_over() {
     let script = "
         raftgate serve >out 2>log &
         soon grep 'route set' out; cat out
-        raftgate route set app --to 127.0.0.1:9081
+        raftgate apply -f - <<< '{kind: Service, name: app, spec: {endpoints: [127.0.0.1:9081], intended: [own-port]}}'
+        raftgate route set app --to app
         curl -fsS http://127.0.0.1:8081/livez
         kill $!; wait $!
         grep \"forming a new cluster.*$PWD/data\" log
@@ -73,7 +74,7 @@ async fn init_creates_three_nodes_with_https() {
         ! raftgate certificate set shop --cert site/node1.pem --key site/ca-key.pem
         raftgate get all -o yaml | raftgate check -
         ! raftgate cluster add 127.0.0.1:9082
-        raftgate delete certificate shop
+        raftgate delete certificate shop --yes
         ! raftgate init --dir it*"#;
     let parts = [
         "Certificate shop unchanged",

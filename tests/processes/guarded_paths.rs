@@ -92,7 +92,11 @@ async fn check(cluster: &Cluster, server: &str, known: &str) {
             rule["preservePath"] = is_preserved.into();
         }
         cluster
-            .put(0, "/v1/routes/r", &json!({"rules": rules}))
+            .put(
+                0,
+                "/v1/routes/r?allowGuardLoss=true",
+                &json!({"rules": rules}),
+            )
             .await;
         assert!(
             get(&proxy, "/public/y.txt")

@@ -115,7 +115,7 @@ async fn secrets_stay_out_of_git() {
         for key in "$PARTNER_KEY" "$(< batch.key)" wrong; do
             curl -s -o /dev/null -w '%{http_code} ' -H "X-API-Key: $key" $PROXY
         done
-        raftgate delete -f partner.yaml"#;
+        raftgate delete -f partner.yaml --yes"#;
     let script = [&route, blocks(SECRETS, "sh")[0], checks].concat();
     cluster.expect(&script, 0, &["200 200 401"]).await;
 }

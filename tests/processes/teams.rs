@@ -290,15 +290,15 @@ async fn a_terminal_is_asked_before_a_certificate_or_consumer_is_lost() {
             refused 'listener https uses it for shop.test' on_terminal raftgate $command <<< no
             refused 'Consumer "partner": this deletes it' raftgate $command --strict
             test $(count) = 3
-            on_terminal raftgate $command <<< yes; test $(count) = 1; raftgate rollback 3
-            on_terminal raftgate $command --yes < /dev/null; test $(count) = 1; raftgate rollback 3
-            raftgate $command; test $(count) = 1; raftgate rollback 3
+            on_terminal raftgate $command <<< yes; test $(count) = 1; raftgate rollback 3 --yes
+            on_terminal raftgate $command --yes < /dev/null; test $(count) = 1; raftgate rollback 3 --yes
+            refused 'pass --yes' raftgate $command; test $(count) = 3
         done
         refused 'nothing was changed' on_terminal 'cat a.yaml | raftgate apply -f - --prune' <<< no
         on_terminal 'raftgate apply -f a.yaml --prune 2>&1 | cat' <<< no; test $(count) != 1
         on_terminal raftgate apply -f a.yaml --prune --kind service < /dev/null
         raftgate diff -f a.yaml --prune --prefix a
-        raftgate rollback 1 consumer/partner; test $(count) = 2
+        raftgate rollback 1 consumer/partner --yes; test $(count) = 2
         raftgate history --resource certificate/site
         refused 'changes nothing' raftgate get routes -m why"#;
     cluster.script(script, &[]).await;

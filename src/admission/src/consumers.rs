@@ -201,8 +201,8 @@ fn admitted(
                 digest: present,
             }) if present == digest => hash.clone(),
             _ => find(digest).ok_or(
-                "does not match the digest of a stored secret: send the secret as text, or \
-                 restore a deleted consumer with `raftgate rollback`",
+                "does not match the digest of a stored secret: remove the entry if it was \
+                 revoked, send the secret as text, or restore a deleted consumer with `raftgate rollback`",
             )?,
         },
         HashedSecret::Hashed { .. } => {

@@ -10,6 +10,9 @@ use raftgate_model::{Kind, Name, ResourceKey, State, hostname};
 use raftgate_table::witness::FileListener;
 use raftgate_table::{AttachedPolicy, CompiledRule, Snapshot};
 
+/// The claims in which all users of a provider have the same value.
+const COMMON_CLAIMS: [&str; 4] = ["aud", "azp", "email_verified", "iss"];
+
 /// A configuration that is examined.
 #[derive(Debug)]
 pub struct Site<'a> {
@@ -216,8 +219,13 @@ impl<'a> Site<'a> {
     }
 }
 
-/// Returns true if a section can refuse one user and admit another. Rules that name only methods cannot.
+/// Returns true if a section admits only some users. One rule of `access` that every user meets admits them all.
 fn tells_users_apart(sections: Sections<'_>, guard: Guard) -> bool {
+    let names_users = |rule: &AccessRule| {
+        let mut claims = rule.claims.iter().map(|own| own.claim.0.trim_matches('/'));
+        !(rule.groups.is_empty() && rule.consumers.is_empty())
+            || claims.any(|claim| !COMMON_CLAIMS.contains(&claim))
+    };
     let mut rules = sections.spec.access.iter().flatten();
-    sections.protects(guard) && (guard != Guard::Access || rules.any(AccessRule::needs_caller))
+    sections.protects(guard) && (guard != Guard::Access || rules.all(names_users))
 }

@@ -64,7 +64,7 @@ pub fn check(policy: &Name, script: &Arc<Script>) -> Result<Checked, Failure> {
     })?
 }
 
-/// Returns the globals that only the script's functions assign, each with the first line that does. This blocks.
+/// Returns the globals that the script's functions assign, each with the first line that does. This blocks.
 ///
 /// # Errors
 ///

@@ -48,7 +48,7 @@ await view.go('listeners');
 await shows('listeners', '127.0.1.2:8081');
 
 // The backend needs the prefix that this route strips.
-await api(admin(1), 'DELETE /v1/policies/office?wait=live');
+await api(admin(1), 'DELETE /v1/policies/office?wait=live&allowGuardLoss=true');
 await until('the route works again', async () => (await api(admin(1), `GET /v1/revisions/${revision + 1}/verdict`)).requests > 100);
 await view.go('new/routes');
 for (const [name, text] of Object.entries({ host: 'shop.test', path: '/orders', backend: 'shop' })) await view.fill(`[name=${name}]`, text);

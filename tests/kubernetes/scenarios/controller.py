@@ -167,7 +167,7 @@ def policies():
     accepted("shop/guarded")
     assert nodes.statuses("/guarded") == {403}
     assert "cannot be combined" in apply("Policy", "open", {"respond": {"status": 200}, "offeredTo": ["*"]}, check=False)
-    run("raftgate", "delete", "policy", "closed", "open")
+    run("raftgate", "delete", "policy", "closed", "open", "--yes")
     is_refused()
 
 

@@ -223,7 +223,7 @@ def guards():
     # The users of a Secret pass no other policy.
     apply("Policy", "all", {"listeners": ["*"], "authentication": {"basic": {}}})
     assert outcome("next.test", headers=login("admin", "one")) == 401
-    run("raftgate", "delete", "policy", "all")
+    run("raftgate", "delete", "policy", "all", "--yes")
     for flag in ("-2", "-5", "-m"):
         put(kube, users("one", flag[1], flag))
         within(10, lambda flag=flag: outcome("one.test", headers=login("admin", flag[1])), "a")

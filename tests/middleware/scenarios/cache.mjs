@@ -42,8 +42,10 @@ const identities = {
   cookie: [{ securityHeaders: {} }, (name) => ({ cookie: `id=${name}` })],
 };
 const madeFor = (response) => names.filter((name) => new RegExp(`\\b${name}\\b`).test(response.text)).join();
+const catalog = resourcesIn('cache.md').find((it) => it.kind === 'Route');
+for (const rule of catalog.spec.rules) rule.bypasses = Object.keys(identities);
 apply([
-  resourcesIn('cache.md').find((it) => it.kind === 'Route'),
+  catalog,
   policy('cached', { cache: { defaultTtl: '30s', staleWhileRevalidate: '10s', staleIfError: '1h' } }),
   service('catalog', origin),
   service('authorizer', authorizer),

@@ -87,7 +87,7 @@ const faults = {
   recursion: 'local function f() return 1 + f() end f()',
   pattern: 'string.find(("a"):rep(40), ("a*"):rep(20) .. "b")',
   string: 'local s = "x" while true do s ..= s end',
-  globals: 'kept = {} while true do table.insert(kept, ("x"):rep(1e6 + #kept)) end',
+  retained: 'end local kept = {} function envoy_on_request(h) while true do table.insert(kept, ("x"):rep(1e6 + #kept)) end',
   unlisted: 'h:httpCall("tenants", {[":method"] = "GET", [":path"] = "/"})',
 };
 apply(Object.entries(faults).flatMap(([name, statements]) => [script(name, statements), route(name, [name], 'echo')]));

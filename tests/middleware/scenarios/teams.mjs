@@ -19,7 +19,7 @@ const get = (name) => send(1, `/${name}`, { headers: { host: `${name.slice(0, 4)
 const refused = (resources, pattern, env) => fails('apply -f -', pattern, { input: JSON.stringify(resources), env });
 
 // It reports everything that it can reach, also through a handle from an earlier request.
-const SPY = `function envoy_on_request(h)
+const SPY = `local kept function envoy_on_request(h)
   local seen = {secrets = secrets, global = leaked or "none"}
   for name, value in pairs((kept or h):headers()) do seen[name] = value end
   kept = h

@@ -58,7 +58,7 @@ pub(crate) async fn put(
         scope.check_address(&registration.address)?;
     }
     let (mut state, source) = source_of(&shared, &call, &service).await?;
-    check_own_port(&shared, &call, &state, &service, &registration.address)?;
+    check_own_port(&shared, &call, &state, &service, &registration.address).await?;
     let document = checked_document(
         &shared,
         &state,
@@ -230,7 +230,7 @@ async fn await_drain(
 }
 
 /// Rejects a new endpoint that is a member's admin or peer port. A registered one can still be renewed.
-fn check_own_port(
+async fn check_own_port(
     shared: &Shared,
     call: &Call,
     state: &Resources,
@@ -241,8 +241,9 @@ fn check_own_port(
         return Ok(());
     };
     let key = ResourceKey::new(Kind::Service, name);
+    let own = own_ports(shared, [address].into_iter()).await;
     let table = shared.admin.live.load();
-    let found = own_ports(shared).of_new_endpoint(state, &table, &key, address);
+    let found = own.of_new_endpoint(state, &table, &key, address);
     Gate::of(call)?.check(&found.into_iter().collect(), state, &call.principal)
 }
 

@@ -1,15 +1,25 @@
-//! Reports the [openings](raftgate_checks::openings) of the stored resources as problems.
+//! Reports the [openings] of the stored resources as problems.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::join_all;
+use itertools::Itertools as _;
 use parking_lot::Mutex;
 use raftgate_checks::openings::{self, OwnPorts};
 use raftgate_checks::{Finding, Site, codes};
 use raftgate_model::managed::ManagedBy;
 use raftgate_model::{Name, Published, ResourceKey, State};
+use tokio::net::lookup_host;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
 
 use crate::Shared;
 use crate::access::Principal;
+
+/// The number of names that one check looks up.
+const LOOKUPS_MAX: usize = 16;
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The openings of the table that was examined last.
 #[derive(Debug, Default)]
@@ -22,20 +32,34 @@ struct Known {
     found: Arc<[Finding]>,
 }
 
-/// Returns the admin and peer ports of all members. The others are assumed to bind theirs like this node.
-pub(crate) fn own_ports(shared: &Shared) -> OwnPorts {
+/// Returns the admin and peer ports of all members, with the names among `endpoints` that lead to one.
+pub(crate) async fn own_ports<'e>(
+    shared: &Shared,
+    endpoints: impl Iterator<Item = &'e str>,
+) -> OwnPorts {
     let config = shared.admin.settings.get();
     let members = shared.admin.cluster.status().members.into_iter();
-    OwnPorts::of(
+    let mut own = OwnPorts::of(
         members.map(|member| (member.id, [member.admin_address, member.peer_address])),
         [config.admin.address, config.cluster.peer_address],
-    )
+    );
+    let names = endpoints.filter(|address| own.needs_lookup(address));
+    let names = Vec::from_iter(names.unique().take(LOOKUPS_MAX));
+    let lookups = names
+        .iter()
+        .map(|name| timeout(LOOKUP_TIMEOUT, lookup_host(*name)));
+    for (name, result) in names.iter().zip(join_all(lookups).await) {
+        own.add_name(name, result.into_iter().flatten().flatten());
+    }
+    own
 }
 
 /// Returns the openings of the live table. This may block.
 pub(crate) fn current(shared: &Shared, state: &State) -> Arc<[Finding]> {
     let table = shared.admin.live.load();
-    let ports = own_ports(shared);
+    let endpoints = table.services().flat_map(|service| service.endpoints());
+    let addresses = endpoints.map(|endpoint| endpoint.address.as_str());
+    let ports = Handle::current().block_on(own_ports(shared, addresses));
     let mut known = shared.openings.0.lock();
     let input = (table.identity(), ports);
     if known.input.as_ref() != Some(&input) {

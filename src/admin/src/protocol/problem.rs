@@ -203,7 +203,7 @@ impl Problem {
     pub(crate) fn opening(errors: Vec<FieldError>) -> Problem {
         Problem {
             slug: "opening",
-            title: "The write would let in more than it states",
+            title: "The write would admit unintended clients",
             ..Problem::invalid(errors)
         }
     }

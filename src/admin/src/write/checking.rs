@@ -17,18 +17,21 @@ use crate::protocol::render::now;
 use crate::queries;
 
 /// Returns the findings about a write to `state`.
-pub(crate) fn examine<'s>(
-    shared: &'s Shared,
+pub(crate) async fn examine(
+    shared: &Shared,
     call: &Call,
     state: State,
     written: Written,
     effect: Effect,
-) -> impl Future<Output = Findings> + use<'s> {
+) -> Findings {
+    let endpoints = written.services().flat_map(|(_, spec, _)| &spec.endpoints);
+    let addresses = Vec::from_iter(endpoints.map(|endpoint| endpoint.address.as_str()));
+    let own_ports = own_ports(shared, addresses.into_iter()).await;
     let live = &shared.admin.live;
     let place = Place {
         node: Some(shared.admin.node_listeners()),
         listeners: shared.admin.http_listeners(),
-        own_ports: own_ports(shared),
+        own_ports,
         is_frozen: live.is_frozen(),
         scope: call.principal.scope.clone(),
         now: now(),
@@ -39,25 +42,23 @@ pub(crate) fn examine<'s>(
     let roots = BTreeMap::from_iter(roots);
     let cost = written.cost();
     let change = Box::new(Change::new(live.load(), state, written, effect, place));
-    async move {
-        let cost = if checks::is_light(&change) {
-            cost
-        } else {
-            usize::MAX
-        };
-        let mut found = offload(cost, move || Ok(checks::examine(&change)))
-            .await
-            .unwrap_or_else(|_| {
-                Findings::from_iter([
-                    codes::check_failed(),
-                    codes::guards_unchecked("the check has failed"),
-                ])
-            });
-        if !roots.is_empty() {
-            found.add(Box::pin(missing_roots(shared, roots)).await);
-        }
-        found
+    let cost = if checks::is_light(&change) {
+        cost
+    } else {
+        usize::MAX
+    };
+    let mut found = offload(cost, move || Ok(checks::examine(&change)))
+        .await
+        .unwrap_or_else(|_| {
+            Findings::from_iter([
+                codes::check_failed(),
+                codes::guards_unchecked("the check has failed"),
+            ])
+        });
+    if !roots.is_empty() {
+        found.add(Box::pin(missing_roots(shared, roots)).await);
     }
+    found
 }
 
 /// Returns the configuration against which the risks of a write are found.

@@ -49,7 +49,7 @@ codes! {
         fix "limit that route's hosts, add them to `appliesTo`, or attach the policy to the service without \
             `hostnames`; if this is intended, add `bypasses: [{policy:name|POLICY}]` to that rule";
     guard_on_literal(route, pointer, request, policy, problem): Opening,
-        "{route}: {pointer}: {request} does not meet {policy|a policy}, because {problem}"
+        "{route}: {pointer}: {request} is not guarded by {policy|a policy}, because {problem}"
         fix "if you mean exactly that path, write a RegularExpression that escapes it and ends with `$`";
     any_address(policy, request): Opening,
         "{policy}: /addresses: {request|a request} passes from every address, because no network is listed"
@@ -81,8 +81,8 @@ codes! {
          and still passes after one of them has lost it"
         fix "give each consumer its own; if this is intended, add `intended: [shared-credential]` to the spec of one";
     own_port(resource, request, endpoint, port, node): Opening,
-        "{resource}: {request|a request} reaches the {port} port of node {node} at {endpoint}, which takes every \
-         client for the node itself"
+        "{resource}: {request|a request} reaches the {port} port of node {node} at {endpoint}, where it would have the \
+         rights of the node itself"
         fix "correct the address; if this is intended, add `intended: [own-port]` to the service's spec";
     generated_hole(policy, request, service, rule, guarded): Opening,
         "{request|a request} reaches {service|a service} without {policy|a policy}, because \
@@ -95,12 +95,12 @@ codes! {
         fix "limit that route's hosts, add them to `appliesTo`, or attach the policy to the service without \
             `hostnames`; if this is intended, an administrator can write that route in raftgate, and state it there";
     generated_literal(route, request, policy, path, pattern, exact): Opening,
-        "{route}: {request} does not meet {policy|a policy}, because the path {path} does not match like the pattern \
-         that it resembles"
+        "{route}: {request} is not guarded by {policy|a policy}, because the path {path} does not match like the \
+         pattern that it resembles"
         fix "{pattern}; if you mean exactly that path, {exact}";
     generated_own_port(resource, request, endpoint, port, node): Opening,
-        "{resource}: {request|a request} reaches the {port} port of node {node} at {endpoint}, which takes every \
-         client for the node itself"
+        "{resource}: {request|a request} reaches the {port} port of node {node} at {endpoint}, where it would have the \
+         rights of the node itself"
         fix "correct the backend's address or port; if this is intended, an administrator can write the route and \
             its service in raftgate, and state it there";
     more_openings(count): Opening, "and {count} more such findings";
@@ -473,9 +473,9 @@ codes! {
         "Since revision {revision}, {harm}" detail "{advice}";
     guard_skipped(revision, policy, example): Problem("GuardSkipped"),
         "Requests can get around {policy:plain|a policy}" detail "{example}."
-        fix "For a generated route, run `raftgate dismiss {revision}` instead.";
+        fix "`raftgate dismiss {revision}` hides this problem.";
     resource_open(resource, source, finding): Problem("GuardSkipped"),
-        "{resource:plain}{source} lets in more than it states" detail "{finding}.";
+        "{resource:plain}{source} may admit unintended clients" detail "{finding}.";
     guard_was_lost(revision, policy, example): Effect("GuardSkipped"),
         "Since revision {revision}, requests have lost a guard of {policy:plain|a policy}" detail "{example}."
         fix "If this is intended, run `raftgate dismiss {revision}`.";

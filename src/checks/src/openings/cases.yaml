@@ -47,6 +47,21 @@ a guarded rule tests the body:
 - Route/rest: null
 - opens: [guard-hole]
   Route/rest: {rules: [{matches: [{body: [{field: force, type: RegularExpression, value: "[a-s].*|y.*"}]}], backendRefs: *app}]}
+an open rule precedes a guarded body rule:
+- Service/app: {endpoints: [{address: "10.0.0.1:80"}]}
+  Policy/staff: *keys
+  Route/force:
+    policies: [staff]
+    rules: [{matches: [{path: {value: /mcp}, body: [{field: force, value: "true"}]}], backendRefs: *app}]
+- Route/a: {rules: [{matches: [{path: {value: /mcp}, method: GET}], backendRefs: *app}]}
+- opens: [guard-hole]
+  Route/a: {rules: [{matches: [{path: {value: /mcp}, method: POST}], backendRefs: *app}]}
+- Route/a: null
+- opens: [guard-hole]
+  Route/a: {rules: [{matches: [{path: {type: Exact, value: /mcp}}], backendRefs: *app}]}
+- Route/a: null
+- opens: [guard-hole]
+  Route/a: {rules: [{matches: [{path: {value: /mcp/v1}}], backendRefs: *app}]}
 one route has both body rules:
 - opens: [guard-hole]
   Service/app: {endpoints: [{address: "10.0.0.1:80"}]}
@@ -96,6 +111,8 @@ the authorization service gets the client's path:
 - opens: [auth-without-path, auth-without-path]
   Policy/a: {externalAuth: {backendRef: {name: auth}}}
   Policy/b: {externalAuth: {backendRef: {name: auth}, style: Nginx}}
+- opens: [auth-without-path]
+  Policy/c: {externalAuth: {backendRef: {name: auth}, http: {path: /check/..}}}
 tokens have no audience:
 - Policy/a: {authentication: {jwt: [&own {issuer: "https://a.test", audiences: [shop]}], consumerJwt: {}}}
 - opens: [any-audience]
@@ -120,6 +137,16 @@ a login names no users:
 - Policy/a: {authentication: {oidc: {issuer: "https://login.a.test", clientId: c}}}
 - opens: [open-login]
   Policy/a: {authentication: {oidc: {issuer: "https://gitlab.com/", clientId: c}}, access: {allow: [{methods: [GET]}]}}
+- Policy/a: &limited
+    authentication: {oidc: {issuer: "https://accounts.google.com", clientId: c}}
+    access: {allow: [&ada {claims: {email: [ada@a.test]}}]}
+- opens: [open-login]
+  Policy/a: {authentication: {oidc: {issuer: "https://accounts.google.com", clientId: c}}, access: {allow: [*ada, {methods: [GET]}]}}
+- Policy/a: *limited
+- opens: [open-login]
+  Policy/a:
+    authentication: {oidc: {issuer: "https://accounts.google.com", clientId: c, emailDomains: [gmail.com]}}
+    access: {allow: [{claims: {email_verified: ["true"]}}]}
 a script on another listener checks no login:
 - Policy/a: *google
   Policy/script: {listeners: [public], script: &script {source: "function envoy_on_request(request) end"}}
@@ -163,7 +190,7 @@ a script assigns a global:
   Policy/a: {script: {source: "function envoy_on_request(h) user = h:headers():get('x') end"}}
 - Policy/a: {script: {source: "\nfunction envoy_on_request(h) user = 1 end"}}
 - opens: [undeclared-global]
-  Policy/a: {script: {source: "function envoy_on_request(h) user = 1 local function f() count += 1 end end"}}
+  Policy/a: {script: {source: "function envoy_on_request(h) user = 1 local function f() count += 1 end end count = 0"}}
 a service leads to a node:
 - Service/a: {endpoints: [{address: "127.0.0.2:7080"}, {address: "10.0.0.1:7081"}, {address: "localhost:7082"}]}
 - opens: [own-port, own-port, own-port, own-port, own-port, own-port]

@@ -10,7 +10,7 @@ use crate::site::Site;
 use crate::{Fact, Finding, codes};
 
 /// The providers of logins at which anybody can create an account.
-const PUBLIC_LOGINS: [&str; 15] = [
+const PUBLIC_LOGINS: [&str; 17] = [
     "access.line.me",
     "accounts.google.com",
     "api.login.yahoo.com",
@@ -19,17 +19,33 @@ const PUBLIC_LOGINS: [&str; 15] = [
     "discord.com",
     "gitea.com",
     "gitlab.com",
+    "huggingface.co",
     "id.twitch.tv/oauth2",
     "login.microsoftonline.com/9188040d-6c67-4c5b-b112-36a304b66dad/v2.0",
     "login.microsoftonline.com/consumers/v2.0",
+    "login.salesforce.com",
     "orcid.org",
     "slack.com",
     "www.facebook.com",
     "www.linkedin.com/oauth",
 ];
 
-/// The issuers whose users can get a token for any audience, in a pipeline of their own.
-const PUBLIC_PIPELINES: [&str; 2] = ["gitlab.com", "token.actions.githubusercontent.com"];
+/// The issuers whose users can get a token for any audience, for a pipeline or a service account of their own.
+const PUBLIC_ISSUERS: [&str; 3] = [
+    "accounts.google.com",
+    "gitlab.com",
+    "token.actions.githubusercontent.com",
+];
+
+/// The domains at which anybody can get an email address.
+const PUBLIC_MAIL: [&str; 6] = [
+    "gmail.com",
+    "googlemail.com",
+    "hotmail.com",
+    "icloud.com",
+    "outlook.com",
+    "yahoo.com",
+];
 
 /// A policy that is examined.
 struct Policy<'a> {
@@ -86,17 +102,19 @@ fn public_issuers(sections: Sections<'_>) -> impl Iterator<Item = (&'static str,
             // Google's parameter `hd` only preselects a domain, and the user can remove it.
             let is_public = PUBLIC_LOGINS.contains(&bare(&login.tokens.issuer))
                 || login.parameters.contains_key("hd");
-            is_public && login.email_domains.is_empty()
+            let domains = &login.email_domains;
+            let has_public_mail = domains.iter().any(|own| PUBLIC_MAIL.contains(&&**own));
+            is_public && (domains.is_empty() || has_public_mail)
         })
         .map(|login| ("/authentication/oidc", bare(&login.tokens.issuer)));
-    let pipelines = sections
+    let of_tokens = sections
         .spec
         .authentication
         .iter()
         .flat_map(|methods| methods.jwt.iter())
         .map(|method| ("/authentication/jwt", bare(&method.issuer)))
-        .filter(|(_, issuer)| PUBLIC_PIPELINES.contains(issuer));
-    login.into_iter().chain(pipelines)
+        .filter(|(_, issuer)| PUBLIC_ISSUERS.contains(issuer));
+    login.into_iter().chain(of_tokens)
 }
 
 /// Returns a command that sends a request for a host pattern and a path.
@@ -188,11 +206,14 @@ impl Policy<'_> {
 
     fn auth_without_path(&self) -> Option<Finding> {
         let auth = self.sections.spec.external_auth.as_ref()?;
+        let mut segments = auth.path.split('/');
+        let has_prefix =
+            segments.clone().any(|one| !matches!(one, "" | ".")) && segments.all(|one| one != "..");
         let is_standard = self
             .sections
             .options
             .is_some_and(|options| options.auth.style == AuthStyle::GatewayApi);
-        (auth.path.is_empty() && auth.path_override.is_none() && !is_standard).then(|| {
+        (!has_prefix && auth.path_override.is_none() && !is_standard).then(|| {
             codes::auth_without_path(
                 self.key,
                 self.request_below("/ping"),

@@ -1,7 +1,7 @@
 //! Finds the endpoints that are a node's own admin or peer port. Such a port sees the gateway as its client, and
 //! without credentials it trusts the node's own user.
 //!
-//! Addresses are compared without DNS.
+//! This module looks up no name. Its caller can add the names that it has resolved.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,7 +16,6 @@ use raftgate_model::{Kind, NodeId, ResourceKey, State};
 use raftgate_table::Snapshot;
 
 use super::generated;
-use super::policies::command;
 use crate::change::Change;
 use crate::findings::Findings;
 use crate::site::Site;
@@ -58,7 +57,10 @@ impl OwnPort {
             return Some(false);
         }
         let Some(ip) = ip_of(host) else {
-            return Some(host.trim_end_matches('.').eq_ignore_ascii_case(own_host));
+            return Some(
+                host.trim_end_matches('.')
+                    .eq_ignore_ascii_case(own_host.trim_end_matches('.')),
+            );
         };
         // `localhost` may stand for either family.
         let is_name = !host.contains(':') && host.parse::<IpAddr>().is_err();
@@ -89,15 +91,37 @@ impl OwnPorts {
         OwnPorts(ports.collect())
     }
 
+    /// Returns true if `address` has a member's port and a name, so that only a lookup shows where it leads.
+    pub fn needs_lookup(&self, address: &str) -> bool {
+        let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+        self.0.iter().any(|own| port(&own.address) == port(address))
+            && address
+                .rsplit_once(':')
+                .is_some_and(|(host, _)| ip_of(host).is_none())
+    }
+
+    /// Adds `address` as another name of the port that one of its `resolved` addresses reaches.
+    pub fn add_name(&mut self, address: &str, mut resolved: impl Iterator<Item = SocketAddr>) {
+        let own = resolved.find_map(|found| self.reached_at(&found.to_string()));
+        let alias = own.map(|own| OwnPort {
+            address: address.to_owned(),
+            ..own.clone()
+        });
+        self.0.extend(alias);
+    }
+
+    fn reached_at(&self, address: &str) -> Option<&OwnPort> {
+        self.0
+            .iter()
+            .find(|own| own.is_reached_at(address) == Some(true))
+    }
+
     /// Returns a finding about `resource`, if it sends requests to `address` and that is a member's own.
     fn finding(&self, resource: &ResourceKey, address: &str) -> Option<Finding> {
-        let own = self
-            .0
-            .iter()
-            .find(|own| own.is_reached_at(address) == Some(true))?;
+        let own = self.reached_at(address)?;
         Some(codes::own_port(
             resource,
-            command(None, "/v1/backup"),
+            "a request for the service, such as `GET /v1/backup`,",
             address.to_owned(),
             own.purpose,
             own.node,

@@ -112,6 +112,22 @@ fn a_write_has_only_the_openings_that_it_causes() {
 }
 
 #[test]
+fn a_resolved_name_counts_as_the_port_that_it_reaches() {
+    let mut own = own_ports();
+    assert!(!own.needs_lookup("machine:80") && !own.needs_lookup("10.0.0.1:7080"));
+    let key = ResourceKey::new(Kind::Service, Name::new("a").unwrap());
+    for (name, resolved, is_own) in [
+        ("machine:7080", "127.0.0.1:7080", true),
+        ("other:7080", "10.0.0.1:7080", false),
+    ] {
+        assert!(own.needs_lookup(name));
+        own.add_name(name, resolved.parse().into_iter());
+        let found = own.of_new_endpoint(&State::default(), &Snapshot::empty(), &key, name);
+        assert_eq!(found.is_some(), is_own, "{name}");
+    }
+}
+
+#[test]
 fn each_opening_has_a_case_and_both_ways_out() {
     let steps = Vec::from_iter(cases().into_values().flatten());
     let openings = codes::ALL

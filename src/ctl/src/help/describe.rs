@@ -56,6 +56,10 @@ fn code_lines(code: &Code) -> Vec<String> {
             "`lint` reports it. If it is intended, run `raftgate dismiss {} KIND/NAME`.",
             code.name()
         ),
+        (_, Class::Opening) => {
+            "Fix the resource, or state the intent in it; see docs/reference/openings.md."
+                .to_owned()
+        }
         (_, Class::Loss | Class::Unchecked) => {
             "A guarded page may be open; see docs/guides/guards.md.".to_owned()
         }

@@ -35,6 +35,7 @@ pub(crate) fn message(finding: &Rendered) -> String {
         Some(advice) => advice.to_string(),
         None if code.is_empty() => text.clone(),
         None if finding.fails_strict => format!("{text}{more} [{code}; fails --strict]"),
+        None if class_of(finding) == Some(Class::Loss) => format!("{text}{more} [{code}]"),
         None if finding.level == "warning" => format!("{text}{more} [{code}; passes --strict]"),
         None => format!("{text}{more} [{code}]"),
     })

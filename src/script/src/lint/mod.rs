@@ -22,21 +22,12 @@ const LIBRARIES: [&str; 9] = [
     "bit32", "crypto", "json", "math", "os", "string", "table", "url", "utf8",
 ];
 
-/// Returns the globals that the script assigns outside its functions.
-fn declared_globals(uses: &[Use]) -> BTreeSet<&str> {
-    uses.iter()
-        .filter(|used| used.access == Access::WriteGlobal && !used.is_in_function)
-        .map(|used| &*used.name)
-        .collect()
-}
-
-/// Returns the globals that only functions assign, each with the first line that does.
+/// Returns the globals that functions assign, each with the first line that does.
 pub(crate) fn undeclared(source: &str) -> BTreeMap<String, usize> {
     let mut uses = bytecode::uses(source.trim_start_matches('\u{feff}')).unwrap_or_default();
     uses.sort_by_key(|used| Reverse(used.line));
-    let declared = declared_globals(&uses);
     uses.iter()
-        .filter(|used| used.access == Access::WriteGlobal && !declared.contains(&*used.name))
+        .filter(|used| used.access == Access::WriteGlobal && used.is_in_function)
         .map(|used| (used.name.clone(), used.line))
         .collect()
 }
@@ -56,19 +47,12 @@ pub(crate) fn mistakes(engine: &Engine) -> Vec<Failure> {
         )
     };
     let (own_globals, own_fields) = (written(Access::WriteGlobal), written(Access::WriteField));
-    let declared = declared_globals(&uses);
     let globals = engine.globals();
     let has = |table: &Table, name: &str| table.get(name).is_ok_and(|it: Value| !it.is_nil());
     let is_member = |library: &str, name: &str| {
         own_fields.contains(name) || globals.get(library).is_ok_and(|it| has(&it, name))
     };
-    let mistake = |previous: Option<&Use>,
-                   Use {
-                       access,
-                       name,
-                       is_in_function,
-                       ..
-                   }: &Use| match access {
+    let mistake = |previous: Option<&Use>, Use { access, name, .. }: &Use| match access {
         Access::ReadGlobal if name == "require" => {
             Some("`require` fails, because there are no modules".to_owned())
         }
@@ -78,10 +62,6 @@ pub(crate) fn mistakes(engine: &Engine) -> Vec<Failure> {
                  interface"
             ))
         }
-        Access::WriteGlobal if *is_in_function && declared.contains(&**name) => Some(format!(
-            "a function assigns the global `{name}`, which other requests share; put `local` \
-             before it, or declare it as `local` outside the functions if it is a cache"
-        )),
         Access::ReadMember => {
             let library = previous
                 .map(|it| &*it.name)

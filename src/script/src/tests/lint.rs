@@ -19,7 +19,7 @@ fn warnings(source: &str) -> String {
 }
 
 #[test]
-fn a_name_that_would_fail_or_leak_gets_one_warning() {
+fn a_name_that_would_fail_gets_one_warning() {
     let far = format!(
         "{}h:trailers()",
         "local _ = {a = 1, b = 1.5, c = true}\n\n\n\n".repeat(150)
@@ -32,10 +32,6 @@ fn a_name_that_would_fail_or_leak_gets_one_warning() {
         (
             "local a = ngx.var.uri\nngx.exit(403)",
             "line 2: the global `ngx` does not exist",
-        ),
-        (
-            "count = 1 end count = 0 function other()",
-            "line 2: a function assigns the global `count`",
         ),
         (
             "do local a = 1 end print(a)",

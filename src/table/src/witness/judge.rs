@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, Method};
 use raftgate_model::Name;
 use raftgate_model::spec::{PathMatchType, StreamMode, Subject, ValueMatch};
 
@@ -280,6 +280,13 @@ impl Overlap<'_> {
         let listeners = self.guarded.rule.listeners();
         if listeners.is_empty() && !own_listeners.is_empty() {
             return true;
+        }
+        // A client chooses the path and the method of its body, so only a method without a body is an exception.
+        if guarded.fields().next().is_some() {
+            return matches!(
+                open.method,
+                Some(&Method::GET | &Method::HEAD | &Method::OPTIONS)
+            ) && guarded.method.is_none();
         }
         let has_fewer_listeners =
             !own_listeners.is_empty() && listeners.iter().any(|name| !own_listeners.contains(name));

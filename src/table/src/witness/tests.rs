@@ -127,7 +127,7 @@ const CASES: &str = "\
  | /admin/{*rest} +keys, / | NearMiss /admin
  | ~/admin/.+ +keys, / | NearMiss /admin
  | /admin x-a:1 +keys, / | NearMiss /admin
- | /admin ?large +keys, / | Hole -X GET --json '{\"model\":\"large \"}' /admin, NearMiss /admin
+ | /admin ?large +keys, / | Hole -X POST --json '{\"model\":\"large \"}' /admin, NearMiss /admin
  | /admin +keys, /{a} %10.0.0.0/8 | Hole /admin from 10.0.0.0
  | /admin +keys, /{a} ?large | Hole -X GET --json '{\"model\":\"large\"}' /admin
  | /admin %10.1.0.0/16 +keys, /{a} %10.0.0.0/8 >t |

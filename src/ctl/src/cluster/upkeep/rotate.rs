@@ -38,7 +38,7 @@ pub(super) async fn begin(
     );
     ensure!(
         confirm(&question, yes)?,
-        "not confirmed: nothing was changed"
+        "not confirmed: nothing was changed; in a script, pass --yes"
     );
     let members = permanent
         .iter()
@@ -99,7 +99,7 @@ pub(super) async fn finish(
         );
         ensure!(
             confirm(&question, yes)?,
-            "not confirmed: nothing was changed"
+            "not confirmed: nothing was changed; in a script, pass --yes"
         );
     }
     if before.step == RotationStep::None {

@@ -13,6 +13,7 @@ use http::header::{
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Method, Request, Response, Uri, request};
 use raftgate_model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
+use raftgate_model::folding::readings;
 use raftgate_model::header_value;
 use raftgate_model::overrides::{describes_target, remove_where};
 use raftgate_model::spec::{ExternalAuth, Filter};
@@ -90,6 +91,15 @@ impl AuthService for AuthServices<'_> {
     }
 }
 
+/// Returns true if a server may read `..` in a target's path, which would leave a prefix that is put before it.
+fn may_climb(target: &str) -> bool {
+    let path = target.split_once('?').map_or(target, |(path, _)| path);
+    readings(path).is_none_or(|all| {
+        all.iter()
+            .any(|reading| reading.path.split('/').any(|segment| segment == ".."))
+    })
+}
+
 fn describe(error: CallError) -> &'static str {
     match error {
         CallError::NoService => "the authorization service does not exist",
@@ -157,6 +167,7 @@ impl AuthServices<'_> {
             .map_or("/", PathAndQuery::as_str);
         let auth_target = match &settings.path_override {
             Some(path) => path.to_string(),
+            None if !settings.path.is_empty() && may_climb(target) => return None,
             None => format!("{}{target}", settings.path),
         };
         let mut request = Request::new(RequestBody::Empty);

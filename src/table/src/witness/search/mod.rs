@@ -477,6 +477,9 @@ impl<'a> Search<'a> {
             };
             for text in [respelled.as_str(), FILLER] {
                 let mut outside = inside.clone();
+                if area.conditions.method.is_none() && outside.method == Method::GET {
+                    outside.method = Method::POST;
+                }
                 outside.headers.insert(name, Subject::encode(Some(text)));
                 self.judge(&outside)?;
             }

@@ -47,7 +47,7 @@
 - RequestPolicy auth: {offeredTo: ["*"], externalAuth: {backendRef: {name: "admin:80"}}}
 - object Event Opening/RequestPolicy/auth /message => a request for /ping passes
 - object RequestPolicy auth /status => no bank
-- object HTTPRoute bank/vault /status/parents/0/conditions => does not meet a policy
+- object HTTPRoute bank/vault /status/parents/0/conditions => is not guarded by a policy
 ---
 # Older members cannot read an intent, so it waits for its level while the policy serves.
 - {level: 52, settings: {policies: {}}}
@@ -115,7 +115,7 @@
 - status HTTPRoute app => no GuardSkipped
 - patch HTTPRoute app: {spec: {rules: [{matches: [{path: {value: /admin/*}}], backendRefs: *web, filters: *auth}]}}
 - status HTTPRoute app == edge[Accepted ResolvedRefs raftgate.internal/GuardSkipped(Opening)]
-- object HTTPRoute app /status => `curl localhost/admin/x` does not meet the guard of HTTPRoute shop/app
+- object HTTPRoute app /status => `curl localhost/admin/x` is not guarded by the guard of HTTPRoute shop/app
 - patch HTTPRoute app: {spec: {rules: [{matches: [{path: {type: RegularExpression, value: '/admin/\*$'}}], backendRefs: *web, filters: *auth}]}}
 - status HTTPRoute app == edge[Accepted ResolvedRefs]
 ---
@@ -128,7 +128,7 @@
 - GET http://shop.test/admin => guarded
 - writes => no Event
 - patch Ingress app: {spec: {rules: [{host: shop.test, http: {paths: [{path: /admin/*, pathType: Prefix, backend: *web}]}}]}}
-- object Event Opening/Ingress/app /message => `curl shop.test/admin/x` does not meet the guard of Ingress shop/app
+- object Event Opening/Ingress/app /message => `curl shop.test/admin/x` is not guarded by the guard of Ingress shop/app
 - object Event Opening/Ingress/app /message => `use-regex`
 - problems == none
 - patch Ingress app:
