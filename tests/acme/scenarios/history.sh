@@ -25,11 +25,12 @@ is_unchanged
 
 # After a key change, the leader encrypts everything again, so the old key can go.
 raftgate secrets new-key new.key
-raftgate secrets export --config node1.toml old.key
+old_id=$(raftgate secrets export --config node1.toml old.key 2>&1 | grep -oE '[0-9a-f]{16}')
 raftgate backup before.backup
+grep -q "$old_id" before.backup
 restart 'for n in 1 2 3; do printf "[secrets]\nkey_file = \"new.key\"\n" >> node$n.toml; done'
 within 30 is_unchanged
-is_resealed() { rm -f after.backup; raftgate backup after.backup && test "$(stat -c %s after.backup)" -gt $(($(stat -c %s before.backup) + 1000)); }
+is_resealed() { rm -f after.backup; raftgate backup after.backup && ! grep -q "$old_id" after.backup; }
 within 30 is_resealed
 if grep -rl 'PRIVATE KEY\|key_pkcs8' data? ./*.backup ./*.log; then false; fi
 

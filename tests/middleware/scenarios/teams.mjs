@@ -62,7 +62,7 @@ assert.match(succeeds('explain http://shop.example.com/shop-plain', { env: shop 
 assert.match(succeeds('explain http://bank.example.com/bank-web', { env: bank }), /sets x-key to "\[hidden]"/);
 
 // Comparisons without a loop or a call cannot be interrupted. The other team is served while they run.
-const stall = `function envoy_on_request(h) if not a then a, b = ("x"):rep(4e6) .. "a", ("x"):rep(4e6) .. "b" end local a, b, c = a, b ${'c=a<b '.repeat(8000)} end`;
+const stall = `local a, b function envoy_on_request(h) if not a then a, b = ("x"):rep(4e6) .. "a", ("x"):rep(4e6) .. "b" end local a, b, c = a, b ${'c=a<b '.repeat(8000)} end`;
 apply([script('shop-stall', stall), own('shop-stall', ['shop-stall'], 'shop-web')], shop);
 let [isStalled, served, longest] = [true, 0, 0];
 const stalled = Promise.all(Array.from({ length: 30 }, () => get('shop-stall'))).finally(() => (isStalled = false));
