@@ -22,10 +22,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method};
-use raftgate::model::{
+use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
-use raftgate::table::{Live, RequestView, Snapshot};
+use raftgate_table::{Live, RequestView, Snapshot};
 
 /// The same allocator that the raftgate executable uses.
 #[global_allocator]

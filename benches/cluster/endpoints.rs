@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::routing::{get, post};
 use http::{Method, StatusCode};
-use raftgate::tls::{ClientFiles, client_config};
+use raftgate_identity::tls::{ClientFiles, client_config};
 use reqwest::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;

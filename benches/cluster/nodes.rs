@@ -11,7 +11,7 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use raftgate::tls::{ClientFiles, client_config};
+use raftgate_identity::tls::{ClientFiles, client_config};
 use raftgate_testing::cluster::{Node, Testbed};
 use raftgate_testing::wait::Deadline;
 use reqwest::Client;

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use futures_util::future::join_all;
 use http::Method;
-use raftgate::tls::{ClientFiles, client_config};
+use raftgate_identity::tls::{ClientFiles, client_config};
 use reqwest::Client;
 use serde_json::json;
 

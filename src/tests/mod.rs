@@ -6,4 +6,3 @@ mod crash_points;
 mod docs;
 mod layers;
 mod line_width;
-mod unwind_safety;

@@ -7,16 +7,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method};
-use raftgate::model::limits::FEATURE_LEVEL_MAX;
-use raftgate::model::spec::{PathMatchType, RouteMatch, RouteSpec, canonical, parse_route};
-use raftgate::model::{
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::spec::{PathMatchType, RouteMatch, RouteSpec, canonical, parse_route};
+use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, Outcome, Precondition, ResourceKey, Revision,
     State, Timestamp, Transaction,
 };
-use raftgate::observe::{Metrics, SchedulingGap};
-use raftgate::raft::{Node, NodeOptions, RaftSettings, Transport};
-use raftgate::store::{Opened, StoreOptions};
-use raftgate::table::{Live, RequestView, Snapshot};
+use raftgate_observe::{Metrics, SchedulingGap};
+use raftgate_raft::store::{Opened, StoreOptions};
+use raftgate_raft::{Node, NodeOptions, RaftSettings, Transport};
+use raftgate_table::{Live, RequestView, Snapshot};
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -82,7 +82,7 @@ impl Cluster {
 
 fn open(dir: &std::path::Path, node_id: u64) -> Opened {
     let cluster_name = "agreement".to_owned();
-    raftgate::store::open(StoreOptions {
+    raftgate_raft::store::open(StoreOptions {
         dir: dir.to_path_buf(),
         node_id: Some(node_id),
         cluster_name,

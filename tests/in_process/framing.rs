@@ -18,7 +18,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use raftgate::proxy::{Flaw, Follower};
+use raftgate_proxy::{Flaw, Follower};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
 use crate::fuzz::{Choices, bytes, time};

@@ -12,14 +12,14 @@ use bolero::{ValueGenerator, check, produce};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use raftgate::model::path::{EscapedSlashes, normalize};
-use raftgate::model::spec::{
+use raftgate_model::path::{EscapedSlashes, normalize};
+use raftgate_model::spec::{
     FieldError, Parsed, RouteSpec, canonical, parse_grpc_route, parse_route,
 };
-use raftgate::model::{
+use raftgate_model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
-use raftgate::table::{RequestView, Snapshot};
+use raftgate_table::{RequestView, Snapshot};
 use serde_json::{Map, Value, json};
 
 const SECONDS_VARIABLE: &str = "RAFTGATE_FUZZ_SECONDS";

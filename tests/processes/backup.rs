@@ -91,7 +91,7 @@ async fn a_backup_under_load_is_consistent_and_restores_into_a_new_cluster() {
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
     let metadata = fs::metadata(cluster.path().join("same.backup")).unwrap();
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
-    assert!(raftgate::store::Backup::read(&link).is_ok());
+    assert!(raftgate_raft::store::Backup::read(&link).is_ok());
     assert_eq!(cluster.command(0, &into(&device)).await.0, Some(0));
     assert!(
         !fs::metadata("/dev/null").unwrap().is_file(),

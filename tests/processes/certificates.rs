@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raftgate::tls::{ClientFiles, client_config};
+use raftgate_identity::tls::{ClientFiles, client_config};
 use reqwest::{Client, ClientBuilder};
 
 use crate::harness::bare;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use raftgate::tls::ClientFiles;
+use raftgate_identity::tls::ClientFiles;
 use reqwest::{Method, StatusCode};
 use rustix::process::Signal;
 use serde_json::json;

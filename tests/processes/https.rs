@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use raftgate::model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use reqwest::StatusCode;
 use rustls::client::Resumption;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftgate::model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use reqwest::{Method, StatusCode};
 use rustix::process::Signal;
 use serde_json::{Value, json};

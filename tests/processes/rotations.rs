@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use raftgate::tls::ClientFiles;
 use raftgate_identity::secrets::Keyring;
+use raftgate_identity::tls::ClientFiles;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use reqwest::{Client, Method};
 use serde_json::json;

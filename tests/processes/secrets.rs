@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use raftgate::model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use rcgen::{CertificateParams, KeyPair};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};

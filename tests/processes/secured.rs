@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raftgate::tls::ClientFiles;
+use raftgate_identity::tls::ClientFiles;
 use reqwest::StatusCode;
 use rustix::process::Signal;
 use serde_json::{Value, json};

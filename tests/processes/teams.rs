@@ -187,7 +187,7 @@ async fn a_revoked_token_fails_everywhere_and_no_token_is_stored() {
     let backup = fs::read(cluster.path().join("gate.backup")).unwrap();
     for name in ["admin", "old", "new"] {
         let token = fs::read_to_string(cluster.path().join(format!("{name}.token"))).unwrap();
-        let hash = raftgate::model::access::sha256(token.trim());
+        let hash = raftgate_model::access::sha256(token.trim());
         assert!(memchr::memmem::find(&backup, &hash.0).is_none());
     }
     let restore = r#"
@@ -223,7 +223,7 @@ async fn sighup_reloads_the_tokens_but_never_opens_the_api() {
         ),
     );
     let first = "tokens = [{name = 'ops', token = 'first'}]\n";
-    let hash = raftgate::model::access::sha256("second");
+    let hash = raftgate_model::access::sha256("second");
     let second = &format!(
         "tokens = [{{name = 'ops', token_sha256 = '{hash}'}}, {{name = 'eye', token = 'third', \
          role = 'viewer'}}]\n"

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use raftgate::model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 

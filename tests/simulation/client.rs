@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftgate::model::spec::canonical;
-use raftgate::model::{
+use raftgate_model::spec::canonical;
+use raftgate_model::{
     Command, CommandBody, IdempotencyKey, Kind, Name, Operation, Outcome, Precondition, Resource,
     ResourceKey, Revision, State, Timestamp, Transaction,
 };
-use raftgate::raft::{Node, ProposeError};
+use raftgate_raft::{Node, ProposeError};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

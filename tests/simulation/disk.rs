@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use raftgate::store::{Batch, Key, LogFile, Pairs};
+use raftgate_raft::store::{Batch, Key, LogFile, Pairs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

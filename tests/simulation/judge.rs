@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, Method};
-use raftgate::model::{NodeId, Revision, State};
-use raftgate::table::{RequestView, Snapshot};
+use raftgate_model::{NodeId, Revision, State};
+use raftgate_table::{RequestView, Snapshot};
 
 use crate::client::{KEYS, key, tag_of};
 use crate::node::NodeContext;

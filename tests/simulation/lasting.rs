@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftgate::model::NodeId;
-use raftgate::raft::Node;
+use raftgate_model::NodeId;
+use raftgate_raft::Node;
 use serde::{Deserialize, Serialize};
 
 use crate::node::host;

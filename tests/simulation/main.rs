@@ -1,7 +1,7 @@
 //! Runs three nodes on a simulated network, clock and disk. Consensus, storage, the state machine,
 //! forwarding and the publisher run as in production, and a seed is the only source of randomness.
 //!
-//! The real parts are [`raftgate::raft::Node`] with openraft and gRPC over HTTP/2, the log store
+//! The real parts are [`raftgate_raft::Node`] with openraft and gRPC over HTTP/2, the log store
 //! and its writer, snapshots, the state, and the publisher with its table. TCP and time are
 //! simulated by turmoil, which uses one thread and one runtime per node. A simulated log file
 //! replaces sled, and loses unsynced data in a crash ([`disk`]). Metadata files and snapshots are

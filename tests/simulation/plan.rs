@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftgate::model::NodeId;
+use raftgate_model::NodeId;
 
 /// The length of the fault phase. All faults are healed afterwards.
 pub(crate) const LENGTH: Duration = Duration::from_secs(7);

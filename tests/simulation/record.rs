@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use raftgate::model::{Digest, Revision, State};
+use raftgate_model::{Digest, Revision, State};
 
 /// One client operation. `end` is `None` while it is in flight, or if a crash interrupted it.
 #[derive(Debug, Clone)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use raftgate::model::NodeId;
+use raftgate_model::NodeId;
 use serde::{Deserialize, Serialize};
 use turmoil::{Builder, Sim};
 

@@ -16,13 +16,3 @@ pub mod stream;
 pub mod task;
 pub mod testing;
 pub mod time;
-
-/// Marks a released type that contains a lock as unwind safe. It was so with the standard locks,
-/// although it ignored their poisoning.
-#[macro_export]
-macro_rules! unwind_safe {
-    ($name:ident $(<$parameter:ident>)?) => {
-        impl$(<$parameter>)? std::panic::UnwindSafe for $name$(<$parameter>)? {}
-        impl$(<$parameter>)? std::panic::RefUnwindSafe for $name$(<$parameter>)? {}
-    };
-}

@@ -157,7 +157,6 @@ impl NodeConfig {
     }
 
     /// Returns a remark that does not fail a strict check.
-    #[doc(hidden)]
     pub fn advice(&self) -> Option<String> {
         let index = self
             .listeners

@@ -49,7 +49,6 @@ pub struct ChangeCounts {
 
 impl ChangeCounts {
     /// Counts one change, given whether the resource existed before and after it.
-    #[doc(hidden)]
     pub fn count(&mut self, existed: bool, exists: bool) {
         match (existed, exists) {
             (false, _) => self.created += 1,

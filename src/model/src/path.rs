@@ -123,7 +123,6 @@ pub fn normalize(path: &str, slashes: EscapedSlashes) -> Result<Cow<'_, str>, Pa
 }
 
 /// Returns the normal form of a path, but with its dot segments.
-#[doc(hidden)]
 pub fn literal(path: &str) -> Result<String, PathError> {
     let mut literal = String::with_capacity(path.len());
     for element in escaped_for_clients(path).split('/').skip(1) {

@@ -54,13 +54,11 @@ impl ClientOrigin {
     }
 
     /// Returns the host, without a port.
-    #[doc(hidden)]
     pub fn host(&self) -> &str {
         &self.host
     }
 
     /// Returns the origin as browsers write it, such as `https://example.com:8443`.
-    #[doc(hidden)]
     pub fn text(&self) -> String {
         let (scheme, default) = if self.is_https {
             ("https", 443)
@@ -74,7 +72,6 @@ impl ClientOrigin {
     }
 
     /// Returns true if browsers accept `Secure` cookies from this origin.
-    #[doc(hidden)]
     pub fn is_trustworthy(&self) -> bool {
         let address = self.host.trim_matches(['[', ']']).parse();
         self.is_https
@@ -99,7 +96,6 @@ impl HttpsRedirect {
 
     /// Returns the `Location` for a request. Returns `None` if a trusted proxy received it over
     /// HTTPS, or if it is an ACME challenge, which may be for a backend.
-    #[doc(hidden)]
     pub fn location(self, headers: &HeaderMap, path: &str, query: Option<&str>) -> Option<String> {
         let client = ClientOrigin::of(headers, false);
         if client.is_https || path.starts_with(CHALLENGE_PATH) {

@@ -90,7 +90,6 @@ impl Status {
     }
 
     /// Works like [`Status::under`], but skips the documents whose rest sorts before `first`.
-    #[doc(hidden)]
     pub fn under_from<'a>(
         &'a self,
         prefix: &'a str,

@@ -204,7 +204,6 @@ pub enum LogFormat {
 
 impl AccessLog {
     /// Works like [`LineLog::open`], with a choice of the format.
-    #[doc(hidden)]
     pub fn open_as(
         format: LogFormat,
         path: Option<&Path>,

@@ -73,7 +73,6 @@ impl PendingUses {
 
 impl Metrics {
     /// Returns the use of a consumer's credentials.
-    #[doc(hidden)]
     pub fn uses_of(&self, consumer: &Name) -> CredentialUses {
         let all = self.consumer_uses.lock();
         all.get(consumer).cloned().unwrap_or_default()

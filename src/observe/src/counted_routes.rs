@@ -21,8 +21,6 @@ pub const OTHER_ROUTES: &str = "*";
 #[derive(Debug, Clone)]
 pub struct CountedRoutes(Arc<Inner>);
 
-raftgate_base::unwind_safe!(CountedRoutes);
-
 type Names = HashSet<Box<str>, RandomState>;
 
 #[derive(Debug)]

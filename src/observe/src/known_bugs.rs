@@ -75,31 +75,26 @@ impl KnownBug {
 
     /// Returns true if a cached response counts as fetched when it arrives, so that a purge misses the
     /// fetches in flight. It is not a variant, because this type is released.
-    #[doc(hidden)]
     pub fn purge_misses_fetches() -> bool {
         selected() == "purge-misses-fetches"
     }
 
     /// Returns true if a repeated report of usage gets a new ID.
-    #[doc(hidden)]
     pub fn usage_counted_twice() -> bool {
         selected() == "usage-counted-twice"
     }
 
     /// Returns true if a node does not report that it receives no changes (I13).
-    #[doc(hidden)]
     pub fn reception_unnoticed() -> bool {
         selected() == "reception-unnoticed"
     }
 
     /// Returns true if a drain does not wait for the requests that are still in a guard.
-    #[doc(hidden)]
     pub fn drain_skips_guards() -> bool {
         selected() == "drain-skips-guards"
     }
 
     /// Returns true if a node keeps serving a trial without the leader (I14).
-    #[doc(hidden)]
     #[inline]
     pub fn grant_never_expires() -> bool {
         cfg!(feature = "known-bugs") && selected() == "grant-never-expires"
@@ -107,7 +102,6 @@ impl KnownBug {
 
     /// Crashes on a route called `poison`, if the bug `abort-PHASE` or `panic-PHASE` is on. The phases
     /// are `compiling` and `serving`.
-    #[doc(hidden)]
     #[inline]
     pub fn crash_on_poison(phase: &str, route: &str) {
         if cfg!(feature = "known-bugs") && route == "poison" {

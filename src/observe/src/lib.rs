@@ -68,13 +68,11 @@ pub struct RequestSinks {
 
 impl RequestSinks {
     /// Returns true if the access log is written to a file or exported.
-    #[doc(hidden)]
     pub fn logs(&self) -> bool {
         self.access_log.is_some() || self.traces.as_ref().is_some_and(Traces::exports_logs)
     }
 
     /// Passes a line to each destination of the access log.
-    #[doc(hidden)]
     pub fn log(&self, line: LogLine<AccessEntry>, trace: Option<Trace>) {
         if let Some(traces) = &self.traces {
             traces.log(&line, trace);

@@ -147,7 +147,6 @@ impl<E: LogEntry> LineLog<E> {
     }
 
     /// Waits until the operating system has the entries so far, unless the writer is stalled.
-    #[doc(hidden)]
     pub async fn flush(&self) {
         let (done, written) = oneshot::channel();
         if self.is_stalled.load(Ordering::SeqCst)

@@ -26,8 +26,6 @@ pub struct LogThrottle<K> {
     tracked: Mutex<HashMap<K, LastLogged>>,
 }
 
-raftgate_base::unwind_safe!(LogThrottle<K>);
-
 #[derive(Debug)]
 struct LastLogged {
     at: Instant,

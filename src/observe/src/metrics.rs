@@ -407,7 +407,6 @@ impl Metrics {
     }
 
     /// Sets the function with which pushes compute the same gauges.
-    #[doc(hidden)]
     pub fn sample_pushes_with(&self, sample: impl Fn(&Metrics) + Send + Sync + 'static) {
         self.sampling.lock().0 = Some(Arc::new(sample));
     }

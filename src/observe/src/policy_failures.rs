@@ -35,7 +35,6 @@ impl FailingPolicies {
 
 impl Metrics {
     /// Records that the script of `policy` has failed in this revision.
-    #[doc(hidden)]
     pub fn note_script_failure(
         &self,
         policy: &Name,
@@ -56,13 +55,11 @@ impl Metrics {
     }
 
     /// Returns the scripts that have failed in the last minute, each with its last cause.
-    #[doc(hidden)]
     pub fn failing_scripts(&self) -> Vec<(Name, String)> {
         self.failing_scripts.recent()
     }
 
     /// Records that a renewal or a logout of `policy` has failed, and that an admin may have to act.
-    #[doc(hidden)]
     pub fn note_login_failure(&self, policy: &Name, problem: &'static str, cause: &str) {
         static LOGGED: LazyLock<LogThrottle<(Name, &str)>> = LazyLock::new(LogThrottle::default);
         if let Some(times) = LOGGED.note((policy.clone(), problem), time::now()) {
@@ -76,7 +73,6 @@ impl Metrics {
     }
 
     /// Returns the logins that have failed in the last minute, each with its last cause.
-    #[doc(hidden)]
     pub fn failing_logins(&self) -> Vec<(Name, String)> {
         self.failing_logins.recent()
     }

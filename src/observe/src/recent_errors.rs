@@ -130,7 +130,6 @@ impl Metrics {
     }
 
     /// Counts a request whose counted status is at least 400.
-    #[doc(hidden)]
     pub fn note_error_response(&self, kind: ErrorKind, now: Instant, revision: Revision) {
         let groups = &mut self.error_periods(now).groups[0];
         let limit = if kind.status < 500 {
@@ -187,7 +186,6 @@ impl Metrics {
     }
 
     /// Returns the groups that match. Each can appear once for each period.
-    #[doc(hidden)]
     pub fn error_groups(&self, filter: &RouteFilter, now: Instant) -> Vec<ErrorGroup> {
         let mut examples = self.error_examples(filter);
         let periods = self.error_periods(now);
@@ -225,7 +223,6 @@ impl Metrics {
     }
 
     /// Returns the origins of the responses of each route and service.
-    #[doc(hidden)]
     pub fn error_origins(&self, now: Instant) -> Vec<(String, String, ErrorOrigins)> {
         let periods = self.error_periods(now);
         let mut sums: HashMap<_, ErrorOrigins> = HashMap::new();
@@ -254,7 +251,6 @@ impl Metrics {
     }
 
     /// Returns the latest revision in which each route has had a 5xx response.
-    #[doc(hidden)]
     pub fn failed_revisions(&self, now: Instant) -> HashMap<String, Revision> {
         let mut revisions = HashMap::new();
         for (kind, totals) in self.error_periods(now).groups.iter().flatten() {

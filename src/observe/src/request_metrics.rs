@@ -26,7 +26,6 @@ pub struct RequestMetrics {
 
 impl RequestMetrics {
     /// Returns true if the series have been freed, in which case a new handle would be faster.
-    #[doc(hidden)]
     pub fn is_freed(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| lease.is_revoked())
     }
@@ -43,7 +42,6 @@ impl RequestMetrics {
     }
 
     /// Works like [`RequestMetrics::record`] for a request that has not succeeded.
-    #[doc(hidden)]
     pub fn record_unsuccessful(&self, duration: f64, outcome: RequestOutcome) {
         if let Some(lease) = self.lease.as_ref().filter(|lease| lease.is_revoked()) {
             return lease.successor().record_unsuccessful(duration, outcome);

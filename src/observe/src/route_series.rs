@@ -314,7 +314,6 @@ impl Metrics {
     }
 
     /// Returns a route's counts of cached requests by result, and by reason after [`NOT_STORED`].
-    #[doc(hidden)]
     pub fn cache_results(&self, route: &str) -> HashMap<String, u64> {
         let families = [
             self.cache_requests.collect(),
@@ -345,7 +344,6 @@ impl Metrics {
     }
 
     /// Frees the series of deleted policies' scripts.
-    #[doc(hidden)]
     pub fn free_scripts(&self, exists: impl Fn(&str) -> bool) {
         remove_where(&self.script_failures, "policy", |name| !exists(name));
         // This drops the old failures.
@@ -353,7 +351,6 @@ impl Metrics {
     }
 
     /// Frees the series of deleted TCP and TLS routes.
-    #[doc(hidden)]
     pub fn free_streams(&self, exists: impl Fn(&str) -> bool) {
         for family in [&self.streams, &self.stream_bytes] {
             remove_where(family, "route", |name| !name.is_empty() && !exists(name));

@@ -67,7 +67,6 @@ impl SchedulingMonitor {
     }
 
     /// Starts a monitor thread that measures rarely, for a node that takes no part in elections.
-    #[doc(hidden)]
     pub fn relaxed(metrics: &Metrics) -> io::Result<SchedulingMonitor> {
         SchedulingMonitor::with_interval(metrics, WINDOW)
     }

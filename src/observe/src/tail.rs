@@ -135,7 +135,6 @@ impl Tail {
     }
 
     /// Works like [`Tail::push`], and adds the fields of the cache.
-    #[doc(hidden)]
     pub fn push_with(&self, mut entry: Tailed, options: AccessOptions) {
         entry.entry.user_agent = None;
         entry.entry.referer = None;
@@ -213,7 +212,6 @@ impl Tails {
     }
 
     /// Works like [`Tails::reserve`] for a request whose sender is known.
-    #[doc(hidden)]
     pub fn reserve_for(
         &self,
         request: &Completed<'_>,
@@ -251,7 +249,6 @@ impl Tails {
     }
 
     /// Works like [`Tails::poll`], with the later conditions and fields.
-    #[doc(hidden)]
     pub fn poll_with_options(
         &self,
         id: u64,

@@ -88,31 +88,26 @@ pub trait Cluster: Send + Sync + 'static {
         Box::pin(async { Vec::new() })
     }
     /// Returns the problems of the members that [`Cluster::status`] does not show.
-    #[doc(hidden)]
     fn troubles(&self) -> Vec<Trouble> {
         self.node().map(Node::troubles).unwrap_or_default()
     }
 
     /// Returns the reasons why the control plane is not ready, beyond [`Cluster::status`].
-    #[doc(hidden)]
     fn obstacles(&self) -> Vec<String> {
         self.node().map(Node::obstacles).unwrap_or_default()
     }
 
     /// Returns true if the voters confirm this node's time.
-    #[doc(hidden)]
     fn is_clock_confirmed(&self) -> bool {
         self.node().is_none_or(Node::is_clock_confirmed)
     }
 
     /// Returns the Raft node, whose role starts and cancels controllers.
-    #[doc(hidden)]
     fn node(&self) -> Option<&Node> {
         None
     }
 
     /// Changes a member's peer address.
-    #[doc(hidden)]
     fn move_member(
         &self,
         _id: NodeId,
@@ -247,7 +242,6 @@ impl Cluster for Node {
 
 impl dyn Cluster {
     /// Writes status documents in the node's own name.
-    #[doc(hidden)]
     pub async fn write_own(
         &self,
         documents: Vec<(String, Option<Bytes>)>,

@@ -60,13 +60,11 @@ impl Node {
     }
 
     /// Passes the messages of other members' proxies to `inbox`. Later calls have no effect.
-    #[doc(hidden)]
     pub fn serve_proxy_messages(&self, inbox: Box<dyn Inspector>) {
         let _ = self.shared().attached.proxy_inbox.set(inbox);
     }
 
     /// Returns the response of another member's proxy. The wait ends early if that member falls silent.
-    #[doc(hidden)]
     pub async fn send_to_proxy(&self, id: NodeId, query: Bytes, limit: Duration) -> Option<Bytes> {
         let shared = self.shared();
         let core = &shared.core;
@@ -89,13 +87,11 @@ impl Node {
     }
 
     /// Returns the IDs of the voters.
-    #[doc(hidden)]
     pub fn voter_ids(&self) -> Vec<NodeId> {
         self.shared().core.tiers.voters()
     }
 
     /// Returns the IDs of all other members.
-    #[doc(hidden)]
     pub fn other_ids(&self) -> Vec<NodeId> {
         self.shared().core.other_members()
     }

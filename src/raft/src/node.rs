@@ -68,7 +68,6 @@ impl Node {
     }
 
     /// Like [`Node::start`], but joins as an ephemeral node. The store must be empty.
-    #[doc(hidden)]
     pub async fn start_ephemeral(
         options: NodeOptions,
         ephemeral: Ephemeral,
@@ -102,7 +101,6 @@ impl Node {
     }
 
     /// Returns this node's knowledge that it is still a member.
-    #[doc(hidden)]
     pub fn membership_lease(&self) -> raftgate_base::membership::MembershipLease {
         self.shared().attached.membership_lease.clone()
     }
@@ -134,7 +132,6 @@ impl Node {
     }
 
     /// Returns true if nothing prevents the members from sharing a key.
-    #[doc(hidden)]
     pub fn can_share_keys(&self) -> bool {
         self.shared()
             .attached
@@ -161,7 +158,6 @@ impl Node {
     }
 
     /// Loads the rate limit counts of this learner's voter, if that voter responds.
-    #[doc(hidden)]
     pub async fn load_limits(&self) {
         rate_limits::load_levels(&self.shared().core, &self.shared().attached).await;
     }
@@ -331,43 +327,36 @@ impl Node {
     }
 
     /// Returns the problems of the members that [`Node::status`] does not show.
-    #[doc(hidden)]
     pub fn troubles(&self) -> Vec<Trouble> {
         troubles::troubles(&self.shared())
     }
 
     /// Returns the reasons why this node's control plane is not ready, beyond [`Node::status`].
-    #[doc(hidden)]
     pub fn obstacles(&self) -> Vec<String> {
         troubles::obstacles(&self.shared())
     }
 
     /// Returns this node's longer timeouts, unless the configured ones apply.
-    #[doc(hidden)]
     pub fn stretch(&self) -> Option<Stretch> {
         self.shared().core.timing.stretch()
     }
 
     /// Stretches the timeout of an election or a commit to fit the measured delays.
-    #[doc(hidden)]
     pub fn stretched(&self, timeout: Duration) -> Duration {
         self.shared().core.timing.for_commit(timeout)
     }
 
     /// Returns the time that a client's call may need, at most 100 s, if a member is very distant.
-    #[doc(hidden)]
     pub fn slow_call_time(&self) -> Option<Duration> {
         self.shared().core.timing.for_slow_call()
     }
 
     /// Returns true if the voters confirm the time of [`raftgate_base::clock::now`].
-    #[doc(hidden)]
     pub fn is_clock_confirmed(&self) -> bool {
         self.shared().is_clock_confirmed()
     }
 
     /// Returns true once a leader has reached this process, and it has applied that leader's log.
-    #[doc(hidden)]
     pub fn has_caught_up(&self) -> bool {
         self.is_ephemeral() || self.shared().reception.has_caught_up(&self.shared().core)
     }
@@ -388,7 +377,6 @@ impl Node {
     }
 
     /// Returns the table that counts as live on this node.
-    #[doc(hidden)]
     pub fn published(&self) -> watch::Receiver<raftgate_model::Published> {
         self.shared().core.published.clone()
     }
@@ -415,7 +403,6 @@ impl Node {
 
     /// Like [`Node::wait_live`], but waits until every member serves the given `version` of the status
     /// documents.
-    #[doc(hidden)]
     pub async fn wait_status_served(&self, version: u64, deadline: Instant) -> Vec<MemberLive> {
         let awaited = Awaited {
             status_version: version,
@@ -465,7 +452,6 @@ impl Node {
     /// # Errors
     ///
     /// The [`MemberError`] says whether the change may have been applied.
-    #[doc(hidden)]
     pub async fn move_member(
         &self,
         id: NodeId,

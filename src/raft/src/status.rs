@@ -120,7 +120,6 @@ pub(super) const SILENT: &str = "no response";
 
 impl MemberLive {
     /// Returns true if the wait has ended because the member does not respond.
-    #[doc(hidden)]
     pub fn is_silent(&self) -> bool {
         self.reason
             .as_ref()
@@ -220,12 +219,10 @@ pub(super) fn status(shared: &Shared) -> ClusterStatus {
 impl MemberStatus {
     /// Returns true if the member is unreachable and needs an operator. The leader removes an
     /// ephemeral one by itself.
-    #[doc(hidden)]
     pub fn is_missed(&self) -> bool {
         !self.reachable && !self.is_ephemeral()
     }
 
-    #[doc(hidden)]
     pub fn is_ephemeral(&self) -> bool {
         self.role == Role::Learner && EPHEMERAL_IDS.contains(&self.id)
     }

@@ -34,7 +34,6 @@ pub struct Certificate {
 
 impl Certificate {
     /// Returns the earliest expiry in the chain, in seconds since the Unix epoch.
-    #[doc(hidden)]
     pub fn chain_end(&self) -> i64 {
         self.chain_end
     }

@@ -193,13 +193,11 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::certificate_for`] for a lowercase host, but ignores the defaults.
-    #[doc(hidden)]
     pub fn certificate_covering(&self, host: &str) -> Option<&Arc<Certificate>> {
         self.certificate_covering_at(host, now())
     }
 
     /// Works like [`Snapshot::certificate_covering`] at the time `now`.
-    #[doc(hidden)]
     pub fn certificate_covering_at(&self, host: &str, now: Timestamp) -> Option<&Arc<Certificate>> {
         // The usual case needs no allocation.
         if self.acme.requests_of(host).is_empty()
@@ -255,14 +253,12 @@ impl Snapshot {
 
     /// Returns the names of the `Certificate`s that list exactly this host, wildcard or [`DEFAULT`].
     /// A name may occur twice.
-    #[doc(hidden)]
     pub fn resources_listing<'a>(&'a self, pattern: &str) -> impl Iterator<Item = &'a Name> {
         let own = self.certificates_of(pattern).map(|it| &it.name);
         own.chain(self.acme.requests_of(pattern).iter().map(|it| &it.name))
     }
 
     /// Returns true if a handshake for a route's `host` gets a certificate, now or once it is issued.
-    #[doc(hidden)]
     pub fn provides_certificate(&self, host: &str) -> bool {
         let issuer = self.acme.issuer_of_routes(host);
         self.has_certificate_resource(host)
@@ -271,7 +267,6 @@ impl Snapshot {
     }
 
     /// Returns true if any handshake can get a certificate.
-    #[doc(hidden)]
     pub fn has_certificates(&self) -> bool {
         !self.certificates.all.is_empty() || self.acme.has_issued()
     }

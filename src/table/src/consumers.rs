@@ -101,7 +101,6 @@ impl Consumers {
     }
 
     /// Returns each consumer of a namespace that loses a credential, with the consumer that gets it.
-    #[doc(hidden)]
     pub fn shadowed(&self) -> impl Iterator<Item = (&Name, &Name)> {
         let namespaces = self.namespaces.values();
         let shared =
@@ -162,7 +161,6 @@ impl Consumers {
     }
 
     /// Returns each credential that expires, with its consumer and its end.
-    #[doc(hidden)]
     pub fn expiries(&self) -> impl Iterator<Item = (&Name, &str, Timestamp)> {
         self.expiries.iter().flat_map(|(name, own)| {
             own.iter()

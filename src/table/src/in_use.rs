@@ -63,7 +63,6 @@ impl Snapshot {
 
     /// Returns the service and the address of each endpoint to which this table or one of its trials can send
     /// anything. This reads all routes.
-    #[doc(hidden)]
     pub fn endpoints_in_use(&self) -> BTreeSet<(&Name, &str)> {
         let mut used = BTreeSet::new();
         for table in self.with_trials() {
@@ -85,7 +84,6 @@ impl Snapshot {
 
     /// Returns `Some` if a request of `rule` can be sent or mirrored to a service. The value is true if it can
     /// belong to a session there.
-    #[doc(hidden)]
     pub fn may_send(&self, rule: &CompiledRule, service: &str) -> Option<bool> {
         let own = self
             .reached_by(rule)
@@ -95,7 +93,6 @@ impl Snapshot {
 
     /// Returns true if a policy of `rule`, on any listener, can call a service. After the guards, only a script
     /// can, or a fallback's own guard.
-    #[doc(hidden)]
     pub fn may_call(&self, rule: &CompiledRule, service: &str, is_past_guards: bool) -> bool {
         let reached = Vec::from_iter(self.reached_by(rule).map(|(service, _)| service));
         let has_guards = !is_past_guards
@@ -118,7 +115,6 @@ impl Snapshot {
     }
 
     /// Returns true if a request for a service can choose an address, whether or not anything leads to the service.
-    #[doc(hidden)]
     pub fn offers(&self, service: &str, address: &str, has_sessions: bool) -> bool {
         let found = Name::in_effect(service)
             .ok()
@@ -128,7 +124,6 @@ impl Snapshot {
 
     /// Returns a copy in which the resources that `operations` put are replaced. The copy has no dynamic endpoints
     /// for them, and must not serve requests.
-    #[doc(hidden)]
     pub fn with_resources(&self, operations: &[Operation]) -> Snapshot {
         let mut table = self.clone();
         for operation in operations {
@@ -150,7 +145,6 @@ impl Snapshot {
 
     /// Returns the version of `service` in this table, if a request that `former` has prepared for the service can
     /// also be sent to that version's endpoints.
-    #[doc(hidden)]
     pub fn successor_of(&self, service: &Service, former: &Snapshot) -> Option<&Arc<Service>> {
         let name = &service.id.name;
         let table = self.table_of(&service.id);

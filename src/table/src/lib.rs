@@ -111,7 +111,6 @@ pub use self::explain::references::References;
 pub use self::index::conditions::Condition;
 pub use self::index::conditions::{RequestView, is_grpc};
 pub use self::index::rule::{CompiledRule, Service, ServiceId, UsualCounter};
-#[doc(hidden)]
 pub use self::namespaces::IssuerProblem;
 pub use self::unreadable::closed_listener;
 pub use aliases::CODINGS;

@@ -145,14 +145,12 @@ pub struct NodeListeners {
 
 impl Snapshot {
     /// Returns the `Listener` resources.
-    #[doc(hidden)]
     pub fn listener_resources(&self) -> &ListenerResources {
         &self.listeners
     }
 
     /// Works like [`Snapshot::certificate_for`], but only with the resources in `names`, unless
     /// that is empty. The first one is the default.
-    #[doc(hidden)]
     pub fn certificate_among(
         &self,
         names: &[Name],

@@ -99,49 +99,41 @@ impl Live {
 
     /// Returns the channel for this node's listeners, and the revision that they follow. That is
     /// `None` until the proxy runs.
-    #[doc(hidden)]
     pub fn listeners(&self) -> &watch::Sender<(Option<Revision>, Arc<NodeListeners>)> {
         &self.listeners
     }
 
     /// Returns the channel for the Kubernetes objects whose change does harm, each with a description.
-    #[doc(hidden)]
     pub fn harmful_objects(&self) -> &watch::Sender<Vec<(ManagedBy, String)>> {
         &self.harmful_objects
     }
 
     /// Returns the trials that this node takes part in.
-    #[doc(hidden)]
     pub fn trials(&self) -> &Trials {
         &self.trials
     }
 
     /// Makes all tables have the resources of `revision`. Call this before the publisher starts.
-    #[doc(hidden)]
     pub fn hold(&self, revision: Revision) {
         self.held.get_or_init(|| revision);
     }
 
     /// Returns the revision that this node serves instead of the latest one.
-    #[doc(hidden)]
     pub fn held(&self) -> Option<Revision> {
         self.held.get().copied()
     }
 
     /// Returns true if the node compiles no further revision.
-    #[doc(hidden)]
     pub fn is_frozen(&self) -> bool {
         self.held().is_some() || self.has_publisher_failed()
     }
 
     /// Records that no further table will be published.
-    #[doc(hidden)]
     pub fn note_publisher_failed(&self) {
         self.has_publisher_failed.store(true, Relaxed);
     }
 
     /// Returns true if no further table will be published, because the publisher has panicked.
-    #[doc(hidden)]
     pub fn has_publisher_failed(&self) -> bool {
         self.has_publisher_failed.load(Relaxed)
     }
@@ -230,25 +222,21 @@ impl Live {
     }
 
     /// Returns the results of this node's fetches from token issuers.
-    #[doc(hidden)]
     pub fn issuer_results(&self) -> &IssuerResults {
         &self.issuer_results
     }
 
     /// Returns this node's counts for quotas.
-    #[doc(hidden)]
     pub fn meters(&self) -> &Meters {
         &self.meters
     }
 
     /// Returns the IP addresses of the cluster's members, each with whether it is this node's.
-    #[doc(hidden)]
     pub fn member_addresses(&self) -> &ArcSwap<BTreeMap<IpAddr, bool>> {
         &self.member_addresses
     }
 
     /// Returns the problems that the parts of this node have noticed.
-    #[doc(hidden)]
     pub fn troubles(&self) -> &Troubles {
         &self.troubles
     }

@@ -33,25 +33,21 @@ impl OpenLoginKey {
 
 impl Snapshot {
     /// Returns the key of the login cookies, if it exists and this node can decrypt it.
-    #[doc(hidden)]
     pub fn login_key(&self) -> Option<&CookieKey> {
         self.login_key.0.as_ref().map(|(_, key)| &**key)
     }
 
     /// Returns true if any policy has a login.
-    #[doc(hidden)]
     pub fn has_logins(&self) -> bool {
         !self.policies.logins.is_empty()
     }
 
     /// Returns the login of a policy.
-    #[doc(hidden)]
     pub fn login(&self, policy: &Name) -> Option<&Login> {
         self.policies.modifiers.get(policy)?.login.as_ref()
     }
 
     /// Returns the policies that have a login.
-    #[doc(hidden)]
     pub fn logins(&self) -> impl Iterator<Item = (&Name, &Login)> {
         let names = self.policies.logins.iter();
         names.filter_map(|name| Some((name, self.login(name)?)))

@@ -31,7 +31,6 @@ impl MonitoredServices {
     }
 
     /// Returns true if the service is monitored.
-    #[doc(hidden)]
     pub fn contains(&self, name: &Name) -> bool {
         self.0.contains_key(name)
     }

@@ -55,7 +55,6 @@ impl Snapshot {
     }
 
     /// Returns the issuers whose hosts are limited, each with its policy and those hosts.
-    #[doc(hidden)]
     pub fn limited_issuers(&self) -> impl Iterator<Item = (&KeySource, &Name, &AllowedHosts)> {
         let options = self.policies.modifiers.iter();
         let limited = options.filter_map(|(name, it)| Some((name, it, it.allowed_hosts.as_ref()?)));
@@ -71,7 +70,6 @@ impl Snapshot {
 }
 
 /// The reason why a node cannot use an issuer.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IssuerProblem {
     /// The first fetch has not ended.

@@ -33,7 +33,6 @@ impl Purges {
 
 impl Snapshot {
     /// Returns the purges that may cover a response whose fetch began at status `version`.
-    #[doc(hidden)]
     pub fn purges_since(&self, route: &Name, version: u64) -> &[Purge] {
         let purges = self
             .purges
@@ -44,7 +43,6 @@ impl Snapshot {
     }
 
     /// Returns the closest policy of `chain` that has a cache, with its index.
-    #[doc(hidden)]
     pub fn cache_of(&self, chain: &[AttachedPolicy]) -> Option<(usize, &Arc<CacheSettings>)> {
         chain
             .iter()
@@ -53,7 +51,6 @@ impl Snapshot {
     }
 
     /// Returns true if a policy has a cache, whether or not it is enabled.
-    #[doc(hidden)]
     pub fn has_cache(&self, policy: &Name) -> bool {
         self.policies
             .modifiers

@@ -19,7 +19,6 @@ pub fn url_rewrite(filters: &[Filter]) -> Option<&UrlRewrite> {
 
 impl Matched {
     /// Returns the new path if `filters` rewrite it.
-    #[doc(hidden)]
     pub fn rewritten_path<'f>(&self, filters: &'f [Filter], path: &str) -> Option<Cow<'f, str>> {
         let modifier = url_rewrite(filters)?.path.as_ref()?;
         let prefix = &self.route_match().path.value;
@@ -27,7 +26,6 @@ impl Matched {
     }
 
     /// Returns the `Location` with which a `redirect` of the rule responds to the request.
-    #[doc(hidden)]
     pub fn location(
         &self,
         redirect: &RequestRedirect,
@@ -47,7 +45,6 @@ impl Matched {
 
     /// Returns the `Location` from the `url` of the rule's redirect, if it has one. The inner value is
     /// `None` if the result would be too long.
-    #[doc(hidden)]
     pub fn redirect_url(
         &self,
         client: &ClientOrigin,

@@ -61,7 +61,6 @@ impl AllOptions {
 
 impl Snapshot {
     /// Returns the later settings of a service, if it has any.
-    #[doc(hidden)]
     #[inline]
     pub fn service_options(&self, name: &Name) -> Option<&Arc<ServiceOptions>> {
         let all = &self.service_options.by_service;
@@ -69,20 +68,17 @@ impl Snapshot {
     }
 
     /// Returns true if any service has `waitForEndpoint`.
-    #[doc(hidden)]
     #[inline]
     pub fn has_waiting_services(&self) -> bool {
         !self.service_options.waiting.is_empty()
     }
 
     /// Returns the zone of each address, for the services with `preferZone`.
-    #[doc(hidden)]
     pub fn zones(&self) -> &OrdMap<Name, Arc<BTreeMap<String, String>>> {
         &self.service_options.zones
     }
 
     /// Returns true if a backend of the rule has `grpcWeb`.
-    #[doc(hidden)]
     pub fn translates_grpc_web(&self, rule: &CompiledRule) -> bool {
         let mut all = rule
             .rule
@@ -93,7 +89,6 @@ impl Snapshot {
     }
 
     /// Returns the services that have later settings.
-    #[doc(hidden)]
     pub fn services_with_options(&self) -> impl Iterator<Item = (&Name, &Arc<ServiceOptions>)> {
         self.service_options.by_service.iter()
     }
@@ -106,7 +101,6 @@ impl Snapshot {
     }
 
     /// Returns a service and those to which it can pass a request, in order.
-    #[doc(hidden)]
     pub fn with_fallbacks<'a>(&'a self, first: &'a Service) -> impl Iterator<Item = &'a Service> {
         let next = |service: &&Service| {
             let name = self.service_options(&service.id.name)?.fallback_service()?;

@@ -11,13 +11,11 @@ use super::{CompiledRule, Matched, Service};
 
 impl Matched {
     /// Returns true if another route, service or guard has a reading of the request's path.
-    #[doc(hidden)]
     pub fn leads_elsewhere(&self, request: &RequestView<'_>) -> bool {
         readings(request.path).is_none() || self.foreign_reading(request).is_some()
     }
 
     /// Returns such a reading, with the rule that it reaches.
-    #[doc(hidden)]
     pub fn foreign_reading(&self, request: &RequestView<'_>) -> Option<(String, &CompiledRule)> {
         let own = &*self.rule;
         let is_foreign = |other: &&CompiledRule| {

@@ -79,7 +79,6 @@ impl Streams {
 
 impl Snapshot {
     /// Returns the routes of a kind that claim exactly this listener or pattern, oldest first.
-    #[doc(hidden)]
     pub fn stream_claimants(
         &self,
         kind: Kind,
@@ -90,7 +89,6 @@ impl Snapshot {
     }
 
     /// Returns all TCP and TLS routes, each with its only rule.
-    #[doc(hidden)]
     pub fn stream_routes(&self) -> impl Iterator<Item = (&ResourceKey, &Arc<CompiledRule>)> {
         self.streams
             .all
@@ -125,7 +123,6 @@ impl Snapshot {
 
     /// Returns the route for a connection to a TCP or TLS listener, and its host pattern. `host` is
     /// the server name in lower case, or empty.
-    #[doc(hidden)]
     pub fn find_stream(
         self: &Arc<Self>,
         listener: &OpenListener,
@@ -148,7 +145,6 @@ impl Snapshot {
     ///
     /// The most specific `hostname` wins. If a TLS and an HTTPS listener have the same one, the
     /// most specific route wins, and then the `TLSRoute`.
-    #[doc(hidden)]
     pub fn stream_listener<'l>(
         &self,
         sharing: &'l [OpenListener],
@@ -191,13 +187,11 @@ impl Snapshot {
     }
 
     /// Returns true if an HTTP route has exactly this host or wildcard.
-    #[doc(hidden)]
     pub fn names_host(&self, pattern: &str) -> bool {
         self.index.hosts().contains(pattern)
     }
 
     /// Returns true if an HTTP route whose name passes `test` has exactly this host or wildcard.
-    #[doc(hidden)]
     pub fn has_route_for(&self, pattern: &str, test: impl Fn(&Name) -> bool) -> bool {
         let mut rules = self.routes.values().filter_map(|route| route.rules.first());
         self.index.hosts().contains(pattern)

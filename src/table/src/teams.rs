@@ -78,7 +78,6 @@ impl Teams {
 
 impl Snapshot {
     /// Returns true if `host` is in use outside `scope`: by a route, a certificate, an issuer or another team.
-    #[doc(hidden)]
     pub fn is_host_taken(&self, host: &str, scope: &Scope) -> bool {
         let is_foreign = |name: &Name| !scope.owns(name.as_str());
         let wildcards = host
@@ -104,7 +103,6 @@ impl Snapshot {
     }
 
     /// Returns the account or the namespace that owns the resources with this name.
-    #[doc(hidden)]
     pub fn team_of(&self, name: &Name) -> Option<&Name> {
         let owner = self.teams.owners(name).min_by_key(|team| !team.is_editor);
         let namespace = || Some(self.policies.namespaces.of(name)?.1);
@@ -112,7 +110,6 @@ impl Snapshot {
     }
 
     /// Returns the account of the team that owns `route`, if it does not also own `service`.
-    #[doc(hidden)]
     pub fn foreign_team(&self, route: &Name, service: &Name) -> Option<&Name> {
         let mut owners = self.teams.owners(route);
         // Other roles count only without an editor, as after an admin has demoted the team.
@@ -127,7 +124,6 @@ impl Snapshot {
 
     /// Returns the start of a service's `files.path` that its links must not leave. That is the grant
     /// of the team that owns the service, or the path's first directory if the grant is gone.
-    #[doc(hidden)]
     pub fn confinement<'f>(&self, service: &Name, files: &'f Files) -> &'f str {
         let owners = self.teams.owners(service);
         let granted = |team: &Team| {
@@ -149,7 +145,6 @@ impl Snapshot {
     }
 
     /// Returns the account of a team that can write `route`, but may not use `listener`.
-    #[doc(hidden)]
     pub fn team_without(&self, listener: &str, route: &Name) -> Option<&Name> {
         let mut owners = self
             .teams
@@ -162,7 +157,6 @@ impl Snapshot {
     }
 
     /// Returns the version of the accounts from which this snapshot was built.
-    #[doc(hidden)]
     pub fn access_version(&self) -> u64 {
         self.teams.version
     }

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgate::tls::ClientFiles;
+use raftgate_identity::tls::ClientFiles;
 use raftgate_testing::cluster::Testbed;
 pub(crate) use raftgate_testing::cluster::{Node, bare};
 pub(crate) use raftgate_testing::wait::{Deadline, TIMEOUT as WAIT_TIMEOUT, eventually};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use raftgate::tls::ClientFiles;
+use raftgate_identity::tls::ClientFiles;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use tokio::task::JoinHandle;
 

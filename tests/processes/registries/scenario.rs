@@ -6,7 +6,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
-use raftgate::model::limits::FEATURE_LEVEL_MAX;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
 use serde_json::{Value, json};
 
 use super::server::{Kind, Registry};

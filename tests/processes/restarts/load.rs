@@ -45,7 +45,7 @@ async fn restart_under_load(rounds: usize) {
         .await;
     let ca = cluster.path().join("shop.pem");
     fs::write(&ca, certificate["certificate"].as_str().unwrap()).unwrap();
-    let files = raftgate::tls::ClientFiles {
+    let files = raftgate_identity::tls::ClientFiles {
         ca: Some(ca),
         ..Default::default()
     };

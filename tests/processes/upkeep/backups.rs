@@ -65,7 +65,7 @@ async fn a_scheduled_backup_and_the_exported_key_restore_a_lost_cluster() {
     machines.start(2).await;
     let ca = machines.0.path().join("shop.pem");
     fs::write(&ca, certificate["certificate"].as_str().unwrap()).unwrap();
-    let files = raftgate::tls::ClientFiles {
+    let files = raftgate_identity::tls::ClientFiles {
         ca: Some(ca),
         ..Default::default()
     };

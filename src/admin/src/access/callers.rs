@@ -37,8 +37,6 @@ pub struct Callers {
     is_loopback_only: bool,
 }
 
-raftgate_base::unwind_safe!(Callers);
-
 /// The result of reading a request's credential.
 #[derive(Debug)]
 #[expect(
@@ -124,7 +122,6 @@ impl Callers {
     }
 
     /// Returns true if a client can use `account` at this node at the time `now`.
-    #[doc(hidden)]
     pub fn can_reach(&self, account: &Account, now: Timestamp) -> bool {
         let lists_identity = |AccountDocument { spec, options }: &AccountDocument| {
             let lists = [&spec.subjects, &spec.groups, &options.subject_patterns];

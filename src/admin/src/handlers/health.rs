@@ -66,7 +66,6 @@ impl Arrival {
 
 /// Returns the calls of a node that cannot start its admin API yet, for `reason`. It is live, but
 /// responds to everything else with 503.
-#[doc(hidden)]
 pub fn starting_router(reason: &'static str) -> Router {
     let not_ready = move || async move {
         let body = Readiness {

@@ -183,7 +183,6 @@ impl Limits {
     }
 
     /// Returns true once any request or count has arrived.
-    #[doc(hidden)]
     pub fn is_used(&self) -> bool {
         self.buckets.get().is_some()
     }

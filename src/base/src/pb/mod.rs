@@ -13,13 +13,6 @@ pub mod peer {
     include!("../../../../proto/raftgate.peer.v1.rs");
 }
 
-/// The protocol between the nodes of a cluster, with the fields of version 0.3.0.
-#[expect(missing_docs, reason = "generated; documented in the proto file")]
-#[allow(clippy::all, reason = "generated")]
-pub mod released_peer {
-    include!("../../../../proto/released/raftgate.peer.v1.rs");
-}
-
 /// The standard gRPC health service (`grpc.health.v1`, "GRPC Health Checking Protocol").
 pub mod health {
     use prost::{DecodeError, Message};

@@ -83,8 +83,6 @@ pub struct ClusterKeys {
     writing: Mutex<()>,
 }
 
-raftgate_base::unwind_safe!(ClusterKeys);
-
 impl std::fmt::Debug for ClusterKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.keys()).finish()
@@ -158,7 +156,6 @@ impl ClusterKeys {
     }
 
     /// Returns all keys of the node, including those from its configuration.
-    #[doc(hidden)]
     pub fn keyring(&self) -> &Keyring {
         &self.keyring
     }
@@ -169,7 +166,6 @@ impl ClusterKeys {
     }
 
     /// Returns true if a rotation can store its new key.
-    #[doc(hidden)]
     pub fn can_rotate(&self) -> bool {
         self.current().len() <= KEYS_BEFORE_ROTATION_MAX
     }
@@ -184,7 +180,6 @@ impl ClusterKeys {
     }
 
     /// Returns the generation of key `id`, for sending to another member.
-    #[doc(hidden)]
     pub fn generation(&self, id: &str) -> u32 {
         self.current()
             .iter()
@@ -225,7 +220,6 @@ impl ClusterKeys {
     }
 
     /// Works like [`ClusterKeys::add`], for a key that may retire others.
-    #[doc(hidden)]
     pub fn add_generation(&self, bytes: &[u8], generation: u32) -> io::Result<String> {
         let invalid = |message| io::Error::new(io::ErrorKind::InvalidInput, message);
         let bytes: Zeroizing<[u8; KEY_BYTES]> = Zeroizing::new(
@@ -317,7 +311,6 @@ impl ClusterKeys {
     }
 
     /// Works like [`ClusterKeys::export`], but puts the `configured` keys first, and returns all IDs.
-    #[doc(hidden)]
     pub fn export_with(
         &self,
         configured: &[ImportedKey],
@@ -368,7 +361,6 @@ impl ClusterKeys {
     /// Imports `keys` for a backup whose current secrets use the keys `in_use`, and creates a key that
     /// seals in their place. Neither a backup nor a key file shows whether a later rotation has retired
     /// its keys. Returns `None` if there are no keys.
-    #[doc(hidden)]
     pub fn import_for(
         dir: &Path,
         keys: &[ImportedKey],

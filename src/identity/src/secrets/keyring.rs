@@ -100,8 +100,6 @@ pub struct Keyring {
     added: watch::Sender<()>,
 }
 
-raftgate_base::unwind_safe!(Keyring);
-
 #[derive(Default)]
 struct KeysOfCluster {
     pending: Vec<Arc<Key>>,
@@ -139,7 +137,6 @@ impl Keyring {
     }
 
     /// Creates a keyring with a fixed, non-secret key, for checks whose result is discarded.
-    #[doc(hidden)]
     pub fn for_dry_runs() -> Keyring {
         Keyring {
             keys: Key::derive(&[0; super::key::KEY_BYTES])
@@ -152,7 +149,6 @@ impl Keyring {
 
     /// Creates a test keyring with one key per byte, each consisting of that byte repeated.
     #[cfg(any(test, feature = "testing"))]
-    #[doc(hidden)]
     pub fn of_bytes(bytes: &[u8]) -> Keyring {
         let key =
             |byte: &u8| Arc::new(Key::derive(&[*byte; super::key::KEY_BYTES]).expect("a key"));
@@ -233,19 +229,16 @@ impl Keyring {
     }
 
     /// Returns the ID of the key used for sealing.
-    #[doc(hidden)]
     pub fn sealing_id(&self) -> Option<String> {
         Some(self.sealing()?.id.clone())
     }
 
     /// Returns the IDs of the keys from files, starting with `secrets.key_file`.
-    #[doc(hidden)]
     pub fn file_ids(&self) -> Vec<String> {
         self.keys.iter().map(|key| key.id.clone()).collect()
     }
 
     /// Limits sealing to the keys with these IDs.
-    #[doc(hidden)]
     pub fn allow_sealing_with(&self, ids: Vec<String>) {
         let before = self.sealing_id();
         self.cluster.write().allowed = Some(ids);
@@ -255,7 +248,6 @@ impl Keyring {
     }
 
     /// Returns true if `stored` is the secret `plain`, under any key of this node.
-    #[doc(hidden)]
     pub fn is_same(&self, place: SecretLocation<'_>, plain: &str, stored: &SealedSecret) -> bool {
         self.open(place, stored)
             .is_ok_and(|own| verify_slices_are_equal(&own, plain.as_bytes()).is_ok())

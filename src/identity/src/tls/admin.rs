@@ -85,7 +85,6 @@ impl AdminTls {
     }
 
     /// Waits until the client certificate of a new connection expires, or `client_ca` no longer trusts it.
-    #[doc(hidden)]
     pub fn distrusted(&self, session: &CommonState) -> impl Future<Output = ()> + use<> {
         let refuses = super::distrust(session);
         let replaced = self.renewing.until(move |current| refuses(&*current.trust));

@@ -180,7 +180,6 @@ impl Authority {
 
     /// Creates a CA that lasts for a century. With a `predecessor`, a second certificate follows the CA's
     /// own, through which those who still trust only the predecessor accept it.
-    #[doc(hidden)]
     pub fn create_lasting(predecessor: Option<&Authority>) -> Result<Issued, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let start = UNIX_EPOCH + EARLY_START;
@@ -194,7 +193,6 @@ impl Authority {
     }
 
     /// Returns a certificate in PEM for `public_key`, which is a `SubjectPublicKeyInfo` in DER.
-    #[doc(hidden)]
     pub fn certify(
         &self,
         subject: Subject<'_>,
@@ -251,7 +249,6 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if `old` is not valid PEM, or in the same cases as [`Authority::issue`].
-    #[doc(hidden)]
     pub fn renew(&self, old: &str, days: u32) -> Result<Option<Issued>, AuthorityError> {
         let chain = pem::certificates(old.as_bytes())?;
         let identity = chain
@@ -262,7 +259,6 @@ impl Authority {
     }
 
     /// Returns the validity period of the CA's own certificate.
-    #[doc(hidden)]
     pub fn validity(&self) -> Option<Validity> {
         Validity::of(&self.certificate).ok()
     }

@@ -29,7 +29,6 @@ impl HandshakeLimit {
     }
 
     /// Works like [`HandshakeLimit::begin`], with a lower limit.
-    #[doc(hidden)]
     pub fn begin_within(&mut self, limit: usize) -> HandshakePermit {
         self.0.retain(|handshake| !handshake.is_closed());
         if self.0.len() >= limit.min(HANDSHAKES_MAX) {

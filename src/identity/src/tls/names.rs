@@ -202,7 +202,6 @@ pub struct Validity {
 
 impl Validity {
     /// Returns the period of the chain in a PEM text.
-    #[doc(hidden)]
     pub fn of_pem(text: &str) -> Option<Validity> {
         Validity::of_chain(&raftgate_model::pem::certificates(text.as_bytes()).ok()?).ok()
     }
@@ -217,7 +216,6 @@ impl Validity {
     }
 
     /// Reads the validity of one certificate.
-    #[doc(hidden)]
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Validity, String> {
         let parsed = parse(certificate)?;
         let validity = parsed.validity();

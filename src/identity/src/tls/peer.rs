@@ -112,14 +112,12 @@ impl PeerTls {
     }
 
     /// Lets [`PeerTls::renew`] sign the certificate too, and enables enrolment.
-    #[doc(hidden)]
     #[must_use]
     pub fn signed_by(self, signer: Option<Signer>) -> PeerTls {
         PeerTls { signer, ..self }
     }
 
     /// Completes once other files than the present ones are in use.
-    #[doc(hidden)]
     pub fn renewed(&self) -> impl Future<Output = ()> + use<> {
         let present = self.renewing.current();
         self.renewing
@@ -127,13 +125,11 @@ impl PeerTls {
     }
 
     /// Returns the signer, if the node has `cluster.tls.ca_key`.
-    #[doc(hidden)]
     pub fn signer(&self) -> Option<&Signer> {
         self.signer.as_ref()
     }
 
     /// Accepts a peer, or a machine that wants to enrol.
-    #[doc(hidden)]
     pub async fn accept_any(
         &self,
         stream: TcpStream,
@@ -186,7 +182,6 @@ impl PeerTls {
 
     /// Completes once the client `node` is distrusted. That happens at the start of a rotation, because
     /// the old CA's key can forge any member. Ephemeral nodes have time until its end.
-    #[doc(hidden)]
     pub fn client_distrusted(
         &self,
         session: &CommonState,
@@ -307,7 +302,6 @@ impl PeerTls {
     }
 
     /// Waits until the CAs no longer trust the peer of a new connection, in either direction.
-    #[doc(hidden)]
     pub fn distrusted(&self, session: &CommonState) -> impl Future<Output = ()> + use<> {
         let refuses = super::distrust(session);
         self.renewing.until(move |current| refuses(&*current.trust))

@@ -158,7 +158,6 @@ impl Access {
     }
 
     /// Returns the number of changes so far.
-    #[doc(hidden)]
     pub fn version(&self) -> u64 {
         self.events.back().map_or(0, |event| event.version)
     }

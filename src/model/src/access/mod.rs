@@ -136,7 +136,6 @@ impl Account {
     }
 
     /// Returns all fields, or `None` if this version cannot read them.
-    #[doc(hidden)]
     pub fn whole(&self) -> Option<&AccountDocument> {
         let read = || AccountDocument::read(&self.document);
         self.spec.get_or_init(read).as_ref()
@@ -196,7 +195,6 @@ impl Access {
     }
 
     /// Returns the scope of the account with this name, if it has one.
-    #[doc(hidden)]
     pub fn scope_of(&self, name: &str) -> Option<&Scope> {
         self.get(&Name::new(name).ok()?)?.spec()?.scope.as_ref()
     }

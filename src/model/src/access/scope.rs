@@ -115,13 +115,11 @@ impl Scope {
     }
 
     /// Returns true if a name can have both `prefix` and one of the scope's prefixes.
-    #[doc(hidden)]
     pub fn overlaps_prefix(&self, prefix: &str) -> bool {
         self.owns(prefix) || self.prefixes.iter().any(|own| own.starts_with(prefix))
     }
 
     /// Returns true if a request can match both an `entry` of `hostnames` and one of the scope's.
-    #[doc(hidden)]
     pub fn overlaps_host(&self, entry: &str) -> bool {
         let (host, path) = host_and_path(entry);
         entry != FREE_HOSTS
@@ -195,7 +193,6 @@ impl Scope {
     }
 
     /// Checks that the account may name a listener that has `routes: Named` or `protocol: TCP`.
-    #[doc(hidden)]
     pub fn check_listener(&self, name: &str) -> Checked {
         let checked = self.check_entry(&format!("{}/{name}", Kind::LISTENER), |it, own| it == own);
         checked.map_err(|error| error.at("/listeners"))
@@ -211,7 +208,6 @@ impl Scope {
 
     /// Returns true if the account may add routes for hosts that it does not name. The configuration then decides
     /// whether such a host is free.
-    #[doc(hidden)]
     pub fn takes_free_hosts(&self) -> bool {
         self.hostnames.iter().any(|entry| entry == FREE_HOSTS)
     }
@@ -287,7 +283,6 @@ impl Scope {
     }
 
     /// Returns the length of the start of `path` that the scope's widest matching `Files` entry names.
-    #[doc(hidden)]
     pub fn granted_directory(&self, root: &str, path: &str) -> Option<usize> {
         let start = format!("Files/{root}/");
         let entry = format!("{start}{path}");

@@ -117,7 +117,6 @@ impl Stored for Pause {
 
 impl Pause {
     /// Returns true if the pause has not ended, and its end does not come from a wrong clock.
-    #[doc(hidden)]
     pub fn is_active(&self, now: Timestamp) -> bool {
         self.until > now && !is_beyond(self.until, RETRY_AFTER_MAX, now)
     }

@@ -193,7 +193,6 @@ fn is_beyond(time: Timestamp, delay: u64, now: Timestamp) -> bool {
 
 impl Schedule {
     /// Returns the schedule without the times that only a wrong clock can have written.
-    #[doc(hidden)]
     #[must_use]
     pub fn plausible_at(mut self, now: Timestamp) -> Schedule {
         let reset = |time: &mut Timestamp, delay| {

@@ -184,11 +184,9 @@ impl Kind {
     /// A route for TLS connections, by server name (Gateway API `TLSRoute`).
     pub const TLS_ROUTE: Kind = Kind::Unknown(11);
     /// A route for the flows of UDP listeners (Gateway API `UDPRoute`).
-    #[doc(hidden)]
     pub const UDP_ROUTE: Kind = Kind::Unknown(12);
 
     /// The kinds that this version serves. The list grows in later versions.
-    #[doc(hidden)]
     pub const ALL: [Kind; 12] = [
         Kind::Route,
         Kind::Service,
@@ -227,31 +225,26 @@ impl Kind {
     }
 
     /// Returns the kinds that match requests.
-    #[doc(hidden)]
     pub fn routes() -> impl Iterator<Item = Kind> {
         Kind::ALL.into_iter().filter(|kind| kind.is_route())
     }
 
     /// Returns true if resources of this kind match requests.
-    #[doc(hidden)]
     pub fn is_route(self) -> bool {
         self.route_reader().is_some()
     }
 
     /// Returns true if resources of this kind match whole connections or flows.
-    #[doc(hidden)]
     pub fn is_stream_route(self) -> bool {
         self == Kind::TLS_ROUTE || self.claims_listeners()
     }
 
     /// Returns true if a route of this kind gets everything that arrives at its listeners.
-    #[doc(hidden)]
     pub fn claims_listeners(self) -> bool {
         matches!(self, Kind::TCP_ROUTE | Kind::UDP_ROUTE)
     }
 
     /// Returns the parser of the spec, if the kind is a route.
-    #[doc(hidden)]
     pub fn route_reader(self) -> Option<RouteReader> {
         match self.info().role {
             Role::Route { read, .. } => Some(read),
@@ -260,7 +253,6 @@ impl Kind {
     }
 
     /// Returns the parser of all fields, if the kind is a route.
-    #[doc(hidden)]
     pub fn settings_reader(self) -> Option<SettingsReader> {
         match self.info().role {
             Role::Route { read_all, .. } => Some(read_all),
@@ -269,13 +261,11 @@ impl Kind {
     }
 
     /// Returns true for a route that matches only gRPC calls. It cannot share a host with others.
-    #[doc(hidden)]
     pub fn is_grpc(self) -> bool {
         matches!(self.info().role, Role::Route { is_grpc: true, .. })
     }
 
     /// Returns true if requests are counted for each resource of this kind.
-    #[doc(hidden)]
     pub fn has_traffic(self) -> bool {
         self.is_stream_route() || !matches!(self.info().role, Role::Setting)
     }

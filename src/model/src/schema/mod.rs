@@ -179,7 +179,6 @@ impl Type {
     const UNBOUNDED: RangeInclusive<u32> = 0..=u32::MAX - 1;
 
     /// Returns true for a whole number without an upper bound.
-    #[doc(hidden)]
     pub fn is_count(&self) -> bool {
         matches!(self, Type::Integer(range) if *range == Type::UNBOUNDED)
     }

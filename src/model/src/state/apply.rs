@@ -449,7 +449,6 @@ impl State {
 
     /// Changes the state without a command, to simulate corruption.
     #[cfg(any(test, feature = "testing"))]
-    #[doc(hidden)]
     pub fn tamper(&mut self) {
         let key = ResourceKey::new(crate::Kind::Route, crate::Name::bound("0"));
         let spec = b"{}".as_slice().into();

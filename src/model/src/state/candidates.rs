@@ -8,19 +8,16 @@ use crate::{Operation, Outcome, Precondition, Refusal, Revision};
 
 impl State {
     /// Returns the uploads of trials.
-    #[doc(hidden)]
     pub fn trial_uploads(&self) -> impl Iterator<Item = TrialUpload> {
         self.staging.ids().filter_map(TrialUpload::of)
     }
 
     /// Returns the operations of a trial, unless it was promoted or aborted.
-    #[doc(hidden)]
     pub fn trial_operations(&self, trial: &Record) -> Option<impl Iterator<Item = &Operation>> {
         Some(self.staging.get(trial.upload())?.operations())
     }
 
     /// Returns the operations of all trials and unfinished uploads.
-    #[doc(hidden)]
     pub fn staged_operations(&self) -> impl Iterator<Item = &Operation> {
         self.staging
             .chunks()
@@ -28,7 +25,6 @@ impl State {
     }
 
     /// Returns the revision that a trial has become within the last ten minutes.
-    #[doc(hidden)]
     pub fn promotion_of(&self, trial: &Record) -> Option<Revision> {
         match self.idempotency.look_up(&trial.activation_key()) {
             Lookup::Same(Outcome::Applied { revision, .. }) => Some(revision),
@@ -37,13 +33,11 @@ impl State {
     }
 
     /// Returns the refusal for the first of `preconditions` that is false.
-    #[doc(hidden)]
     pub fn check_preconditions(&self, preconditions: &[Precondition]) -> Result<(), Refusal> {
         self.first_broken(preconditions).map_or(Ok(()), Err)
     }
 
     /// Returns this state with the operations of a trial, unless the trial cannot be promoted any more.
-    #[doc(hidden)]
     pub fn with_trial(&self, trial: &Running) -> Option<State> {
         let record = &trial.record;
         self.check_preconditions(&trial.preconditions).ok()?;
@@ -58,7 +52,6 @@ impl State {
 
     /// Returns this state with the changes that `candidate` has made to `old`, an earlier state.
     /// Returns `None` if another write has changed one of those resources. Takes O(writes) time.
-    #[doc(hidden)]
     pub fn with_changes_of(&self, candidate: &State, old: &State) -> Option<State> {
         let mut next = State {
             resources: candidate.resources.clone(),
@@ -75,7 +68,6 @@ impl State {
     }
 
     /// Returns this state with the revision and the resources of `past`.
-    #[doc(hidden)]
     pub fn holding(self, past: &State) -> State {
         State {
             revision: past.revision,

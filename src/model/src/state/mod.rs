@@ -129,7 +129,6 @@ impl State {
     }
 
     /// Returns the IDs of all removed members, except for ephemeral nodes.
-    #[doc(hidden)]
     pub fn removed_members(&self) -> impl Iterator<Item = NodeId> {
         self.removed_members.keys().copied()
     }
@@ -146,19 +145,16 @@ impl State {
     }
 
     /// Returns true if `id` belongs to an ephemeral node, or is reserved for one.
-    #[doc(hidden)]
     pub fn is_ephemeral(&self, id: NodeId) -> bool {
         self.feature_level >= SCALE_LEVEL && EPHEMERAL_IDS.contains(&id)
     }
 
     /// Returns the ID for the next ephemeral node. A lower ID that is no member counts as removed.
-    #[doc(hidden)]
     pub fn next_ephemeral_id(&self) -> NodeId {
         EPHEMERAL_IDS.start.saturating_add(self.ephemeral_ids)
     }
 
     /// Advances the counter past `id`, if that member is ephemeral.
-    #[doc(hidden)]
     pub fn note_member(&mut self, id: NodeId) {
         if self.is_ephemeral(id) {
             self.ephemeral_ids = self.ephemeral_ids.max(id - EPHEMERAL_IDS.start + 1);
@@ -262,7 +258,6 @@ impl State {
     }
 
     /// Returns true if `key` is already remembered, or if the account `team` has room for it.
-    #[doc(hidden)]
     pub fn has_room_for_key(&self, team: &str, key: &IdempotencyKey, now: Timestamp) -> bool {
         let mut memory = self.idempotency.clone();
         if self.feature_level < crate::limits::CLOCK_LEVEL {
@@ -310,7 +305,6 @@ impl State {
     }
 
     /// Returns a state that has the same resources and nothing else. Takes O(1) time.
-    #[doc(hidden)]
     pub fn only_resources(&self) -> State {
         State {
             resources: self.resources.clone(),

@@ -12,7 +12,6 @@ impl State {
     ///
     /// Sessions compare their status version with that of logouts. The version therefore skips those
     /// that the old cluster may still have reached.
-    #[doc(hidden)]
     #[must_use]
     pub fn succeeding(mut self, cluster: &str) -> State {
         if self.feature_level >= SCALE_LEVEL {
@@ -24,13 +23,11 @@ impl State {
     }
 
     /// Returns the IDs of the clusters that this state comes from.
-    #[doc(hidden)]
     pub fn origins(&self) -> impl Iterator<Item = &str> {
         self.status.under(ORIGIN).map(|(cluster, _)| cluster)
     }
 
     /// Returns true if this state comes from `cluster`, and has something to serve.
-    #[doc(hidden)]
     pub fn succeeds(&self, cluster: &str) -> bool {
         !self.resources.is_empty() && self.status.get(&format!("{ORIGIN}{cluster}")).is_some()
     }

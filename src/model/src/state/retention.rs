@@ -45,7 +45,6 @@ impl State {
 
     /// Returns the latest revision whose changes are unknown and may matter. They may if their
     /// author has no scope, or one that `is_relevant`.
-    #[doc(hidden)]
     pub fn history_start(&self, is_relevant: impl Fn(&Scope) -> bool) -> Revision {
         self.latest_unknown(&self.only_counts().collect::<Vec<_>>(), is_relevant)
     }
@@ -69,14 +68,12 @@ impl State {
     }
 
     /// Like [`State::difference`], but skips the revisions whose changes are gone.
-    #[doc(hidden)]
     pub fn kept_difference(&self, from: Revision, to: Revision) -> Vec<Change> {
         self.history.kept_difference(from, to)
     }
 
     /// Returns the net changes of `keys` after the revision `from`, ordered by key. Returns `None`
     /// if the history no longer shows what one of them was then.
-    #[doc(hidden)]
     pub fn difference_of(
         &self,
         keys: &BTreeSet<ResourceKey>,

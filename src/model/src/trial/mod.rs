@@ -76,7 +76,6 @@ impl TrialId {
 
 impl Kind {
     /// Returns true if a change of this kind can be split by request.
-    #[doc(hidden)]
     pub fn can_be_tried(self) -> bool {
         matches!(
             self,

@@ -327,7 +327,6 @@ impl KeptRequests {
 
 impl Metrics {
     /// Returns the node's failed and slow requests.
-    #[doc(hidden)]
     pub fn kept(&self) -> &KeptRequests {
         &self.kept
     }

@@ -80,7 +80,6 @@ impl From<tonic::transport::Error> for TracesError {
 
 impl TracesError {
     /// Creates an error with this message, which names its configuration key.
-    #[doc(hidden)]
     pub fn new(message: String) -> TracesError {
         TracesError(message.into())
     }
@@ -173,7 +172,6 @@ pub(crate) struct CurrentExport(Mutex<Weak<Shared>>);
 
 impl Metrics {
     /// Selects the exporter whose problems are reported. The former one sends its rest to the same collectors.
-    #[doc(hidden)]
     pub fn set_exporter(&self, traces: Option<&Traces>) {
         if let Some((former, next)) = self.exporter().zip(traces) {
             former
@@ -187,14 +185,12 @@ impl Metrics {
     }
 
     /// Returns a sentence for each signal that does not fully reach its collector.
-    #[doc(hidden)]
     pub fn export_problems(&self) -> Vec<String> {
         let current = self.export.0.lock().upgrade();
         current.map_or_else(Vec::new, |shared| shared.link.problems(time::now()))
     }
 
     /// Returns the handle of the running exporter, if there is one.
-    #[doc(hidden)]
     pub fn exporter(&self) -> Option<Traces> {
         self.export.0.lock().upgrade().map(Traces)
     }
@@ -229,7 +225,6 @@ impl Traces {
     }
 
     /// Returns a handle, and the work that exports its signals until the last clone is dropped.
-    #[doc(hidden)]
     pub fn new(
         settings: &ExportSettings,
         node_id: u64,
@@ -280,7 +275,6 @@ impl Traces {
     }
 
     /// Returns the sampler and the formats of headers, if spans are exported.
-    #[doc(hidden)]
     pub fn tracer(&self) -> Option<(Sampler, Propagators)> {
         let shared = &*self.0;
         shared
@@ -295,7 +289,6 @@ impl Traces {
     }
 
     /// Works like [`Traces::record`], with the request's steps and later fields.
-    #[doc(hidden)]
     pub fn record_with(&self, mut span: Span, timeline: Timeline) {
         if let Some(queue) = &self.0.spans {
             shorten(&mut span.entry);
@@ -305,7 +298,6 @@ impl Traces {
     }
 
     /// Returns true if the access log is exported.
-    #[doc(hidden)]
     pub fn exports_logs(&self) -> bool {
         self.0.logs.is_some()
     }

@@ -56,7 +56,6 @@ pub struct Counts {
 
 impl Counts {
     /// Returns the requests in each bucket of [`BUCKET_BOUNDS`].
-    #[doc(hidden)]
     pub fn all_buckets(&self) -> Buckets {
         let mut all = Buckets::default();
         all[..12].copy_from_slice(&self.buckets);

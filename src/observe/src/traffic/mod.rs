@@ -132,7 +132,6 @@ impl PairHistory {
 impl Metrics {
     /// Counts a new connection for its route, with the status that a request would have had. The
     /// node's own figures include only requests.
-    #[doc(hidden)]
     pub fn note_connection(&self, pair: Pair, status: &str) {
         let mut traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
         traffic

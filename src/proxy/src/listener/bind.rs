@@ -60,7 +60,6 @@ impl BoundListener {
 
     /// Sets the roles of all listeners on the address. An HTTP listener must come first, if there
     /// is one.
-    #[doc(hidden)]
     pub fn set_roles(&mut self, roles: Arc<[OpenListener]>) {
         self.roles = roles;
     }
@@ -90,7 +89,6 @@ impl BoundListener {
     }
 
     /// Returns true if this is a UDP listener.
-    #[doc(hidden)]
     pub fn is_udp(&self) -> bool {
         !self.datagram_sockets.is_empty()
     }

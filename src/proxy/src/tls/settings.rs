@@ -156,7 +156,6 @@ impl Tls {
     }
 
     /// Works like [`Tls::new`], with the certificates and clients of `role`.
-    #[doc(hidden)]
     pub fn with_role(
         config: &ListenerTlsConfig,
         http2: bool,
@@ -266,7 +265,6 @@ impl Tls {
     }
 
     /// Returns the lists of revoked client certificates.
-    #[doc(hidden)]
     pub fn revocation_lists(&self) -> Option<&RevocationLists> {
         self.origin.revoked.as_deref()
     }

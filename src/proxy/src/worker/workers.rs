@@ -200,7 +200,6 @@ impl Inbox {
 
 impl ProxyHandle {
     /// Lets the proxy coordinate the renewals and logouts of sessions with `members`.
-    #[doc(hidden)]
     pub fn share_sessions(&self, members: Box<dyn Members>) -> Inbox {
         self.renewals.members.get_or_init(|| members);
         Inbox(Arc::clone(&self.workers))
@@ -229,7 +228,6 @@ impl ProxyHandle {
 
     /// Binds the UDP ports that listeners with HTTP/3 lack. It should be repeated while [`Self::has_http3`]
     /// is true.
-    #[doc(hidden)]
     pub fn bind_udp(&mut self) {
         for part in self.udp.bind_missing() {
             let _ = self.workers[part.worker].send(Command::ListenQuic(Box::new(part)));
@@ -237,7 +235,6 @@ impl ProxyHandle {
     }
 
     /// Replaces the access log and the exporter.
-    #[doc(hidden)]
     pub fn set_sinks(&self, sinks: &RequestSinks) {
         for worker in self.workers.iter() {
             let _ = worker.send(Command::SetSinks(sinks.clone()));
@@ -245,13 +242,11 @@ impl ProxyHandle {
     }
 
     /// Returns true if any listener has HTTP/3.
-    #[doc(hidden)]
     pub fn has_http3(&self) -> bool {
         self.udp.is_used()
     }
 
     /// Returns the current problems of the UDP ports.
-    #[doc(hidden)]
     pub fn udp_problems(&self) -> Vec<UdpProblem> {
         self.udp.problems()
     }
@@ -268,7 +263,6 @@ impl ProxyHandle {
     }
 
     /// Works like [`ProxyHandle::set`], with the roles of [`BoundListener::set_roles`].
-    #[doc(hidden)]
     pub fn set_with_roles(
         &mut self,
         address: SocketAddr,
@@ -301,19 +295,16 @@ impl ProxyHandle {
     }
 
     /// Closes the UDP listener at `address`, and ends its flows. Returns once the address is free.
-    #[doc(hidden)]
     pub async fn close_udp(&mut self, address: SocketAddr) {
         command_all(&self.workers, |closed| Command::CloseUdp(address, closed)).await;
     }
 
     /// Waits until every worker uses the listeners and options that have been set so far.
-    #[doc(hidden)]
     pub async fn changes_applied(&self) {
         command_all(&self.workers, Command::Confirm).await;
     }
 
     /// Returns the controls for a restart in place, which also work during the drain.
-    #[doc(hidden)]
     pub fn succession(&self) -> Succession {
         Succession {
             census: Arc::clone(&self.census),

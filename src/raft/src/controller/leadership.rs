@@ -115,7 +115,6 @@ impl Leadership {
     ///
     /// A transaction has no term, so only its preconditions stop a former leader. The caller must
     /// check [`states`](Leadership::states) for the result.
-    #[doc(hidden)]
     pub async fn write_resources(
         &self,
         transaction: Transaction,
@@ -132,7 +131,6 @@ impl Leadership {
     }
 
     /// Proposes to replace specs in the history, and waits up to `timeout` for the commit.
-    #[doc(hidden)]
     pub async fn rewrite_history(
         &self,
         rewrites: Vec<Rewrite>,

@@ -101,13 +101,11 @@ pub(crate) fn members_to_compact(shared: &Shared, key: &str) -> Option<Vec<NodeI
 impl Node {
     /// Returns the members whose log or snapshots may have secrets under another encryption key than `key`.
     /// Returns `None` while the state itself may have some.
-    #[doc(hidden)]
     pub fn members_to_compact(&self, key: &str) -> Option<Vec<NodeId>> {
         members_to_compact(&self.shared(), key)
     }
 
     /// Returns true if a reachable member has not completed the compaction for `key`.
-    #[doc(hidden)]
     pub fn is_compacting(&self, key: &str) -> bool {
         let shared = self.shared();
         let mut members = members_to_compact(&shared, key).into_iter().flatten();

@@ -27,7 +27,6 @@ impl BrokenLinks {
 
 impl Node {
     /// Returns the broken links that the other voters report, apart from those to silent voters.
-    #[doc(hidden)]
     pub fn broken_links(&self) -> Vec<BrokenLink> {
         reported_links(&self.shared().core)
     }

@@ -165,7 +165,6 @@ impl Keys {
 
 impl Node {
     /// Returns the encryption keys of all members.
-    #[doc(hidden)]
     pub fn key_census(&self) -> KeyCensus {
         self.shared().attached.keys.key_census(&self.shared().core)
     }

@@ -80,7 +80,6 @@ pub struct Backup {
 
 impl Backup {
     /// Returns true if the file starts like a backup, or is a blank file named like one. Blocks.
-    #[doc(hidden)]
     pub fn is_in(path: &Path) -> bool {
         // The last byte of the magic number is the format's version.
         let mut start = [0; MAGIC.len() - 1];
@@ -132,7 +131,6 @@ impl Backup {
     }
 
     /// Returns the backup of a cluster that has stored nothing.
-    #[doc(hidden)]
     pub fn empty() -> Backup {
         Backup {
             state: State::default(),
@@ -140,7 +138,6 @@ impl Backup {
     }
 
     /// Applies a command before the restore.
-    #[doc(hidden)]
     pub fn apply(&mut self, command: &Command) {
         self.state.apply(command);
     }

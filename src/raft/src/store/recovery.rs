@@ -264,7 +264,6 @@ impl Survivor {
     }
 
     /// Returns the former leader, if it has acknowledged changes that this node has lost.
-    #[doc(hidden)]
     pub fn better_survivor(&self) -> Option<NodeId> {
         let floor = self.floor.filter(|_| self.floor > self.report.last)?;
         Some(floor.leader_id.node_id)

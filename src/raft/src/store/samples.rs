@@ -57,8 +57,6 @@ pub struct Samples {
     kept: Arc<Mutex<Kept>>,
 }
 
-raftgate_base::unwind_safe!(Samples);
-
 #[derive(Debug, Default)]
 struct Kept {
     /// Samples from the end of each batch, oldest first.

@@ -58,14 +58,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 impl Node {
     /// Returns the CA with which this node signs.
-    #[doc(hidden)]
     pub fn signing_key(&self) -> Option<Arc<SigningKey>> {
         self.shared().ca.signing_key()
     }
 
     /// Returns the members that would keep their private key in a rotation, because their version is
     /// too old or they cannot write their files.
-    #[doc(hidden)]
     pub fn members_keeping_key(&self) -> Vec<NodeId> {
         let shared = self.shared();
         let mut members = shared.core.permanent_members();
@@ -79,7 +77,6 @@ impl Node {
     }
 
     /// Returns the permanent members that are known to lack `cluster.tls.ca_key`.
-    #[doc(hidden)]
     pub fn members_without_signer(&self) -> Vec<NodeId> {
         let shared = self.shared();
         let core = &shared.core;

@@ -52,7 +52,6 @@ pub trait Host: Debug + Send + Sync {
 
 impl Node {
     /// Connects the node to its process. Later calls have no effect.
-    #[doc(hidden)]
     pub fn set_host(&self, host: Box<dyn Host>) {
         let _ = self.shared().attached.host.set(host);
     }

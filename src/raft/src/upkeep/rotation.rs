@@ -66,26 +66,22 @@ pub(crate) async fn run(node: Node) {
 
 impl Node {
     /// Returns the state of the rotation, if one is unfinished.
-    #[doc(hidden)]
     pub fn rotation(&self) -> Option<RotationProgress> {
         progress(&self.shared())
     }
 
     /// Returns the new encryption key of the unfinished rotation, once all members encrypt with that key.
-    #[doc(hidden)]
     pub fn rotated_key(&self) -> Option<String> {
         rotated_key(&self.shared().core, &self.shared().attached.keys)
     }
 
     /// Returns the secrets that the unfinished rotation has yet to encrypt with its new key.
-    #[doc(hidden)]
     pub fn unrotated_secrets(&self) -> Vec<Holder> {
         let key = self.rotated_key();
         key.map_or_else(Vec::new, |key| unrotated(&self.state(), &key))
     }
 
     /// Returns false if this node has too many encryption keys to store those of another rotation.
-    #[doc(hidden)]
     pub fn has_room_for_keys(&self) -> bool {
         let shared = self.shared();
         let sharing = shared.attached.keys.sharing.get();

@@ -146,24 +146,20 @@ impl Acme {
 
 impl Snapshot {
     /// Returns the status documents from which this snapshot was built.
-    #[doc(hidden)]
     pub fn status(&self) -> &Status {
         self.acme.issued.status()
     }
 
-    #[doc(hidden)]
     pub fn acme_issuer(&self, name: &Name) -> Option<&Arc<Issuer>> {
         self.acme.issuers.get(name)
     }
 
     /// Returns the issuers, by name.
-    #[doc(hidden)]
     pub fn acme_issuers(&self) -> impl Iterator<Item = &Arc<Issuer>> {
         self.acme.issuers.values()
     }
 
     /// Returns true if there is an issuer, or something that an issuer has left behind.
-    #[doc(hidden)]
     pub fn uses_acme(&self) -> bool {
         let mut documents = self.status().under("");
         !self.acme.issuers.is_empty() || documents.any(|(key, _)| is_of_acme(key))
@@ -171,20 +167,17 @@ impl Snapshot {
 
     /// Returns the response to a request for `path`, if that is the path of a pending HTTP-01
     /// challenge. The host is ignored, because a proxy in front may have redirected the CA.
-    #[doc(hidden)]
     pub fn http_challenge(&self, path: &str) -> Option<&str> {
         let token = path.strip_prefix(CHALLENGE_PATH)?;
         self.challenge(|it| it.kind == ChallengeKind::Http && it.token == token)
     }
 
     /// Returns the key authorization of the pending TLS-ALPN-01 challenge for `host`.
-    #[doc(hidden)]
     pub fn alpn_challenge(&self, host: &str) -> Option<&str> {
         self.challenge(|it| it.kind == ChallengeKind::TlsAlpn && it.host == host)
     }
 
     /// Returns true if the CA may be about to fetch the response to an HTTP-01 challenge for `host`.
-    #[doc(hidden)]
     pub fn awaits_http_challenge(&self, host: &str) -> bool {
         self.challenge(|it| it.kind == ChallengeKind::Http && it.host.eq_ignore_ascii_case(host))
             .is_some()
@@ -201,7 +194,6 @@ impl Snapshot {
     }
 
     /// Returns the reason why this node cannot use the issued certificate with this ID.
-    #[doc(hidden)]
     pub fn issued_error(&self, id: &str) -> Option<&str> {
         self.acme.issued.error(id)
     }

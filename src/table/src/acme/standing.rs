@@ -124,7 +124,6 @@ impl Attempt {
 
 impl Snapshot {
     /// Reads the documents about `wanted` at `source`. `status` may be newer than this table's.
-    #[doc(hidden)]
     pub fn standing(
         &self,
         status: &Status,
@@ -153,7 +152,6 @@ impl Snapshot {
 
     /// Returns the next attempt for each of `all` that has a source. The orders that are due share the budget in the
     /// leader's order. The certificate with the ID `requested` counts as requested by a client.
-    #[doc(hidden)]
     pub fn attempts(
         &self,
         all: &[Wanted],

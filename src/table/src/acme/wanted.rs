@@ -52,13 +52,11 @@ fn source(issuer: &Arc<Issuer>, hosts: &[String]) -> Result<Source, String> {
 impl Snapshot {
     /// Returns the wanted certificates. If an issuer has `routes`, the time is linear in the number
     /// of distinct hosts.
-    #[doc(hidden)]
     pub fn wanted_certificates(&self) -> Vec<Wanted> {
         self.wanted_certificates_at(now())
     }
 
     /// Works like [`Snapshot::wanted_certificates`] at the time `now`.
-    #[doc(hidden)]
     pub fn wanted_certificates_at(&self, now: Timestamp) -> Vec<Wanted> {
         let requests = self.acme.requests.values();
         let of_resources =
@@ -71,7 +69,6 @@ impl Snapshot {
 
     /// Returns the source that steps in if the issuer of `wanted` fails, or the reason why it
     /// cannot. Returns `None` if the issuer has no `fallback`.
-    #[doc(hidden)]
     pub fn fallback_source(&self, wanted: &Wanted) -> Option<Result<Source, String>> {
         let issuer = self.acme.issuers.get(&wanted.issuer_name)?;
         let exists = self.acme.issuers.contains_key(issuer.fallback.as_ref()?);
@@ -86,13 +83,11 @@ impl Snapshot {
 
     /// Returns the certificate that expires first among those that serve the hosts of `wanted`, or
     /// `None` if a host has none yet.
-    #[doc(hidden)]
     pub fn certificate_of(&self, wanted: &Wanted) -> Option<&Arc<Certificate>> {
         self.certificate_of_at(wanted, now())
     }
 
     /// Works like [`Snapshot::certificate_of`] at the time `now`.
-    #[doc(hidden)]
     pub fn certificate_of_at(&self, wanted: &Wanted, now: Timestamp) -> Option<&Arc<Certificate>> {
         let hosts = wanted.hosts.iter();
         let all: Option<Vec<_>> = hosts.map(|host| self.serving(wanted, host, now)).collect();
@@ -109,7 +104,6 @@ impl Snapshot {
 
     /// Returns the directory of a CA that the issuer no longer uses, if its certificate is served
     /// for a host of `wanted`.
-    #[doc(hidden)]
     pub fn former_ca_of(&self, wanted: &Wanted) -> Option<&str> {
         let issuer = self.acme.issuers.get(&wanted.issuer_name)?;
         wanted.hosts.iter().find_map(|host| {
@@ -121,7 +115,6 @@ impl Snapshot {
     }
 
     /// Returns the name under which users know a certificate that serves `host`.
-    #[doc(hidden)]
     pub fn name_of(&self, certificate: &Arc<Certificate>, host: &str) -> Name {
         let patterns = certificate.hosts.iter().map(String::as_str);
         let mut requests = patterns.flat_map(|pattern| {
@@ -156,7 +149,6 @@ impl Snapshot {
 
     /// Returns the certificate that the host of a route gets unless `maxCertificates` is reached. This takes
     /// constant time.
-    #[doc(hidden)]
     pub fn wanted_for_host(&self, host: &str) -> Option<Wanted> {
         let issuer = self
             .issuer_for_host(host)
@@ -169,7 +161,6 @@ impl Snapshot {
     }
 
     /// Returns the issuer that may order a certificate for `host` if a route has it.
-    #[doc(hidden)]
     pub fn issuer_for_host(&self, host: &str) -> Option<&Arc<Issuer>> {
         let issuer = self.acme.issuer_of_routes(host)?;
         (self.coverage(host, issuer, now()) != Coverage::Valid).then_some(issuer)

@@ -72,7 +72,6 @@ impl Snapshot {
     }
 
     /// Returns the headers that any rule for `service` makes from the caller's name or claims.
-    #[doc(hidden)]
     pub fn identity_templates<'a>(
         &'a self,
         service: &'a Service,
@@ -95,7 +94,6 @@ impl Snapshot {
     }
 
     /// Returns all headers in which a policy names the caller.
-    #[doc(hidden)]
     pub fn identity_headers_of(
         &self,
         policy: &Name,

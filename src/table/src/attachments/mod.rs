@@ -216,19 +216,16 @@ impl Snapshot {
     }
 
     /// Returns all sections of a policy.
-    #[doc(hidden)]
     pub fn sections(&self, name: &Name) -> Option<Sections<'_>> {
         Some(self.policies.sections(self.policy(name)?))
     }
 
     /// Returns the rules of all HTTP routes, including the generated ones.
-    #[doc(hidden)]
     pub fn all_rules(&self) -> impl Iterator<Item = &Arc<CompiledRule>> {
         self.routes.values().flat_map(|route| &route.rules)
     }
 
     /// Returns false if only a listener can attach policies to the rule.
-    #[doc(hidden)]
     pub fn may_have_own_guard(&self, rule: &CompiledRule) -> bool {
         self.guards.may_have_guards(rule)
     }
@@ -252,7 +249,6 @@ impl Snapshot {
     }
 
     /// Returns the header modifiers of a policy, if it applies and has any.
-    #[doc(hidden)]
     pub fn modifiers_of(&self, attached: &AttachedPolicy) -> Option<&Arc<PolicyOptions>> {
         attached
             .spec()
@@ -260,7 +256,6 @@ impl Snapshot {
     }
 
     /// Returns the lowest limit that the policies of `chain` have for a request's body.
-    #[doc(hidden)]
     #[inline]
     pub fn body_limit(&self, chain: &[AttachedPolicy]) -> Option<u64> {
         let limits = chain
@@ -270,13 +265,11 @@ impl Snapshot {
     }
 
     /// Returns the script of a policy, if the policy applies.
-    #[doc(hidden)]
     pub fn script_of(&self, attached: &AttachedPolicy) -> Option<&Arc<Script>> {
         self.modifiers_of(attached)?.script.as_ref()
     }
 
     /// Returns true if a policy has a script, whether or not it is enabled.
-    #[doc(hidden)]
     pub fn has_script(&self, policy: &Name) -> bool {
         self.policies
             .modifiers
@@ -286,7 +279,6 @@ impl Snapshot {
 
     /// Returns the scripts of `chain` in the order in which they see a request. Those of the service
     /// come last, so that no other script sees a credential that they set.
-    #[doc(hidden)]
     pub fn scripts<'c>(
         &self,
         chain: &'c [AttachedPolicy],
@@ -316,7 +308,6 @@ impl Snapshot {
     }
 
     /// Returns the field `apiKey.headers` of a policy.
-    #[doc(hidden)]
     pub fn key_headers(&self, policy: &Name) -> &[HeaderName] {
         self.policies
             .modifiers
@@ -325,13 +316,11 @@ impl Snapshot {
     }
 
     /// Returns the field `appliesTo` of a policy.
-    #[doc(hidden)]
     pub fn place_of(&self, policy: &Name) -> Option<&Place> {
         self.policies.modifiers.get(policy)?.place.as_ref()
     }
 
     /// Returns false if the table has no policy, and no rule names one.
-    #[doc(hidden)]
     pub fn may_have_guards(&self) -> bool {
         !self.policies.by_name.is_empty() || self.guards.has_references()
     }
@@ -347,7 +336,6 @@ impl Snapshot {
     }
 
     /// Returns true if any policy has `appliesTo`.
-    #[doc(hidden)]
     #[inline]
     pub fn has_places(&self) -> bool {
         !self.policies.placed.is_empty()
@@ -368,7 +356,6 @@ impl Snapshot {
     }
 
     /// Returns true if a policy with a guard names `listener`, or a route is bound to it.
-    #[doc(hidden)]
     pub fn has_own_rules(&self, listener: &str) -> bool {
         let is_own_guard = |policy: &Arc<Policy>| {
             policy.spec.enabled
@@ -393,7 +380,6 @@ impl Snapshot {
 
     /// Returns a rule's policies, as one chain for each service that receives a share of the
     /// requests.
-    #[doc(hidden)]
     pub fn policy_chains(&self, rule: &CompiledRule, listener: &str) -> Vec<Vec<AttachedPolicy>> {
         let backends = rule
             .rule
@@ -417,7 +403,6 @@ impl Snapshot {
     }
 
     /// Returns the policies that attach themselves to `listener`.
-    #[doc(hidden)]
     pub fn listener_policies<'a>(
         &'a self,
         listener: &'a str,
@@ -427,7 +412,6 @@ impl Snapshot {
     }
 
     /// Returns the distinct policies of a rule for one listener and service.
-    #[doc(hidden)]
     pub fn policy_chain(
         &self,
         rule: &CompiledRule,

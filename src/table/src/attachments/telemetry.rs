@@ -44,7 +44,6 @@ fn combined<'t>(sections: impl Iterator<Item = (&'t Telemetry, bool)>) -> Teleme
 
 impl Snapshot {
     /// Returns the telemetry of a request that has these policies on this listener.
-    #[doc(hidden)]
     pub fn telemetry(&self, chain: &[AttachedPolicy], listener: &str) -> Telemetry {
         combined(chain.iter().filter_map(|attached| {
             let section = self.modifiers_of(attached)?.telemetry.as_ref()?;
@@ -56,7 +55,6 @@ impl Snapshot {
     }
 
     /// Returns the telemetry of a request that has only its listener's policies.
-    #[doc(hidden)]
     pub fn listener_telemetry(&self, listener: &str, host: &str, path: &str) -> Telemetry {
         let policies = self.listener_policies(listener);
         combined(
@@ -74,14 +72,12 @@ impl Snapshot {
     }
 
     /// Returns true if a policy has the section `telemetry`.
-    #[doc(hidden)]
     pub fn has_telemetry(&self, policy: &Name) -> bool {
         let options = self.policies.modifiers.get(policy);
         options.is_some_and(|options| options.telemetry.is_some())
     }
 
     /// Returns each policy's name with its `telemetry` section.
-    #[doc(hidden)]
     pub fn telemetry_sections(&self) -> impl Iterator<Item = (&Name, &Telemetry)> {
         let all = self.policies.modifiers.iter();
         all.filter_map(|(name, options)| Some((name, options.telemetry.as_ref()?)))
@@ -89,7 +85,6 @@ impl Snapshot {
 
     /// Returns true if a policy reads a credential from this header, whose name does not show that. A team's
     /// policy counts only in the request's `chain`, because the team could otherwise hide any header for all.
-    #[doc(hidden)]
     pub fn is_unusual_credential(&self, header: &HeaderName, chain: &[AttachedPolicy]) -> bool {
         let counts = |policy: &Name| {
             self.team_of(policy).is_none() || chain.iter().any(|attached| attached.name == *policy)

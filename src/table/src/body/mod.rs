@@ -68,7 +68,6 @@ pub struct WantedFields {
 
 impl Snapshot {
     /// Returns true if a rule of this table or of a trial tests the client's address or the body.
-    #[doc(hidden)]
     #[inline]
     pub fn needs_computed_headers(&self) -> bool {
         self.index.computed > 0
@@ -109,7 +108,6 @@ fn lacks_fields(conditions: &RouteMatch, headers: &HeaderMap) -> bool {
 
 impl Matched {
     /// Returns true if the rule has matched without a field that it needs, because the body could not be read.
-    #[doc(hidden)]
     pub fn lacks_fields(&self, headers: &HeaderMap) -> bool {
         lacks_fields(self.route_match(), headers)
     }

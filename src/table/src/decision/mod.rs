@@ -165,7 +165,6 @@ impl<'t> Decision<'t> {
 
 impl Matched {
     /// Decides how `request`, which has matched this rule, ends.
-    #[doc(hidden)]
     #[inline]
     pub fn resolve(&self, request: &RequestView<'_>, facts: &Facts<'_>) -> Decision<'_> {
         let is_on_guarded_host = !facts.is_connection && self.is_on_guarded_host(request.host);
@@ -205,7 +204,6 @@ impl Matched {
     }
 
     /// Returns the decisions for each backend that can be chosen, and for each of its fallbacks.
-    #[doc(hidden)]
     pub fn resolve_all(&self, request: &RequestView<'_>, facts: &Facts<'_>) -> Vec<Choice<'_>> {
         let rule = &self.rule.rule;
         let total: u32 = rule.backend_refs.iter().map(|backend| backend.weight).sum();
@@ -247,7 +245,6 @@ impl Matched {
     }
 
     /// Returns the path that `target` gets for a normalised path, unless a script changes it.
-    #[doc(hidden)]
     pub fn path_for<'a>(&'a self, target: &Target<'a>, path: &'a str) -> Cow<'a, str> {
         let mut lists = self.filter_lists(Some(target));
         let first = lists
@@ -261,7 +258,6 @@ impl Matched {
     }
 
     /// Returns the fallbacks on the way to `target` that replace a prefix.
-    #[doc(hidden)]
     pub fn prefixes_to(&self, target: &Target<'_>) -> Vec<&Failover> {
         if target.passed == 0 {
             return Vec::new();
@@ -282,7 +278,6 @@ impl Matched {
     }
 
     /// Returns the services that a request passes on its way to `target`, including that one.
-    #[doc(hidden)]
     pub fn services_to(&self, target: &Target<'_>) -> Vec<&Service> {
         let first = self.snapshot.service(&target.reference.name);
         let all = first

@@ -25,7 +25,6 @@ fn has_authority(place: &Place, authority: &str) -> bool {
 
 impl Matched {
     /// Returns the policies of a request. Without a `target`, those of the service are missing.
-    #[doc(hidden)]
     pub fn policies_for(
         &self,
         request: &RequestView<'_>,
@@ -66,7 +65,6 @@ impl Matched {
     }
 
     /// Returns the policies of a connection to a TCP or TLS listener. `host` is its server name.
-    #[doc(hidden)]
     pub fn connection_policies(
         &self,
         listener: &str,
@@ -83,7 +81,6 @@ impl Matched {
     }
 
     /// Returns the host that a filter gives the request for `target`.
-    #[doc(hidden)]
     pub fn host_for<'a>(&'a self, target: Option<&Target<'a>>) -> Option<&'a str> {
         let mut last_first = self
             .filter_lists(target)
@@ -124,7 +121,6 @@ impl Matched {
 
     /// Returns true if a request that has passed `policies` is now in the place of another guard,
     /// because a script or a template has changed it. `host` is the client's.
-    #[doc(hidden)]
     pub fn enters_place(
         &self,
         policies: &[AttachedPolicy],

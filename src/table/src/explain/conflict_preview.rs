@@ -73,7 +73,6 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::waiting_after`], but keeps the names apart from the text.
-    #[doc(hidden)]
     pub fn conflicts_after(
         &self,
         written: &[RouteOutline],
@@ -129,7 +128,6 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::reason_waiting`], but keeps the names apart from the text.
-    #[doc(hidden)]
     pub fn conflict_of(&self, key: &ResourceKey) -> Option<Conflict> {
         self.conflicts.reason(self.routes.get(key)?)
     }

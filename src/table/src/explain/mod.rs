@@ -93,7 +93,6 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::explain`], for a listener that may accept only some routes.
-    #[doc(hidden)]
     pub fn explain_among(&self, routes: AcceptedRoutes, request: &RequestView<'_>) -> Explanation {
         let mut candidates = Vec::new();
         let mut outcome = None;

@@ -60,7 +60,6 @@ impl Snapshot {
 
     /// Returns the routes whose prefixes all lie within regular expressions or templates, which take
     /// precedence, each with the routes of those. A stored route counts only if a written one shadows it.
-    #[doc(hidden)]
     pub fn shadowed_by_expressions(
         &self,
         written: &[(ResourceKey, RouteSpec)],

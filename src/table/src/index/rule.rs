@@ -97,7 +97,6 @@ impl Eq for RecordedMinute {}
 
 impl CompiledRule {
     /// Returns true for the rule's first request in `minute`, which must not be 0.
-    #[doc(hidden)]
     #[inline]
     pub fn is_first_in(&self, minute: u8) -> bool {
         let recorded = &self.recorded.0;
@@ -114,26 +113,22 @@ impl CompiledRule {
     }
 
     /// Returns true if the rule matches only gRPC calls.
-    #[doc(hidden)]
     pub fn is_grpc(&self) -> bool {
         self.is_grpc
     }
 
     /// Returns the host patterns of the rule's route. There are none if it matches every host.
-    #[doc(hidden)]
     pub fn hostnames(&self) -> impl Iterator<Item = &str> {
         let hostnames = self.scope.hostnames.iter().map(SmolStr::as_str);
         hostnames.filter(|host| *host != ANY_HOST)
     }
 
     /// Returns the listeners that the rule's route names.
-    #[doc(hidden)]
     pub fn listeners(&self) -> &[Box<str>] {
         &self.scope.listeners
     }
 
     /// Returns true if the rule's route accepts the requests of `listener`.
-    #[doc(hidden)]
     pub fn is_bound_to(&self, listener: &str) -> bool {
         let listeners = &self.scope.listeners;
         listeners.is_empty() || listeners.iter().any(|it| **it == *listener)
@@ -153,7 +148,6 @@ impl CompiledRule {
 
     /// Returns the rule's later settings. A rule that has any also has a filter, so that other
     /// requests do not have to read the scope.
-    #[doc(hidden)]
     #[inline]
     pub fn options(&self) -> Option<&RuleOptions> {
         match (!self.rule.filters.is_empty()).then(|| self.scope.unusual.as_deref())?? {
@@ -169,7 +163,6 @@ impl CompiledRule {
     }
 
     /// Returns true if requests that pass the rule's policies get 404.
-    #[doc(hidden)]
     pub fn is_not_found(&self) -> bool {
         self.options().is_some_and(|it| it.is_not_found)
     }

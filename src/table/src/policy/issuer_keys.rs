@@ -41,8 +41,6 @@ pub struct IssuerKeys {
     changes: watch::Sender<()>,
 }
 
-raftgate_base::unwind_safe!(IssuerKeys);
-
 /// The keys of one issuer.
 #[derive(Debug)]
 pub struct KeySet {
@@ -113,7 +111,6 @@ impl KeySet {
     }
 
     /// Adds the issuer's endpoints.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_provider(self, provider: Option<Provider>) -> KeySet {
         KeySet {

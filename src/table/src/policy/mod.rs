@@ -188,8 +188,6 @@ pub struct Checks {
     limits: Arc<Limits>,
 }
 
-raftgate_base::unwind_safe!(Checks);
-
 impl Checks {
     /// Creates checks that use these issuer keys and rate limit counters.
     pub fn new(issuers: Arc<IssuerKeys>, limits: Arc<Limits>) -> Checks {
@@ -562,7 +560,6 @@ impl<S: AuthService> Evaluation<'_, S> {
 
 impl Caller {
     /// Returns the result of a script's `caller()`.
-    #[doc(hidden)]
     pub fn for_scripts(&self) -> serde_json::Value {
         let mut caller = serde_json::json!({"groups": self.groups, "claims": {}});
         if let Some(consumer) = &self.consumer {

@@ -48,7 +48,6 @@ pub trait AuthService {
     fn ask(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> impl Future<Output = AuthAnswer>;
 
     /// Returns a provider's description of an opaque token, or `None` after it has reported the provider's failure.
-    #[doc(hidden)]
     fn introspect(
         &self,
         _call: &IntrospectionCall<'_>,

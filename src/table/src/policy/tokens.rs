@@ -84,7 +84,6 @@ pub(super) struct Tokens {
 
 impl Checks {
     /// Verifies a token that is not part of a proxied request, and returns its claims.
-    #[doc(hidden)]
     pub async fn verify_token(
         &self,
         token: &str,
@@ -100,7 +99,6 @@ impl Checks {
     }
 
     /// Returns the endpoints of the issuer of `method`, if it has any and they could be fetched.
-    #[doc(hidden)]
     pub async fn provider(&self, method: &JwtMethod) -> Option<Arc<Provider>> {
         self.issuers.provider(&method.keys).await
     }

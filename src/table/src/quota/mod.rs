@@ -174,14 +174,12 @@ fn name_of<'c>(caller: &'c Caller, settings: &QuotaSettings) -> Option<Cow<'c, s
 
 impl Snapshot {
     /// Returns the section `quota` of each policy that has one.
-    #[doc(hidden)]
     #[inline]
     pub fn quotas(&self) -> &OrdMap<Name, Arc<QuotaSettings>> {
         &self.policies.quotas
     }
 
     /// Returns the number of further callers that a policy's quota can have.
-    #[doc(hidden)]
     pub fn room_for_callers(&self, policy: &Name) -> usize {
         let team = self.team_of(policy);
         let mut of_cluster = CALLERS_MAX;

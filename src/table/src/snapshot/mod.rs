@@ -307,7 +307,6 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::answer`], for a listener that may accept only some routes.
-    #[doc(hidden)]
     pub fn answer_among(
         self: Arc<Self>,
         routes: AcceptedRoutes,
@@ -337,7 +336,6 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::find`], but returns only the rule.
-    #[doc(hidden)]
     pub fn rule_for(
         &self,
         routes: AcceptedRoutes,
@@ -348,13 +346,11 @@ impl Snapshot {
     }
 
     /// Returns the rules of a route.
-    #[doc(hidden)]
     pub fn rules_of(&self, key: &ResourceKey) -> Option<&[Arc<CompiledRule>]> {
         self.routes.get(key).map(|route| &*route.rules)
     }
 
     /// Returns a route with `hostnames` that `listener` serves, and that has a rule that `is_wanted`.
-    #[doc(hidden)]
     pub fn route_with_hostnames(
         &self,
         listener: &str,
@@ -392,7 +388,6 @@ impl Snapshot {
     }
 
     /// Returns the services that have `slowStart`.
-    #[doc(hidden)]
     pub fn slowly_starting_services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.slowly_starting
             .iter()
@@ -400,7 +395,6 @@ impl Snapshot {
     }
 
     /// Returns the feature level of the source state.
-    #[doc(hidden)]
     pub fn feature_level(&self) -> u32 {
         self.feature_level
     }
@@ -587,7 +581,6 @@ impl Snapshot {
     }
 
     /// Returns the HTTP routes that name a listener.
-    #[doc(hidden)]
     pub fn bound_to(&self, listener: &str) -> impl Iterator<Item = &ResourceKey> + use<'_> {
         self.bound.get(listener).into_iter().flatten()
     }

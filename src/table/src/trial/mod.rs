@@ -211,7 +211,6 @@ impl TrialTable {
 
 impl ServiceId {
     /// Returns the trial if this is its version of the service.
-    #[doc(hidden)]
     #[inline]
     pub fn trial(&self) -> Option<TrialId> {
         TrialId::of_revision(self.created_revision)
@@ -220,34 +219,29 @@ impl ServiceId {
 
 impl Snapshot {
     /// Returns the tables of the trials that this node has compiled.
-    #[doc(hidden)]
     #[inline]
     pub fn trial_tables(&self) -> &[TrialTable] {
         &self.trial_tables
     }
 
     /// Adds the tables of trials before the snapshot is published.
-    #[doc(hidden)]
     pub fn set_trial_tables(&mut self, tables: Vec<TrialTable>) {
         self.trial_tables = tables;
     }
 
     /// Returns the trial whose table this is.
-    #[doc(hidden)]
     #[inline]
     pub fn trial(&self) -> Option<TrialId> {
         self.trial
     }
 
     /// Returns this table and those of its trials.
-    #[doc(hidden)]
     pub fn with_trials(&self) -> impl Iterator<Item = &Snapshot> {
         let of_trials = self.trial_tables.iter().map(|tried| &*tried.table);
         [self].into_iter().chain(of_trials)
     }
 
     /// Returns the table of the trial that has changed a service, or else this table.
-    #[doc(hidden)]
     pub fn table_of(&self, service: &ServiceId) -> &Snapshot {
         let trial = service.trial();
         let mut tables = self.with_trials();
@@ -255,7 +249,6 @@ impl Snapshot {
     }
 
     /// Returns true if this is the table of a trial that has changed the policy.
-    #[doc(hidden)]
     pub fn is_policy_on_trial(&self, policy: &Name) -> bool {
         self.trial.is_some_and(|trial| {
             let key = ResourceKey::new(Kind::Policy, policy.clone());
@@ -266,7 +259,6 @@ impl Snapshot {
 
     /// Returns true if this table's requests must not count against the health of a service, because
     /// they belong to a trial, and other requests use the same service.
-    #[doc(hidden)]
     #[inline]
     pub fn spares_health_of(&self, service: &Service) -> bool {
         self.trial.is_some() && service.id.trial().is_none()

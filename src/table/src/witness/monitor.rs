@@ -37,14 +37,12 @@ pub(crate) struct Monitor {
 
 impl Live {
     /// Returns the findings about guards as of the last [`Live::examine_guards`].
-    #[doc(hidden)]
     pub fn guard_findings(&self) -> Arc<Findings> {
         self.guard_monitor.findings.load_full()
     }
 
     /// Brings the findings up to date with the live table, and returns them. This may block for seconds.
     /// `state` has the history. Without `listeners`, the last known ones are used.
-    #[doc(hidden)]
     pub fn examine_guards(
         &self,
         state: &State,
@@ -143,7 +141,6 @@ fn last_undo(state: &State, revisions: RangeInclusive<u64>) -> Option<u64> {
 
 impl Snapshot {
     /// Returns this table, or one with the resources of `state` if that has another revision.
-    #[doc(hidden)]
     pub fn of_revision(self: &Arc<Self>, state: &State) -> Arc<Snapshot> {
         if self.revision == state.revision() {
             return Arc::clone(self);
@@ -152,7 +149,6 @@ impl Snapshot {
     }
 
     /// Returns this table with the resources of another state, to examine its guards.
-    #[doc(hidden)]
     pub fn with_resources_of(&self, state: &State) -> Snapshot {
         let own = self
             .source

@@ -37,7 +37,6 @@ impl From<StreamBody> for ClientBody {
 
 impl ClientBody {
     /// Returns the body if it arrives on a stream of HTTP/2 or HTTP/3.
-    #[doc(hidden)]
     #[inline]
     pub fn stream(&self) -> Option<&StreamBody> {
         match self {
@@ -60,7 +59,6 @@ pub enum ClientBodyError {
 
 impl ClientBodyError {
     /// Returns true if the gateway has rejected the body. Otherwise the client has left.
-    #[doc(hidden)]
     pub fn is_malformed(&self) -> bool {
         match self {
             ClientBodyError::Http1(error) => {
@@ -117,7 +115,6 @@ impl Remainder {
     }
 
     /// Discards one frame, and returns its size. Returns `None` at the end.
-    #[doc(hidden)]
     pub async fn discard_frame(&mut self) -> Option<usize> {
         let frame = poll_fn(|cx| self.poll_frame(cx)).await?.ok()?;
         Some(frame.data_ref().map_or(0, Bytes::len))
@@ -176,7 +173,6 @@ impl StreamBody {
     }
 
     /// Creates a body from the frames of another protocol, which must enforce `Content-Length`.
-    #[doc(hidden)]
     pub fn of_frames(
         frames: impl Body<Data = Bytes, Error = h2::Error> + Unpin + 'static,
         go_ahead: Option<GoAhead>,

@@ -96,7 +96,6 @@ impl BodyProgress {
     }
 
     /// Returns the time for which the reader was ready, but the client had sent nothing more.
-    #[doc(hidden)]
     pub fn time_waited(&self) -> Duration {
         let (earlier, since) = self.waited.get();
         earlier + since.map_or(Duration::ZERO, time::since)
@@ -104,7 +103,6 @@ impl BodyProgress {
 
     /// Returns true if the body is [broken](BodyState::Broken) because the client has left, and not
     /// because it is malformed.
-    #[doc(hidden)]
     pub fn has_client_left(&self) -> bool {
         self.has_client_left.get()
     }
@@ -119,7 +117,6 @@ impl BodyProgress {
     }
 
     /// Returns the number of all bytes received.
-    #[doc(hidden)]
     pub fn total_bytes(&self) -> u64 {
         self.bytes.get()
     }
@@ -218,7 +215,6 @@ impl RequestBody {
     }
 
     /// Wraps a body that is already in memory.
-    #[doc(hidden)]
     pub fn whole(bytes: Bytes) -> RequestBody {
         if bytes.is_empty() {
             return RequestBody::Empty;
@@ -288,7 +284,6 @@ impl RequestBody {
     }
 
     /// Works like [`RequestBody::keep`], with another limit if one is given.
-    #[doc(hidden)]
     pub fn keep_up_to(self, keep: Keep, bytes_max: Option<usize>) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => {
@@ -299,7 +294,6 @@ impl RequestBody {
     }
 
     /// Prepares a body that no one has read for [`poll_buffer`](RequestBody::poll_buffer).
-    #[doc(hidden)]
     pub fn with_buffer(self, account: Account) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => {
@@ -315,7 +309,6 @@ impl RequestBody {
     /// # Errors
     ///
     /// Fails if the client's body does.
-    #[doc(hidden)]
     pub fn poll_buffer(&self, cx: &mut Context<'_>) -> Poll<Result<Option<Shortage>, BodyError>> {
         match self {
             RequestBody::Replay(replay) => replay.poll_buffer(cx),
@@ -324,13 +317,11 @@ impl RequestBody {
     }
 
     /// Returns true if the whole body is kept, and needs nothing further from the client.
-    #[doc(hidden)]
     pub fn is_buffered(&self) -> bool {
         matches!(self, RequestBody::Replay(replay) if replay.is_buffered())
     }
 
     /// Keeps no further bytes, because a reader of this body now keeps them.
-    #[doc(hidden)]
     pub fn stop_keeping(&self) {
         if let RequestBody::Replay(replay) = self {
             replay.stop_keeping();

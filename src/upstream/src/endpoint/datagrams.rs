@@ -20,7 +20,6 @@ impl Endpoint {
     /// # Errors
     ///
     /// Fails if the endpoint's name has no address within `lookup_timeout`, or if the system refuses the socket.
-    #[doc(hidden)]
     pub async fn open_for_flow(
         &self,
         lookup_timeout: Duration,
@@ -67,13 +66,11 @@ impl Endpoint {
     }
 
     /// Makes further flows use the next address of the endpoint's name, if it has several.
-    #[doc(hidden)]
     pub fn note_closed_port(&self, address: SocketAddr) {
         self.closed_address.set(Some(address.ip()));
     }
 
     /// Returns true if the endpoint has left its service, or has been replaced by one with other settings.
-    #[doc(hidden)]
     pub fn is_replaced(&self) -> bool {
         self.is_retired.get()
     }

@@ -167,7 +167,6 @@ impl Endpoint {
     }
 
     /// Returns the service and the address for a record, which must not keep a removed endpoint's connections.
-    #[doc(hidden)]
     #[inline]
     pub fn place(&self) -> &Rc<Place> {
         &self.place
@@ -179,7 +178,6 @@ impl Endpoint {
     }
 
     /// Returns the `Host` that names the endpoint itself, without a default port.
-    #[doc(hidden)]
     pub fn authority(&self) -> &str {
         let address = self.address();
         let default_port = if self.is_secured() { ":443" } else { ":80" };
@@ -190,7 +188,6 @@ impl Endpoint {
     }
 
     /// Returns a number that identifies the endpoint on all nodes.
-    #[doc(hidden)]
     pub fn hash(&self) -> u64 {
         self.hash
     }
@@ -257,7 +254,6 @@ impl Endpoint {
     }
 
     /// Returns true if too many consecutive requests have failed.
-    #[doc(hidden)]
     pub fn is_ejected(&self) -> bool {
         self.exclusion() == Some(Exclusion::Ejected)
     }
@@ -283,7 +279,6 @@ impl Endpoint {
     }
 
     /// Like [`Endpoint::count_attempt`], with the time until the response's headers arrived.
-    #[doc(hidden)]
     pub fn count_timed_attempt(
         &self,
         started: Instant,
@@ -300,20 +295,17 @@ impl Endpoint {
     }
 
     /// Records that a response has arrived to its end.
-    #[doc(hidden)]
     #[inline]
     pub fn note_whole_response(&self) {
         self.health.note_whole_response();
     }
 
     /// Records that the endpoint has broken a response off. The caller must then count the error.
-    #[doc(hidden)]
     pub fn note_broken_response(&self) {
         self.health.note_broken_response();
     }
 
     /// Counts the failure of an attempt that looked like a success when its headers arrived.
-    #[doc(hidden)]
     pub fn count_late_failure(&self) {
         self.health.count_late_failure(time::now());
     }

@@ -84,7 +84,6 @@ impl UpstreamBody {
     }
 
     /// Returns true if the body needs nothing further from the endpoint.
-    #[doc(hidden)]
     pub fn has_arrived(&self) -> bool {
         matches!(self.0, BodyKind::Done | BodyKind::Whole(_))
     }

@@ -56,7 +56,6 @@ impl Endpoint {
     /// # Errors
     ///
     /// Fails if there is no connection within `connect_timeout`.
-    #[doc(hidden)]
     pub async fn open_for_client(
         &self,
         connect_timeout: Duration,

@@ -308,7 +308,6 @@ pub struct Switched {
 
 impl Switched {
     /// Returns the socket.
-    #[doc(hidden)]
     pub fn socket(&self) -> &tokio::net::TcpStream {
         match &self.connection.wire {
             Wire::Clear(stream) => stream,

@@ -64,8 +64,6 @@ pub struct EndpointRegistry {
     processes: Mutex<Vec<Weak<dyn Census>>>,
 }
 
-raftgate_base::unwind_safe!(EndpointRegistry);
-
 impl EndpointRegistry {
     /// Creates an empty registry.
     pub fn new() -> EndpointRegistry {
@@ -84,13 +82,11 @@ impl EndpointRegistry {
     }
 
     /// Includes a process in [`EndpointRegistry::census`], until it is dropped.
-    #[doc(hidden)]
     pub fn add_process(&self, process: Weak<dyn Census>) {
         self.processes.lock().push(process);
     }
 
     /// Returns the report of all processes of this node, or `None` if one cannot count.
-    #[doc(hidden)]
     pub async fn census(&self, question: Question) -> Option<UseReport> {
         let processes = Vec::from_iter(self.processes.lock().iter().filter_map(Weak::upgrade));
         let mut sum = UseReport::default();
@@ -101,7 +97,6 @@ impl EndpointRegistry {
     }
 
     /// Returns the sockets behind each address, as far as the lookups finish within `time`.
-    #[doc(hidden)]
     pub async fn sockets_of(&self, addresses: &[&str], time: Duration) -> Vec<Vec<SocketAddr>> {
         let sockets = async |address: &str| {
             let Some((host, port)) = host_of(address) else {
@@ -129,7 +124,6 @@ impl EndpointRegistry {
     /// # Errors
     ///
     /// Returns the reason why the endpoint is not ready.
-    #[doc(hidden)]
     pub async fn probe(&self, probe: Probe) -> Result<(), String> {
         let (sender, result) = oneshot::channel();
         let probed = async {
@@ -140,7 +134,6 @@ impl EndpointRegistry {
     }
 
     /// Sets the paths of the Unix sockets to which new connections may be opened.
-    #[doc(hidden)]
     pub fn allow_sockets(&self, paths: std::collections::BTreeSet<String>) {
         self.names.sockets.send_replace(paths);
     }
@@ -195,7 +188,6 @@ impl EndpointRegistry {
 
     /// Returns the number of requests that count against any endpoint.
     #[cfg(any(test, feature = "testing"))]
-    #[doc(hidden)]
     pub fn requests_in_flight(&self) -> u32 {
         let services = self.services.lock();
         let all = services
@@ -256,7 +248,6 @@ impl EndpointRegistry {
     }
 
     /// Returns an endpoint's requests in the last 20 to 40 seconds.
-    #[doc(hidden)]
     pub fn recent_requests(
         &self,
         service: &Service,

@@ -45,8 +45,6 @@ pub struct ServiceLoad {
     teams: Mutex<HashMap<Name, TeamLoad>>,
 }
 
-raftgate_base::unwind_safe!(ServiceLoad);
-
 /// One foreign team's part of the load.
 #[derive(Debug, Clone)]
 struct TeamLoad {
@@ -75,8 +73,6 @@ pub struct Admission {
     team_slot: Option<Slot>,
 }
 
-raftgate_base::unwind_safe!(Admission);
-
 impl ServiceLoad {
     /// Admits a request, waiting up to `wait_max` for a free slot.
     ///
@@ -93,7 +89,6 @@ impl ServiceLoad {
     }
 
     /// Like [`ServiceLoad::admit`], but for a request of the team `foreign`.
-    #[doc(hidden)]
     pub async fn admit_foreign_team(
         self: &Arc<Self>,
         policy: &Arc<OverloadPolicy>,

@@ -55,7 +55,6 @@ impl Connector {
     }
 
     /// Makes all connections go through `proxy`, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn through(self, proxy: Option<OutboundProxy>) -> Connector {
         Connector { proxy, ..self }
@@ -74,7 +73,6 @@ impl Connector {
 
     /// Returns a connector that stays with the current server, for multi-step exchanges. Its
     /// failures do not affect `self`.
-    #[doc(hidden)]
     pub fn pinned(&self) -> Connector {
         let mut servers = RegistryServers::clone(&self.servers);
         servers.addresses = vec![self.server().clone()];

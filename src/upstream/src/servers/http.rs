@@ -61,7 +61,6 @@ impl<'a> HttpClient<'a> {
     }
 
     /// Makes [`HttpClient::send`] return the responses whose status satisfies `is_accepted`.
-    #[doc(hidden)]
     pub fn accepting(self, is_accepted: fn(StatusCode) -> bool) -> HttpClient<'a> {
         HttpClient {
             is_accepted,

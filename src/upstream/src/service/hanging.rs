@@ -15,7 +15,6 @@ use crate::monitor::probe::Probe;
 impl Upstreams {
     /// Records that a client has left after a `wait` for the headers of an endpoint. Returns the endpoint if the
     /// caller must pass it to [`Upstreams::check_hanging`].
-    #[doc(hidden)]
     pub fn note_abandoned(
         &self,
         service: &Service,
@@ -34,7 +33,6 @@ impl Upstreams {
     }
 
     /// Sends a request of the gateway's own to an endpoint, and ejects the endpoint if it gets no response.
-    #[doc(hidden)]
     pub async fn check_hanging(
         &self,
         table: &Snapshot,

@@ -50,7 +50,6 @@ pub(super) struct Marks {
 
 impl Upstreams {
     /// Applies the marks of `table`, and ends those whose time has come.
-    #[doc(hidden)]
     pub fn follow_marks(&self, table: &Snapshot) {
         let version = table.status().version();
         if self.marks.version.replace(version) != version {
@@ -61,7 +60,6 @@ impl Upstreams {
     }
 
     /// Replaces the marks, until a table has other status documents.
-    #[doc(hidden)]
     pub fn set_marks(&self, list: MarkList) {
         let known = self.marks.stored.take();
         let with_end = |(service, target, mark): (String, String, Mark)| {
@@ -117,20 +115,17 @@ impl Upstreams {
     }
 
     /// Returns true if any endpoint is marked.
-    #[doc(hidden)]
     #[inline]
     pub fn has_marks(&self) -> bool {
         !self.marks.running.borrow().is_empty()
     }
 
     /// Returns true if any endpoint of a service is marked.
-    #[doc(hidden)]
     pub fn has_marks_on(&self, service: &str) -> bool {
         self.marks.running.borrow().contains_key(service)
     }
 
     /// Returns the time for which an endpoint stays marked, if it is.
-    #[doc(hidden)]
     pub fn marked_for(&self, service: &str, address: &str) -> Option<Duration> {
         let running = self.marks.running.borrow();
         let ends = running.get(service)?;
@@ -143,7 +138,6 @@ impl Upstreams {
 
     /// Returns true if a request would get an endpoint that is not known to be down. If not, and if `hurries`,
     /// the endpoints are probed and checked now.
-    #[doc(hidden)]
     pub fn has_usable(&self, table: &Snapshot, service: &Arc<Service>, hurries: bool) -> bool {
         let Ok(certificate) = table.client_certificate(service) else {
             return false;

@@ -102,7 +102,6 @@ impl Upstreams {
     }
 
     /// Like [`Upstreams::endpoint`], but with the hash of the request's key for consistent hashing.
-    #[doc(hidden)]
     pub fn endpoint_for(
         &self,
         service: &Arc<Service>,
@@ -146,7 +145,6 @@ impl Upstreams {
     }
 
     /// Returns the endpoint of a session by its [`Endpoint::hash`], unless it is gone or excluded.
-    #[doc(hidden)]
     pub fn pinned(
         &self,
         service: &Arc<Service>,
@@ -157,7 +155,6 @@ impl Upstreams {
     }
 
     /// Switches to this version of a service, for the calls that only name it.
-    #[doc(hidden)]
     pub fn follow(&self, service: &Arc<Service>, certificate: Option<&Arc<Certificate>>) {
         self.with_runtime(service, certificate, |_| ());
     }
@@ -185,7 +182,6 @@ impl Upstreams {
     }
 
     /// Counts a request against `endpoint`, if the service's policy compares loads.
-    #[doc(hidden)]
     pub fn begin_request(service: &Service, endpoint: &Rc<Endpoint>) -> Option<InFlight> {
         let policy = service.spec.load_balancing.as_ref()?.policy;
         matches!(
@@ -196,7 +192,6 @@ impl Upstreams {
     }
 
     /// Keeps counting a failed request as if it had taken a second.
-    #[doc(hidden)]
     pub fn note_failed_request(&self, request: InFlight) {
         self.failures.add(request, time::now());
     }
@@ -209,7 +204,6 @@ impl Upstreams {
     }
 
     /// Returns true if a service has a fallback that is not known to be down.
-    #[doc(hidden)]
     pub fn has_usable_fallback(&self, table: &Snapshot, service: &Service) -> bool {
         let services = self.services.borrow();
         table.with_fallbacks(service).skip(1).any(|fallback| {
@@ -238,7 +232,6 @@ impl Upstreams {
     }
 
     /// Works like [`Upstreams::note_error`]. If the service `has_fallback`, all its endpoints can be ejected.
-    #[doc(hidden)]
     pub fn count_error(
         &self,
         service: &Service,
@@ -306,7 +299,6 @@ impl Upstreams {
     }
 
     /// Returns true if a usable endpoint is neither `current` nor in `tried`.
-    #[doc(hidden)]
     pub fn has_alternative(
         &self,
         service: &Service,

@@ -22,7 +22,6 @@ pub(super) struct Starts {
 
 impl Upstreams {
     /// Applies the ages that `table` has for the endpoints of a service with `slowStart`.
-    #[doc(hidden)]
     pub fn follow_starts(&self, service: &Arc<Service>, table: &Snapshot) {
         if service.spec.slow_start().is_none() {
             return;

@@ -35,7 +35,6 @@ pub(super) struct Zones {
 
 impl Upstreams {
     /// Updates the shares of a service's zones. `own` returns the zone of this node.
-    #[doc(hidden)]
     pub fn follow_zones(
         &self,
         service: &Arc<Service>,

@@ -48,7 +48,6 @@ impl TlsProblem {
         TlsProblem::Protocol("the endpoint's host is not a valid TLS server name");
 
     /// Returns the TLS problem that caused a connection error, if there is one.
-    #[doc(hidden)]
     pub fn behind(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
         let mut next = Some(error);
         while let Some(error) = next {

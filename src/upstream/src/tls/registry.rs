@@ -43,7 +43,6 @@ impl TlsClients {
     }
 
     /// Creates an empty cache whose clients also apply `subjectAltNames`.
-    #[doc(hidden)]
     pub fn following(live: Arc<Live>) -> TlsClients {
         TlsClients {
             live: Some(live),

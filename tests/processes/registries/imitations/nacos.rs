@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message as _;
-use raftgate::pb::nacos::Payload;
+use raftgate_base::pb::nacos::Payload;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;

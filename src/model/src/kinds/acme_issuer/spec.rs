@@ -35,7 +35,6 @@ pub struct AcmeIssuerSpec {
 
 impl AcmeIssuerSpec {
     /// Returns true if the issuer can publish DNS records, which wildcards need.
-    #[doc(hidden)]
     pub fn has_dns(&self) -> bool {
         self.challenges.contains(&ChallengeKind::Dns)
     }
@@ -52,7 +51,6 @@ pub struct AccountBinding {
 
 impl AccountBinding {
     /// Decodes a key. CAs publish it in both base64 alphabets, with and without padding.
-    #[doc(hidden)]
     pub fn decode(key: &str) -> Option<Vec<u8>> {
         let key = key.trim().trim_end_matches('=');
         let key = key.replace('+', "-").replace('/', "_");

@@ -121,7 +121,6 @@ impl Chain {
     /// An earlier version ignored PEM blocks that did not start at the beginning of a line. This
     /// function falls back to that behaviour, so that certificates stored by that version keep
     /// working.
-    #[doc(hidden)]
     pub fn read_stored(pem: &str, key: &[u8]) -> Result<(Chain, CertifiedKey), CertificateError> {
         let with_key = |chain: Chain| chain.with_key(key).map(|key| (chain, key));
         Chain::read(pem).and_then(with_key).or_else(|error| {
@@ -178,13 +177,11 @@ impl Chain {
     }
 
     /// Returns the [earliest expiry](chain_end) in the chain.
-    #[doc(hidden)]
     pub fn end(&self) -> i64 {
         chain_end(&self.certificates)
     }
 
     /// Returns the reason if the TLS library cannot read the leaf, which then matches no key.
-    #[doc(hidden)]
     pub fn flaw(&self) -> Option<String> {
         let leaf = self.certificates.first()?;
         let error = rustls::server::ParsedCertificate::try_from(leaf).err()?;

@@ -102,14 +102,11 @@ impl Instance {
     pub const EMPTY_LIST_ID: &str = "";
 
     /// The `scheme` of a port that serves any protocol, but only with TLS.
-    #[doc(hidden)]
     pub const TLS: &str = "tls";
     /// The `scheme` of a port that serves any protocol, but only without TLS.
-    #[doc(hidden)]
     pub const CLEARTEXT: &str = "cleartext";
 
     /// Works like [`Instance::is_selected`], and also chooses between ports with and without TLS.
-    #[doc(hidden)]
     pub fn serves(&self, discovery: &ServiceDiscovery, protocol: Protocol) -> bool {
         match self.scheme.as_deref() {
             Some(scheme @ (Instance::TLS | Instance::CLEARTEXT)) => {

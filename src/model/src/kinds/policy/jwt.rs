@@ -151,7 +151,6 @@ impl ClaimPath {
     }
 
     /// Returns true if the claim lists a token's scopes.
-    #[doc(hidden)]
     pub fn is_scope(&self) -> bool {
         matches!(self.0.rsplit('/').next(), Some("scope" | "scp"))
     }

@@ -38,13 +38,11 @@ impl Networks {
     }
 
     /// Returns true if each network of `other` lies within one of this set.
-    #[doc(hidden)]
     pub fn covers(&self, other: &Networks) -> bool {
         covers(&self.v4, &other.v4) && covers(&self.v6, &other.v6)
     }
 
     /// Returns the first address of each network, and the one after its last.
-    #[doc(hidden)]
     pub fn edges(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self
             .v4

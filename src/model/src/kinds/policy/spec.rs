@@ -68,7 +68,6 @@ pub struct AddressRules {
 
 impl AddressRules {
     /// Returns true if a client with this address passes.
-    #[doc(hidden)]
     pub fn allows(&self, address: std::net::IpAddr) -> bool {
         !self.deny.contains(address)
             && self

@@ -143,7 +143,6 @@ impl Pattern {
     }
 
     /// Returns the networks, if the pattern is for IP addresses.
-    #[doc(hidden)]
     pub fn networks(&self) -> Option<&Networks> {
         match &self.form {
             Form::Address(networks) => Some(networks),
@@ -257,7 +256,6 @@ impl Pattern {
     }
 
     /// Returns the part of `value` that a group matches, which is empty for an unused group.
-    #[doc(hidden)]
     pub fn group<'v>(&self, name: &str, value: &'v str) -> Option<&'v str> {
         let index = self.group_index(name)?;
         let Form::Whole(Matcher::Regex(regex)) = &self.form else {

@@ -58,7 +58,6 @@ impl SessionPersistence {
     }
 
     /// Gives a cookie without a name one that no other rule uses, and that all nodes agree on.
-    #[doc(hidden)]
     pub fn name_cookie(&mut self, route: &Name, rule: &str) {
         if let SessionCarrier::Cookie { name, .. } = &mut self.carrier
             && name.is_empty()
@@ -69,7 +68,6 @@ impl SessionPersistence {
 
     /// Returns a name that follows the first match of `rule`, if the cookie is named after the
     /// rule's `position`. The result must never change, because clients keep their cookies.
-    #[doc(hidden)]
     pub fn name_by_match(&self, route: &Name, rule: &Rule, position: u32) -> Option<String> {
         let is_positional =
             rule.name.is_none() && self.name() == cookie_for(route, &position.to_string());

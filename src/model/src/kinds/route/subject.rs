@@ -116,7 +116,6 @@ impl fmt::Display for Subject<'_> {
 impl HeaderMatch {
     /// Tests a condition on a computed header. A field that has not been read meets it, so the first lookup shows
     /// whether the body is needed, and the search for a guard fails closed.
-    #[doc(hidden)]
     #[cold]
     pub fn is_met_by_computed(&self, headers: &HeaderMap) -> bool {
         match headers.get(&self.name) {
@@ -128,14 +127,12 @@ impl HeaderMatch {
 
 impl RouteMatch {
     /// Returns the number of conditions on the address and the body. They are the last ones in `headers`.
-    #[doc(hidden)]
     pub fn computed_count(&self) -> usize {
         let names = self.headers.iter().rev().map(|condition| &condition.name);
         names.take_while(|name| Subject::is_computed(name)).count()
     }
 
     /// Returns the headers that stand for the fields which this match tests.
-    #[doc(hidden)]
     pub fn fields(&self) -> impl Iterator<Item = &HeaderName> {
         self.headers
             .iter()

@@ -93,7 +93,6 @@ impl HeaderTemplate {
     }
 
     /// Returns the value of an entry of `setIfAbsent`, or `None` for a real template.
-    #[doc(hidden)]
     pub fn default_value(&self) -> Option<&str> {
         match &self.parts[..] {
             [TemplatePart::Text(text)] => Some(text),

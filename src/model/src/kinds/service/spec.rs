@@ -53,7 +53,6 @@ impl Endpoint {
     pub const RESERVE: u32 = u32::MAX;
     /// The bit in the priority of an instance that fails its registry's checks. Like a draining
     /// instance it has no weight, but it also loses its sessions.
-    #[doc(hidden)]
     pub const UNREADY: u32 = 1 << 31;
 }
 

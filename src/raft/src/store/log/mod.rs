@@ -180,7 +180,6 @@ impl std::fmt::Debug for LogStore {
 
 impl LogStore {
     /// Reads all entries that have not been purged.
-    #[doc(hidden)]
     pub async fn entries(&mut self) -> io::Result<Vec<Entry>> {
         self.get_log_reader().await.try_get_log_entries(..).await
     }

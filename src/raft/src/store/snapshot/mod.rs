@@ -37,8 +37,6 @@ pub struct SnapshotDirectory {
     shared: Arc<Shared>,
 }
 
-raftgate_base::unwind_safe!(SnapshotDirectory);
-
 #[derive(Debug)]
 struct Shared {
     path: PathBuf,
