@@ -7,28 +7,17 @@ use std::time::Duration;
 pub struct Backoff {
     first: Duration,
     longest: Duration,
-    factor: u32,
 }
 
 impl Backoff {
     /// Creates a back-off that starts at `first` and doubles. No delay exceeds `longest`.
     pub const fn new(first: Duration, longest: Duration) -> Backoff {
-        Backoff {
-            first,
-            longest,
-            factor: 2,
-        }
-    }
-
-    /// Multiplies the delay by `factor` instead of doubling it.
-    #[must_use]
-    pub const fn growing_by(self, factor: u32) -> Backoff {
-        Backoff { factor, ..self }
+        Backoff { first, longest }
     }
 
     /// Returns the delay that follows `earlier` delays.
     pub fn delay(self, earlier: u32) -> Duration {
-        let growth = self.factor.saturating_pow(earlier);
+        let growth = 2_u32.saturating_pow(earlier);
         self.first.saturating_mul(growth).min(self.longest)
     }
 
@@ -55,7 +44,6 @@ mod tests {
             backoff.delays().take(6).map(|it| it.as_secs()).collect()
         };
         assert_eq!(seconds(backoff), [1, 2, 4, 8, 10, 10]);
-        assert_eq!(seconds(backoff.growing_by(3)), [1, 3, 9, 10, 10, 10]);
         assert_eq!(backoff.delay(u32::MAX).as_secs(), 10);
     }
 

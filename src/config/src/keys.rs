@@ -119,7 +119,7 @@ impl Key {
     }
 
     /// Returns true if a reload applies a new value.
-    pub fn is_reloaded(&self) -> bool {
+    pub(crate) fn is_reloaded(&self) -> bool {
         matches!(self.applied, Reload)
     }
 }

@@ -79,22 +79,22 @@ pub const DOMAINS_LEVEL: u32 = 51;
 
 /// The feature level required for matches by address and by body, for consumers' and opaque tokens, and for
 /// revocation lists.
-pub const CALLERS_LEVEL: u32 = 50;
+pub(crate) const CALLERS_LEVEL: u32 = 50;
 
 /// The feature level required for a service's `buffering`.
-pub const BUFFERING_LEVEL: u32 = 49;
+pub(crate) const BUFFERING_LEVEL: u32 = 49;
 
 /// The feature level required for a policy's `telemetry`, and for a listener's `ignoreClientSampling`.
-pub const TELEMETRY_LEVEL: u32 = 48;
+pub(crate) const TELEMETRY_LEVEL: u32 = 48;
 
 /// The feature level required for [marks](crate::drain), and for a service's `waitForEndpoint`.
 pub const DRAIN_LEVEL: u32 = 47;
 
 /// The feature level required for an active check's `expectedBody`.
-pub const EXPECTED_BODY_LEVEL: u32 = 46;
+pub(crate) const EXPECTED_BODY_LEVEL: u32 = 46;
 
 /// The feature level required for a `Discovery` of type Docker.
-pub const DOCKER_LEVEL: u32 = 45;
+pub(crate) const DOCKER_LEVEL: u32 = 45;
 
 /// The feature level required for the units of usage, and for the settings that models' providers need.
 pub const MODELS_LEVEL: u32 = 44;
@@ -103,16 +103,16 @@ pub const MODELS_LEVEL: u32 = 44;
 pub const UPKEEP_LEVEL: u32 = 43;
 
 /// The feature level required for quotas, and for the entries that change their totals.
-pub const QUOTA_LEVEL: u32 = 41;
+pub(crate) const QUOTA_LEVEL: u32 = 41;
 
 /// The feature level required for Eureka, and for the options that ports from other gateways need.
-pub const MIGRATION_LEVEL: u32 = 42;
+pub(crate) const MIGRATION_LEVEL: u32 = 42;
 
 /// The feature level required for fallbacks of endpoints, credentials, zones, gRPC-Web and resource metadata.
 pub const FAILOVER_LEVEL: u32 = 40;
 
 /// The feature level required for `literalPath`, and for any method in `access` and `cors`.
-pub const LITERAL_LEVEL: u32 = 39;
+pub(crate) const LITERAL_LEVEL: u32 = 39;
 
 /// The feature level required for `expiresAt`, `revokeRefreshToken` and compressed tokens in cookies.
 pub const EXPIRY_LEVEL: u32 = 38;
@@ -121,7 +121,7 @@ pub const EXPIRY_LEVEL: u32 = 38;
 pub const PLACE_LEVEL: u32 = 37;
 
 /// The feature level required for `http3` in resources.
-pub const HTTP3_LEVEL: u32 = 36;
+pub(crate) const HTTP3_LEVEL: u32 = 36;
 
 /// The feature level required for the policies of Kubernetes namespaces.
 pub const NAMESPACE_LEVEL: u32 = 35;
@@ -133,7 +133,7 @@ pub const TRIAL_LEVEL: u32 = 34;
 pub const SITES_LEVEL: u32 = 33;
 
 /// The feature level required for logins that keep tokens, and for a script's own CPU limit.
-pub const RENEWAL_LEVEL: u32 = 32;
+pub(crate) const RENEWAL_LEVEL: u32 = 32;
 
 /// The feature level required for the settings that Gateway API 1.7 and cloud load balancers need.
 pub const CLOUD_LEVEL: u32 = 31;
@@ -145,7 +145,7 @@ pub const CLOCK_LEVEL: u32 = 30;
 pub const NGINX_LEVEL: u32 = 29;
 
 /// The feature level required for a `Discovery`'s `ignoreFields`.
-pub const IGNORED_FIELDS_LEVEL: u32 = 28;
+pub(crate) const IGNORED_FIELDS_LEVEL: u32 = 28;
 
 /// The feature level at which all members end sessions by a username or an unverified address.
 pub const SUBJECTS_LEVEL: u32 = 28;
@@ -154,25 +154,25 @@ pub const SUBJECTS_LEVEL: u32 = 28;
 pub const CACHE_LEVEL: u32 = 27;
 
 /// The feature level required for a policy's `script`.
-pub const SCRIPT_LEVEL: u32 = 26;
+pub(crate) const SCRIPT_LEVEL: u32 = 26;
 
 /// The feature level required for logins with OpenID Connect.
-pub const LOGIN_LEVEL: u32 = 25;
+pub(crate) const LOGIN_LEVEL: u32 = 25;
 
 /// The feature level required for Ingresses, and for the resources that they become.
-pub const INGRESS_LEVEL: u32 = 24;
+pub(crate) const INGRESS_LEVEL: u32 = 24;
 
 /// The feature level required for Kubernetes, and for the resources that its objects become.
-pub const KUBERNETES_LEVEL: u32 = 23;
+pub(crate) const KUBERNETES_LEVEL: u32 = 23;
 
 /// The feature level required for listeners as resources, and for TCP and TLS routes.
-pub const LISTENERS_LEVEL: u32 = 22;
+pub(crate) const LISTENERS_LEVEL: u32 = 22;
 
 /// The feature level required for files, Unix sockets, and the other settings that replace nginx.
-pub const APPLICATIONS_LEVEL: u32 = 21;
+pub(crate) const APPLICATIONS_LEVEL: u32 = 21;
 
 /// The feature level required for an issuer's key type and fallback, and for DNS providers.
-pub const PROVIDERS_LEVEL: u32 = 20;
+pub(crate) const PROVIDERS_LEVEL: u32 = 20;
 
 /// The feature level required for a scope's limits, subject patterns, the teams' shares of the
 /// history, session cookies that are named after their match, and replicated slow starts.
@@ -198,10 +198,10 @@ pub const ACME_LEVEL: u32 = 16;
 pub const ACCESS_LEVEL: u32 = 15;
 
 /// The feature level required for hostnames that contain `_`.
-pub const UNDERSCORE_LEVEL: u32 = 14;
+pub(crate) const UNDERSCORE_LEVEL: u32 = 14;
 
 /// The feature level required for a token issuer's `secret`.
-pub const SHARED_SECRET_LEVEL: u32 = 14;
+pub(crate) const SHARED_SECRET_LEVEL: u32 = 14;
 
 /// The feature level required for endpoint priorities, health-check `headers` and `statuses`, and a
 /// `Discovery`'s `records`, `routes.tags` and `routes.metadata`.
@@ -209,10 +209,10 @@ pub const DEPLOY_OPTIONS_LEVEL: u32 = 13;
 
 /// The feature level required for a token issuer's `tls` and `queryParam`, and for
 /// `exemptPreflights`.
-pub const LOGIN_OPTIONS_LEVEL: u32 = 12;
+pub(crate) const LOGIN_OPTIONS_LEVEL: u32 = 12;
 
 /// The feature level required for DNS registries that are queried over TLS or with a key.
-pub const SECURED_DNS_LEVEL: u32 = 11;
+pub(crate) const SECURED_DNS_LEVEL: u32 = 11;
 
 /// The feature level required for a policy's `rateLimit`, and for rate-limit messages between
 /// members.
@@ -220,32 +220,32 @@ pub const RATE_LIMIT_LEVEL: u32 = 10;
 
 /// The feature level required for [`super::Kind::Policy`] and [`super::Kind::Consumer`], and for
 /// routes and services that refer to policies.
-pub const POLICY_LEVEL: u32 = 9;
+pub(crate) const POLICY_LEVEL: u32 = 9;
 
 /// The feature level required for [`super::Kind::Discovery`] and for endpoints that come from
 /// registries.
-pub const DISCOVERY_LEVEL: u32 = 8;
+pub(crate) const DISCOVERY_LEVEL: u32 = 8;
 
 /// The feature level required for [`super::CommandBody::ChangeEndpoints`].
-pub const ENDPOINTS_LEVEL: u32 = 7;
+pub(crate) const ENDPOINTS_LEVEL: u32 = 7;
 
 /// The feature level required for a service's `limits` and `breaker`.
-pub const OVERLOAD_LEVEL: u32 = 6;
+pub(crate) const OVERLOAD_LEVEL: u32 = 6;
 
 /// The feature level required for a service's `healthCheck`.
-pub const HEALTH_CHECK_LEVEL: u32 = 5;
+pub(crate) const HEALTH_CHECK_LEVEL: u32 = 5;
 
 /// The feature level required for `RequestRedirect` as a backend filter.
-pub const BACKEND_REDIRECT_LEVEL: u32 = 4;
+pub(crate) const BACKEND_REDIRECT_LEVEL: u32 = 4;
 
 /// The feature level required for [`super::Operation::Restore`].
 pub const RESTORE_LEVEL: u32 = 3;
 
 /// The feature level required for [`super::Kind::Certificate`], and for services that use TLS.
-pub const TLS_LEVEL: u32 = 2;
+pub(crate) const TLS_LEVEL: u32 = 2;
 
 /// The feature level required for [`super::Kind::GrpcRoute`].
-pub const GRPC_LEVEL: u32 = 1;
+pub(crate) const GRPC_LEVEL: u32 = 1;
 
 /// The maximum number of operations in one transaction.
 pub const TRANSACTION_OPERATIONS_MAX: usize = 10_000;
@@ -254,53 +254,53 @@ pub const TRANSACTION_OPERATIONS_MAX: usize = 10_000;
 pub const TRANSACTION_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The maximum number of uploads that can be staged at the same time.
-pub const UPLOADS_MAX: usize = 8;
+pub(crate) const UPLOADS_MAX: usize = 8;
 
 /// The maximum number of operations across all staged uploads.
-pub const STAGED_OPERATIONS_MAX: usize = 2_000_000;
+pub(crate) const STAGED_OPERATIONS_MAX: usize = 2_000_000;
 
 /// The maximum total size of all staged uploads, counting names and documents.
-pub const STAGED_BYTES_MAX: usize = 1024 * 1024 * 1024;
+pub(crate) const STAGED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// The minimum time that a staged upload is kept after its last chunk, measured by the state's
 /// clock.
-pub const UPLOAD_RETENTION: Duration = Duration::from_secs(600);
+pub(crate) const UPLOAD_RETENTION: Duration = Duration::from_secs(600);
 
 /// The maximum size of one document (a resource's canonical spec).
 pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// The maximum length of a resource's name.
-pub const NAME_CHARS_MAX: usize = 253;
+pub(crate) const NAME_CHARS_MAX: usize = 253;
 
 /// The maximum length of an idempotency key, including the caller's scope.
-pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 512;
+pub(crate) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 512;
 
 /// The minimum time that an idempotency key is remembered, measured by the state's clock.
-pub const IDEMPOTENCY_RETENTION: Duration = Duration::from_secs(600);
+pub(crate) const IDEMPOTENCY_RETENTION: Duration = Duration::from_secs(600);
 
 /// The maximum number of remembered idempotency keys.
-pub const IDEMPOTENCY_KEYS_MAX: usize = 100_000;
+pub(crate) const IDEMPOTENCY_KEYS_MAX: usize = 100_000;
 
 /// The maximum size of the idempotency memory.
-pub const IDEMPOTENCY_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const IDEMPOTENCY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The maximum number of revisions in the history.
 pub const HISTORY_REVISIONS_MAX: usize = 10_000;
 
 /// The maximum size of the history. The newest revision is always kept.
-pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The maximum amount by which one command can advance the state's clock below feature level 30.
-pub const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
+pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum number of accounts.
-pub const ACCOUNTS_MAX: usize = 10_000;
+pub(crate) const ACCOUNTS_MAX: usize = 10_000;
 
 /// The maximum number of tokens of one account.
-pub const TOKENS_PER_ACCOUNT_MAX: usize = 16;
+pub(crate) const TOKENS_PER_ACCOUNT_MAX: usize = 16;
 
 /// The number of changes of accounts that are retained.
-pub const ACCESS_EVENTS_MAX: usize = 1_000;
+pub(crate) const ACCESS_EVENTS_MAX: usize = 1_000;
 
 /// The maximum length of the reason for a change.
 pub const MESSAGE_BYTES_MAX: usize = 256;

@@ -25,7 +25,7 @@ const LOGOUT_KEPT_MILLIS: u64 = 31 * 24 * 3_600_000;
 /// The maximum number of outdated logouts that one logout removes.
 const REMOVALS_MAX: usize = 1_000;
 /// The maximum number of providers' logouts that are kept for one policy.
-pub const PROVIDER_LOGOUTS_MAX: usize = 10_000;
+pub(crate) const PROVIDER_LOGOUTS_MAX: usize = 10_000;
 /// The time for which a provider's logout is kept after its sessions have expired.
 const PROVIDER_LOGOUT_MARGIN: Duration = Duration::from_secs(3600);
 /// The part of an ID that stands for all users.

@@ -9,7 +9,7 @@ use std::fmt;
 use super::path::{self, EscapedSlashes};
 
 /// The maximum number of elements in a template.
-pub const TEMPLATE_ELEMENTS_MAX: usize = 64;
+pub(crate) const TEMPLATE_ELEMENTS_MAX: usize = 64;
 
 /// A parsed template.
 ///

@@ -223,6 +223,7 @@ impl MemberStatus {
         !self.reachable && !self.is_ephemeral()
     }
 
+    /// Returns true for a learner that joins and leaves by itself.
     pub fn is_ephemeral(&self) -> bool {
         self.role == Role::Learner && EPHEMERAL_IDS.contains(&self.id)
     }

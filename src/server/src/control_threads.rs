@@ -35,7 +35,7 @@ pub fn runtime() -> Result<Runtime, ServerError> {
 /// # Errors
 ///
 /// Fails if the threads cannot be created.
-pub fn runtime_for(config: &NodeConfig) -> Result<Runtime, ServerError> {
+pub(crate) fn runtime_for(config: &NodeConfig) -> Result<Runtime, ServerError> {
     if !config.cluster.ephemeral {
         return runtime();
     }

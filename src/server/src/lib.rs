@@ -116,7 +116,7 @@ pub struct Launch {
 /// Runs a node until `shutdown` completes, then stops it gracefully. On SIGHUP, updates the
 /// listeners and tokens from the configuration that `reread` returns. Calls `announce` once the proxy
 /// is serving.
-pub async fn run_node(
+pub(crate) async fn run_node(
     config: NodeConfig,
     launch: Launch,
     reread: ReadConfig,

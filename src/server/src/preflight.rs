@@ -16,7 +16,7 @@ use super::{ServerError, keyring};
 /// # Errors
 ///
 /// Returns the error for the first file that cannot be used.
-pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
+pub(crate) async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
     Certificates::load(config, &Metrics::new())
         .await?
         .node_id(config)?;
@@ -35,7 +35,7 @@ pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
 /// # Errors
 ///
 /// Fails if the data directory, resolved relative to `file`, contains a node's data.
-pub fn check_data_dir(config: &NodeConfig, file: &Path) -> Result<(), ServerError> {
+pub(crate) fn check_data_dir(config: &NodeConfig, file: &Path) -> Result<(), ServerError> {
     let next_to_file = file.parent().unwrap_or(file).join(&config.data_dir);
     if forms_cluster(config) && IdentityFile::exists_in(&next_to_file) {
         return Err(ServerError::DataElsewhere {

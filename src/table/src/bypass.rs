@@ -79,7 +79,7 @@ impl fmt::Display for Bypass {
 
 impl Matched {
     /// Returns true if the rules that match a request for `host` may have different guards.
-    pub fn is_on_guarded_host(&self, host: &str) -> bool {
+    pub(crate) fn is_on_guarded_host(&self, host: &str) -> bool {
         self.snapshot.guards.cover(host)
     }
 

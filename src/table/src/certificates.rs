@@ -279,16 +279,14 @@ impl Snapshot {
 
     /// Returns the certificates that list exactly this hostname or wildcard, oldest first. Issued
     /// certificates are not included.
-    pub fn certificates_of<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Arc<Certificate>> {
+    pub(crate) fn certificates_of<'a>(
+        &'a self,
+        host: &str,
+    ) -> impl Iterator<Item = &'a Arc<Certificate>> {
         self.certificates
             .of_host(host)
             .into_iter()
             .flat_map(OrdMap::values)
-    }
-
-    /// Returns the certificates that are marked as default, oldest first.
-    pub fn default_certificates(&self) -> impl Iterator<Item = &Arc<Certificate>> {
-        self.certificates.defaults.values()
     }
 
     /// Returns the certificates that changed since `old`, as `(before, after)` pairs. Takes

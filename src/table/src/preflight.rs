@@ -13,7 +13,6 @@ use raftgate_model::spec::{Filter, Place, PolicySpec, Subject};
 use super::AcceptedRoutes;
 use super::index::conditions::{Failure, RequestView, header_matches, queries_match};
 use super::index::rule::{Candidate, CompiledRule};
-use super::request::Matched;
 use super::snapshot::Snapshot;
 
 /// Headers that a browser may add to the real request without announcing them.
@@ -105,13 +104,6 @@ impl Snapshot {
                 .filter_map(|attached| attached.spec())
                 .any(|spec| spec.cors.is_some() || alternative(spec))
         })
-    }
-}
-
-impl Matched {
-    /// Returns true if `request` is a preflight that the gateway handles itself.
-    pub fn responds_to_preflight(&self, request: &RequestView<'_>) -> bool {
-        is_preflight(request) && self.snapshot.has_cors_or(&self.rule, request, |_| false)
     }
 }
 

@@ -11,12 +11,15 @@ use super::{CompiledRule, Matched, Service};
 
 impl Matched {
     /// Returns true if another route, service or guard has a reading of the request's path.
-    pub fn leads_elsewhere(&self, request: &RequestView<'_>) -> bool {
+    pub(crate) fn leads_elsewhere(&self, request: &RequestView<'_>) -> bool {
         readings(request.path).is_none() || self.foreign_reading(request).is_some()
     }
 
     /// Returns such a reading, with the rule that it reaches.
-    pub fn foreign_reading(&self, request: &RequestView<'_>) -> Option<(String, &CompiledRule)> {
+    pub(crate) fn foreign_reading(
+        &self,
+        request: &RequestView<'_>,
+    ) -> Option<(String, &CompiledRule)> {
         let own = &*self.rule;
         let is_foreign = |other: &&CompiledRule| {
             (&other.route, other.is_grpc) != (&own.route, own.is_grpc)

@@ -11,7 +11,7 @@ const route = (name, host) => ({ kind: 'Route', name, spec: { hostnames: [host],
 await api(admin(1), 'PUT /v1/config?wait=live', { items: Array.from({ length: 250 }, (_, index) => route(`r${1000 + index}`, `h${index}.test`)) });
 
 // The console behind the gateway itself, under a prefix.
-await api(admin(1), 'PUT /v1/services/console', { endpoints: [{ address: '127.0.1.2:9081' }] });
+await api(admin(1), 'PUT /v1/services/console', { endpoints: [{ address: '127.0.1.2:9081' }], intended: ['own-port'] });
 const filters = [{ type: 'URLRewrite', urlRewrite: { path: { type: 'ReplacePrefixMatch', replacePrefixMatch: '/' } } }];
 await api(admin(1), 'PUT /v1/routes/console?wait=live', { rules: [{ matches: [{ path: { value: '/ops' } }], filters, backendRefs: [{ name: 'console' }] }] });
 const view = await Console.open(`${proxy(1)}/ops`);

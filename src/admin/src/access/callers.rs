@@ -98,8 +98,8 @@ impl Callers {
     }
 
     /// Marks the API as reachable only from this machine.
-    #[must_use]
-    pub fn on_loopback(self) -> Callers {
+    #[cfg(test)]
+    pub(crate) fn on_loopback(self) -> Callers {
         Callers {
             is_loopback_only: true,
             ..self

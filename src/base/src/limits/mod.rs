@@ -29,7 +29,7 @@ use self::buckets::{Buckets, Charge};
 use crate::time;
 
 /// The maximum time that an empty bucket may take to fill.
-pub const FILLS_WITHIN_MAX: Duration = Duration::from_secs(366 * 86_400);
+pub(crate) const FILLS_WITHIN_MAX: Duration = Duration::from_secs(366 * 86_400);
 /// A key's count is sent immediately once it exceeds `burst / members` divided by this number.
 const URGENT_SHARE: u64 = 5;
 

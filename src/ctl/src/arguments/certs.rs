@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 /// The default validity period of a CA, in days.
-pub const CA_DAYS: u32 = 3650;
+pub(crate) const CA_DAYS: u32 = 3650;
 /// The default validity period of a node or client certificate, in days.
-pub const CERTIFICATE_DAYS: u32 = 365;
+pub(crate) const CERTIFICATE_DAYS: u32 = 365;
 
 /// Commands under `certs`.
 #[derive(Debug, Subcommand)]

@@ -96,7 +96,7 @@ impl Arguments {
     /// # Errors
     ///
     /// Returns a usage error, or the text of `--help` or `--version`.
-    pub fn of_words<'a>(
+    pub(crate) fn of_words<'a>(
         words: impl IntoIterator<Item = &'a str>,
     ) -> Result<Arguments, clap::Error> {
         Arguments::read(Arguments::definition(), words)

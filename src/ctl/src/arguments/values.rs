@@ -37,7 +37,7 @@ pub fn kind(text: &str) -> Result<Kind, String> {
 }
 
 /// Returns the names of all kinds, for a help text.
-pub fn kind_names() -> String {
+pub(crate) fn kind_names() -> String {
     Kind::ALL.map(Kind::as_str).join(", ")
 }
 
@@ -65,7 +65,7 @@ const DURATION_EXPECTED: &str =
     "expected a number with the unit ms, s, m, h or d, such as 30s or 1h30m";
 
 /// Converts a duration to a spelling that nodes of every version accept.
-pub fn stored_duration(text: &str) -> Result<String, String> {
+pub(crate) fn stored_duration(text: &str) -> Result<String, String> {
     if parse_duration(text).is_ok() {
         return Ok(text.to_owned());
     }

@@ -142,7 +142,7 @@ impl Account {
     }
 
     /// Returns true if the account has the role `admin`.
-    pub fn is_admin(&self) -> bool {
+    pub(crate) fn is_admin(&self) -> bool {
         self.spec().is_some_and(|spec| spec.role == Role::Admin)
     }
 

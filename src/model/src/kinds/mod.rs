@@ -202,9 +202,6 @@ impl Kind {
         Kind::UDP_ROUTE,
     ];
 
-    /// The kinds that have their own variant.
-    pub const SERVED: [Kind; 8] = *Kind::ALL.first_chunk().expect("they come first");
-
     /// Returns the declaration of the kind.
     pub fn info(self) -> &'static KindInfo {
         match self {

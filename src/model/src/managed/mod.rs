@@ -30,7 +30,7 @@ use crate::{Kind, Name, Resource, ResourceKey, Revision, State};
 /// The number of regular expressions in a controller's routes, which is half of the cluster's limit.
 pub const PATTERNS_MAX: usize = 5_000;
 /// The part of [`PATTERNS_MAX`] that the routes of one namespace may have.
-pub const NAMESPACE_PATTERNS_MAX: usize = PATTERNS_MAX / 5 * 4;
+pub(crate) const NAMESPACE_PATTERNS_MAX: usize = PATTERNS_MAX / 5 * 4;
 
 /// The start of the ages of managed routes, which are younger than all routes that users write.
 const AGES: u64 = 1 << 48;

@@ -111,12 +111,12 @@ impl Settings {
     }
 
     /// Returns the worst class up to which the trial has clearly more bad responses.
-    pub fn worse_class(&self, groups: &[Judged; 2]) -> Option<Class> {
+    pub(crate) fn worse_class(&self, groups: &[Judged; 2]) -> Option<Class> {
         self.class_beyond(groups, DEVIATIONS)
     }
 
     /// Works like [`Settings::worse_class`] for the comparison at a trial's end.
-    pub fn doubtful_class(&self, groups: &[Judged; 2]) -> Option<Class> {
+    pub(crate) fn doubtful_class(&self, groups: &[Judged; 2]) -> Option<Class> {
         self.class_beyond(groups, FINAL_DEVIATIONS)
     }
 

@@ -298,7 +298,7 @@ impl Traces {
     }
 
     /// Returns true if the access log is exported.
-    pub fn exports_logs(&self) -> bool {
+    pub(crate) fn exports_logs(&self) -> bool {
         self.0.logs.is_some()
     }
 

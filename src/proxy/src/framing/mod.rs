@@ -165,7 +165,7 @@ impl FramingChecker {
     }
 
     /// Returns true if the current message's headers are complete but its body or trailers are not.
-    pub fn is_in_body(&self) -> bool {
+    pub(crate) fn is_in_body(&self) -> bool {
         matches!(self.part, Part::Body(_) | Part::Chunks(_) | Part::Trailers)
     }
 

@@ -85,7 +85,7 @@ impl Samples {
 
     /// Returns the most recent samples at the indexes that all nodes sample, for reporting to
     /// peers. They are ordered oldest first and contain no duplicates.
-    pub fn told(&self) -> Vec<Sample> {
+    pub(crate) fn told(&self) -> Vec<Sample> {
         let kept = self.kept();
         let newest = |samples: &VecDeque<Sample>| {
             samples

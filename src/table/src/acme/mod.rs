@@ -150,6 +150,7 @@ impl Snapshot {
         self.acme.issued.status()
     }
 
+    /// Returns the issuer with this name.
     pub fn acme_issuer(&self, name: &Name) -> Option<&Arc<Issuer>> {
         self.acme.issuers.get(name)
     }

@@ -72,7 +72,7 @@ impl Snapshot {
     }
 
     /// Returns the headers that any rule for `service` makes from the caller's name or claims.
-    pub fn identity_templates<'a>(
+    pub(crate) fn identity_templates<'a>(
         &'a self,
         service: &'a Service,
     ) -> impl Iterator<Item = &'a HeaderName> {

@@ -265,7 +265,7 @@ impl Snapshot {
     }
 
     /// Returns the script of a policy, if the policy applies.
-    pub fn script_of(&self, attached: &AttachedPolicy) -> Option<&Arc<Script>> {
+    pub(crate) fn script_of(&self, attached: &AttachedPolicy) -> Option<&Arc<Script>> {
         self.modifiers_of(attached)?.script.as_ref()
     }
 
@@ -370,7 +370,7 @@ impl Snapshot {
     ///
     /// All of them are relevant because the service trusts these headers and cannot see which rule
     /// a request matched.
-    pub fn identity_policies<'a>(
+    pub(crate) fn identity_policies<'a>(
         &'a self,
         service: &'a Service,
     ) -> impl Iterator<Item = &'a Arc<Policy>> {

@@ -46,7 +46,7 @@ pub struct SessionTokens {
 
 impl SessionTokens {
     /// Returns the access token, unless it is about to expire.
-    pub fn current_access(&self) -> Option<&str> {
+    pub(crate) fn current_access(&self) -> Option<&str> {
         let (token, until) = self.access.as_ref()?;
         (clock::now() < *until).then_some(token)
     }

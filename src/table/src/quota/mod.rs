@@ -28,9 +28,9 @@ use crate::Snapshot;
 use crate::policy::{Caller, LimitState};
 
 /// The number of accounts in the cluster.
-pub const CALLERS_MAX: usize = 250_000;
+pub(crate) const CALLERS_MAX: usize = 250_000;
 /// The number of accounts of one team.
-pub const TEAM_CALLERS_MAX: usize = 25_000;
+pub(crate) const TEAM_CALLERS_MAX: usize = 25_000;
 /// The length above which a claim's digest names the caller.
 const CLAIM_BYTES_MAX: usize = 128;
 

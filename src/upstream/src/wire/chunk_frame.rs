@@ -81,7 +81,7 @@ impl ChunkFrame {
     }
 
     /// Returns true if the next byte is chunk data.
-    pub fn is_at_data(&self) -> bool {
+    pub(crate) fn is_at_data(&self) -> bool {
         self.place == ParserState::Data
     }
 

@@ -43,7 +43,7 @@ pub struct CertificateSpec {
 /// malformed, or `PRIVATE KEY` if those words occur anywhere.
 ///
 /// This matters because everything in a certificate field is stored and shown unencrypted.
-pub fn other_section(pem: &str) -> Option<&str> {
+pub(crate) fn other_section(pem: &str) -> Option<&str> {
     let mut labels = pem
         .split("-----BEGIN ")
         .skip(1)

@@ -32,7 +32,7 @@ pub struct TokenSubject {
 
 /// Returns true if `text` is a valid group name. Groups are sent in a header as a comma-separated
 /// list.
-pub fn is_group(text: &str) -> bool {
+pub(crate) fn is_group(text: &str) -> bool {
     !text.is_empty()
         && text
             .bytes()

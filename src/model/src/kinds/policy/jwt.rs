@@ -129,7 +129,7 @@ impl SignatureAlgorithm {
     ];
 
     /// Returns true if the algorithm uses a shared secret instead of a public key.
-    pub fn is_hmac(self) -> bool {
+    pub(crate) fn is_hmac(self) -> bool {
         use SignatureAlgorithm::{HS256, HS384, HS512};
         matches!(self, HS256 | HS384 | HS512)
     }

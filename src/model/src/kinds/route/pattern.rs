@@ -266,7 +266,7 @@ impl Pattern {
     }
 
     /// Returns the number of expressions in the pattern.
-    pub fn regex_count(&self) -> usize {
+    pub(crate) fn regex_count(&self) -> usize {
         self.matchers().count()
     }
 
