@@ -40,7 +40,7 @@ codes! {
     // Openings. Each shows a request that gets through, the fix, and the way to state an intent.
     guard_hole(policy, request, service, rule, guarded): Opening,
         "{request|a request} reaches {service|a service} without {policy|a policy}, because \
-         {rule|another team's route} takes it from the guarded rule of {guarded|another team's route}"
+         {rule|another team's route} takes it around the guarded rule of {guarded|another team's route}"
         fix "attach the policy to the service or the listener with `appliesTo`, or to that rule too; if this is \
             intended, add `bypasses: [{policy:name|POLICY}]` to that rule";
     guard_other_host(policy, request, service, rule): Opening,
@@ -86,7 +86,7 @@ codes! {
         fix "correct the address; if this is intended, add `intended: [own-port]` to the service's spec";
     generated_hole(policy, request, service, rule, guarded): Opening,
         "{request|a request} reaches {service|a service} without {policy|a policy}, because \
-         {rule|another team's route} takes it from the guarded rule of {guarded|another team's route}"
+         {rule|another team's route} takes it around the guarded rule of {guarded|another team's route}"
         fix "narrow the open rule, give it the same guard, or guard the whole service; if this is intended, give the \
             open requests a path of their own inside the guarded one";
     generated_other_host(policy, request, service, rule): Opening,

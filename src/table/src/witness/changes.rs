@@ -59,6 +59,11 @@ impl<'t> Area<'t> {
         })
     }
 
+    /// Returns a value that differs for all areas of both tables.
+    pub(super) fn id(&self) -> (*const RouteMatch, *const u8) {
+        (std::ptr::from_ref(self.conditions), self.host.as_ptr())
+    }
+
     pub(super) fn path(&self) -> &'t PathMatch {
         &self.conditions.path
     }

@@ -17,7 +17,7 @@ use smol_str::SmolStr;
 
 use super::changes::{Area, route_of};
 use super::language::literal_start;
-use super::page::{identities, mirrors, own_pages};
+use super::page::{identities, mirrors, own_pages, path_rewrites};
 use crate::attachments::references;
 use crate::index::by_key::{Routes, Services};
 use crate::index::key::ANY_HOST;
@@ -25,11 +25,13 @@ use crate::index::rule::CompiledRoute;
 use crate::{Service, Snapshot};
 
 /// The way in which a rule uses a service.
-#[derive(Clone, Copy, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Use {
     WithoutPolicies,
     WithPolicies,
     Mirror,
+    /// The rule changes the path. It is also listed with or without policies.
+    WithRewrite,
 }
 
 /// A list of matches, ordered by the text with which their paths start.
@@ -129,11 +131,11 @@ fn entries_of(route: &CompiledRoute) -> Vec<Listed> {
         } else {
             Use::WithoutPolicies
         };
-        let backends = rule
-            .rule
-            .backend_refs
-            .iter()
-            .map(|backend| List::Service(&backend.name, usage));
+        let uses = [usage]
+            .into_iter()
+            .chain(path_rewrites(rule).next().map(|_| Use::WithRewrite));
+        let backends = iproduct!(rule.rule.backend_refs.iter(), uses)
+            .map(|(backend, usage)| List::Service(&backend.name, usage));
         let services = backends
             .chain(mirrors(rule).map(|name| List::Service(name, Use::Mirror)))
             .map(hash)

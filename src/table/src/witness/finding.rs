@@ -9,7 +9,7 @@ use crate::impact::RouteId;
 /// The kind of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Class {
-    /// A request that a guarded rule matches reaches that rule's backend without the guard.
+    /// A request that a guarded rule matches, or that a rewrite gives its path, reaches its backend without the guard.
     Hole,
     /// Another host leads to a covered path of the same backend, which is a hole too.
     OtherHost,
@@ -47,6 +47,9 @@ pub struct Finding {
     /// The request, unless another member has reported the finding.
     #[serde(skip)]
     pub witness: Option<Witness>,
+    /// The guarded request for the same page, if a rewrite causes the hole.
+    #[serde(skip)]
+    pub twin: Option<Witness>,
     /// The identities of the backend and the path, if the request is a new URL for that page.
     #[serde(skip)]
     pub page: Option<(Vec<String>, String)>,

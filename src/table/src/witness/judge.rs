@@ -4,11 +4,15 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, Method};
+use itertools::iproduct;
 use raftgate_model::Name;
-use raftgate_model::spec::{PathMatchType, StreamMode, Subject, ValueMatch};
+use raftgate_model::spec::{
+    PathMatch, PathMatchType, PathModifier, StreamMode, Subject, ValueMatch,
+};
 
 use super::finding::{Class, Finding};
 use super::language::{FILLER, Solver};
+use super::page::{path_rewrites, rewrites, rewritten_pages};
 use super::request::{Arrival, Site, Witness};
 use crate::bypass::host_specificity;
 use crate::decision::{Decision, Facts, Gate, Obstacle};
@@ -74,6 +78,7 @@ impl Arrival<'_> {
             revision: self.matched.snapshot.revision,
             is_new: true,
             witness: None,
+            twin: None,
             page: None,
         })
     }
@@ -154,6 +159,22 @@ impl Arrival<'_> {
         !opened.is_empty()
     }
 
+    /// Returns a guard that `own` lacks, and that `twin` passes with the decision `other` to get the same page.
+    fn guard_of_page(
+        &self,
+        own: &Decision<'_>,
+        twin: &Arrival<'_>,
+        other: &Decision<'_>,
+    ) -> Option<Name> {
+        let target = own.reached()?;
+        let guarded = other.reached()?;
+        let table = &self.matched.snapshot;
+        let is_same = table.is_same_backend(guarded.service, target.service)
+            && twin.matched.path_for(&guarded, twin.request.path)
+                == self.matched.path_for(&target, self.request.path);
+        is_same.then(|| self.matched.skipped_guard(&own.policies, &other.policies))?
+    }
+
     /// Returns the witness's headers with a body whose fields may have any value, because backends read `1` or
     /// `"yes"` as true. Only a field whose exact value the witness's rule names is certain.
     fn as_backends_read_it(&self) -> HeaderMap {
@@ -200,6 +221,7 @@ impl Arrival<'_> {
                 let overlap = Overlap {
                     open: matched,
                     guarded: &guarded,
+                    paths: [matched, &guarded].map(|rule| &rule.route_match().path),
                     host: request.host,
                     solver,
                 };
@@ -237,6 +259,8 @@ impl Arrival<'_> {
 struct Overlap<'a> {
     open: &'a Matched,
     guarded: &'a Matched,
+    /// The paths of the two rules, or their pages if a rewrite causes the overlap.
+    paths: [&'a PathMatch; 2],
     host: &'a str,
     solver: &'a Solver,
 }
@@ -291,10 +315,11 @@ impl Overlap<'_> {
         let has_fewer_listeners =
             !own_listeners.is_empty() && listeners.iter().any(|name| !own_listeners.contains(name));
         let has_own_method = open.method.is_some() && guarded.method.is_none();
-        self.solver.includes(&guarded.path, &open.path)
+        let [own_paths, guarded_paths] = self.paths;
+        self.solver.includes(guarded_paths, own_paths)
             && (self.has_narrower_host()
                 || ((has_own_method || has_fewer_listeners) && self.adds_no_condition())
-                || !self.solver.includes(&open.path, &guarded.path))
+                || !self.solver.includes(own_paths, guarded_paths))
     }
 }
 
@@ -370,21 +395,55 @@ impl Site<'_> {
                 other.policies.retain(|attached| {
                     attached.name == *policy || decision.policies.contains(attached)
                 });
-                let is_same = other.reached().is_some_and(|other| {
-                    self.table.is_same_backend(other.service, target.service)
-                        && covered.matched.path_for(&other, path) == sent
-                });
-                is_same
-                    && arrival
-                        .matched
-                        .skipped_guard(&decision.policies, &other.policies)
-                        .is_some()
+                arrival.guard_of_page(decision, &covered, &other).is_some()
             };
             let is_hole = covered.decisions().into_iter().any(is_skipped);
             is_hole.then(|| {
                 arrival.finding(Class::OtherHost, policy, decision, &covered.matched.rule)
             })?
         })
+    }
+
+    /// Returns a hole if `inside` meets a guard, and `outside` gets the same page under another path without it.
+    pub(super) fn other_path(
+        &self,
+        outside: &Witness,
+        inside: &Witness,
+        solver: &Solver,
+    ) -> Option<Finding> {
+        (outside.path != inside.path).then_some(())?;
+        let open = self.receive(outside)?;
+        let guarded = self.receive(inside)?;
+        let both = [&open.matched, &guarded.matched];
+        let [own_hosts, guarded_hosts] = both.map(|matched| {
+            Vec::from_iter(rewrites(&matched.rule).filter_map(|rewrite| rewrite.hostname.as_ref()))
+        });
+        // A rule that names one page is meant to publish it.
+        let names_page = open.matched.route_match().path.match_type == PathMatchType::Exact
+            || path_rewrites(&open.matched.rule).any(
+                |modifier| matches!(modifier, PathModifier::ReplaceFullPath(text) if !text.contains('{')),
+            );
+        (own_hosts == guarded_hosts && !names_page).then_some(())?;
+        let others = guarded.decisions();
+        let decisions = open.decisions();
+        let mut pairs = iproduct!(decisions.iter().filter(|own| is_open(own)), &others);
+        let mut hole = pairs.find_map(|(own, other)| {
+            let policy = open.guard_of_page(own, &guarded, other)?;
+            open.finding(Class::Hole, &policy, own, &guarded.matched.rule)
+        })?;
+        let pages = both.map(|matched| {
+            let rewritten = rewritten_pages(&matched.rule, "").next();
+            rewritten.unwrap_or_else(|| matched.route_match().path.clone())
+        });
+        let overlap = Overlap {
+            open: &open.matched,
+            guarded: &guarded.matched,
+            paths: pages.each_ref(),
+            host: &outside.host,
+            solver,
+        };
+        hole.twin = Some(inside.clone());
+        (!overlap.is_deliberate()).then_some(hole)
     }
 
     /// Returns a finding if `inside` meets a guard, and `outside` reaches the same backend without it.

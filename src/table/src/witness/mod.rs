@@ -16,7 +16,7 @@
 //! | `directory` | finds the matches of a table that are near a change |
 //! | `nearby` | pairs the matches that may overlap |
 //! | `page` | says which of a backend's pages a match leads to |
-//! | `search` | builds the witnesses of those matches, and of their overlaps with others; `search::pages` follows a page to its new URLs |
+//! | `search` | builds the witnesses of those matches, and of their overlaps with others; `search::pages` follows a page to its new URLs, and `search::rewrites` compares its paths on one host |
 //! | `judge` | decides whether one witness shows a finding |
 //! | `openings` | decides whether it passes without a credential |
 //! | `finding` | describes the result |

@@ -203,6 +203,10 @@ fn lasts(finding: &Finding, old: &Site<'_>, new: &Site<'_>, solver: &Solver) -> 
     let Some(witness) = &finding.witness else {
         return false;
     };
+    if let Some(twin) = &finding.twin {
+        let hole = new.other_path(witness, twin, solver);
+        return hole.is_some_and(|hole| hole.identity() == finding.identity());
+    }
     if !finding.class.is_loss() {
         return new
             .holes(witness, solver)

@@ -46,12 +46,17 @@ pub(super) struct ByHost<'t>(BTreeMap<&'t str, ByStart<Area<'t>>>);
 
 impl<'t> ByHost<'t> {
     pub(super) fn add(&mut self, area: Area<'t>) {
+        self.add_at(area, area.start);
+    }
+
+    /// Adds an area under another start than that of its paths.
+    pub(super) fn add_at(&mut self, area: Area<'t>, start: &str) {
         let key = if area.host.starts_with('*') {
             ANY_HOST
         } else {
             area.host
         };
-        self.0.entry(key).or_default().at(area.start).push(area);
+        self.0.entry(key).or_default().at(start).push(area);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -60,15 +65,20 @@ impl<'t> ByHost<'t> {
 
     /// Returns the areas that may have a request in common with `other`.
     pub(super) fn near(&self, other: Area<'t>) -> impl Iterator<Item = &Area<'t>> {
-        let hosts = if other.host.starts_with('*') {
+        self.near_at(other.host, other.start)
+    }
+
+    /// Returns the areas that may have this host, and a path with this start.
+    pub(super) fn near_at(&self, host: &str, start: &str) -> impl Iterator<Item = &Area<'t>> {
+        let hosts = if host.starts_with('*') {
             Either::Left(self.0.values())
         } else {
             Either::Right(
-                [self.0.get(other.host), self.0.get(ANY_HOST)]
+                [self.0.get(host), self.0.get(ANY_HOST)]
                     .into_iter()
                     .flatten(),
             )
         };
-        hosts.flat_map(move |areas| areas.near(other.start))
+        hosts.flat_map(move |areas| areas.near(start))
     }
 }

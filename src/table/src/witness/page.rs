@@ -9,8 +9,12 @@ use super::language::prefix;
 use crate::rewrite::url_rewrite;
 use crate::{CompiledRule, Service, Snapshot};
 
-pub(super) fn rewrites<'t>(area: &Area<'t>) -> impl Iterator<Item = &'t UrlRewrite> {
-    let rule = &area.rule.rule;
+pub(super) fn path_rewrites(rule: &CompiledRule) -> impl Iterator<Item = &PathModifier> {
+    rewrites(rule).filter_map(|rewrite| rewrite.path.as_ref())
+}
+
+pub(super) fn rewrites(rule: &CompiledRule) -> impl Iterator<Item = &UrlRewrite> {
+    let rule = &rule.rule;
     let lists = rule
         .backend_refs
         .iter()
@@ -125,12 +129,19 @@ pub(super) fn own_pages(area: &Area<'_>, directory: &str) -> Vec<PathMatch> {
     } else {
         literal(directory, area.start)
     };
-    let rewritten = rewrites(area).filter_map(|rewrite| match rewrite.path.as_ref()? {
+    rewritten_pages(area.rule, directory).chain([own]).collect()
+}
+
+/// Returns a pattern for the pages in `directory` to which each rewrite of a rule leads.
+pub(super) fn rewritten_pages(
+    rule: &CompiledRule,
+    directory: &str,
+) -> impl Iterator<Item = PathMatch> {
+    path_rewrites(rule).map(move |modifier| match modifier {
         PathModifier::ReplaceFullPath(text) | PathModifier::ReplacePrefixMatch(text) => {
-            Some(literal(directory, text))
+            literal(directory, text)
         }
-    });
-    rewritten.chain([own]).collect()
+    })
 }
 
 /// Returns patterns that include all pages of `service` to which an area leads.

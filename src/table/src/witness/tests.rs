@@ -132,6 +132,16 @@ const CASES: &str = "\
  | /admin +keys, /{a} ?large | Hole -X GET --json '{\"model\":\"large\"}' /admin
  | /admin %10.1.0.0/16 +keys, /{a} %10.0.0.0/8 >t |
  | /admin/{*rest} +keys, / >t |
+ | /admin +keys, /api ^/ | Hole /api/admin
+ | /admin +keys, /api ^/ >twin | Hole /api/admin
+ | /admin POST +keys, /api ^/ | Hole -X POST /api/admin
+ | /v2/admin +keys ^/admin, /v1 ^/ | Hole /v1/admin
+ | /a +keys ^/admin, / | Hole /admin
+ | /admin +keys, /api ^/ >t, /b ^/ @b.test, /c ^/ +keys2, /d ^/public, /e ^/admin/logo |
+ | /admin +keys, /api ^/, /api/admin +keys ^/admin |
+/api ^/ | , /admin +keys | Hole /api/admin
+/admin +keys, /api ^/, /api/admin +keys ^/admin | , , /other | Hole /api/admin, Loss /api/admin
+/admin +keys, /api ^/ | , , /b +keys >t |
  | / >placed, / >placed @b.test | OtherHost http://b.test/staff
  | / >placed, /shop >placed @b.test |
 /admin +keys | /admin | Loss /admin
@@ -157,8 +167,8 @@ const CASES: &str = "\
 /admin +keys | , / @b.test >t |
 /admin +limit | , / @b.test |
 /admin +keys, / @c.test | , , / @b.test |
-/admin +keys | , /old ^/ | Loss /old/admin
-/a +keys ^/admin | , / | Loss /admin
+/admin +keys | , /old ^/ | Hole /old/admin, Loss /old/admin
+/a +keys ^/admin | , / | Hole /admin, Loss /admin
 /a POST +keys | , / @b.test | Loss -X POST http://b.test/a
 / +keys >private | , / @b.test >www | Loss http://b.test/private/any
 /admin +keys | /other +keys |
@@ -357,13 +367,13 @@ fn ten_thousand_prefixes_on_one_host_are_checked_completely() {
 }
 
 #[test]
-fn the_loss_of_a_page_ends_with_its_new_url() {
+fn the_hole_and_the_loss_of_a_page_end_with_its_new_url() {
     let live = Live::new();
     let mut state = basics();
     for (routes, count) in [
         ("/admin +keys, /, /old", 0),
-        (", , /old ^/", 1),
-        (", , , /x", 1),
+        (", , /old ^/", 2),
+        (", , , /x", 2),
         (", , /old", 0),
     ] {
         state = with_routes(&state, routes);

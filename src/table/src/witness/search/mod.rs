@@ -2,6 +2,7 @@
 
 mod pages;
 mod requests;
+mod rewrites;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::finding::{Class, Finding, Findings};
 use super::language::{FILLER, Solver, prefix};
 use super::nearby::ByHost;
 use super::openings::{OPENINGS_MAX, Openings};
-use super::page::rewrites;
+use super::page::{path_rewrites, rewrites};
 use super::request::{FileListener, Site, Witness};
 use crate::decision::CALL_TYPE;
 use crate::impact::RouteId;
@@ -205,7 +206,7 @@ fn other_methods<'p>(policies: impl Iterator<Item = &'p AttachedPolicy>) -> Vec<
 }
 
 fn rewrites_path(area: &Area<'_>) -> bool {
-    rewrites(area).any(|rewrite| rewrite.path.is_some())
+    path_rewrites(area.rule).next().is_some()
 }
 
 impl<'a> Search<'a> {
@@ -216,7 +217,7 @@ impl<'a> Search<'a> {
         // A rule's conditions can decide whether a neighbour gets another spelling of a place.
         let is_special = |area: &Area<'_>| {
             changes.is_guarded(area.rule)
-                || (has_outer_guards && rewrites(area).next().is_some())
+                || (has_outer_guards && rewrites(area.rule).next().is_some())
                 || (!changes.places.is_empty() && area.has_conditions())
         };
         let mut special = ByHost::default();
@@ -237,7 +238,6 @@ impl<'a> Search<'a> {
             return Some(());
         }
         let needs_all = !special.is_empty() || has_outer_guards;
-        let id = |area: &Area<'_>| (std::ptr::from_ref(area.conditions), area.host.as_ptr());
         let others = changes
             .changed_areas()
             .chain(directory.neighbours(self.old.table, &affected));
@@ -249,13 +249,13 @@ impl<'a> Search<'a> {
                     area.is_stream == other.is_stream && !std::ptr::eq(area.rule, other.rule);
                 if may_overlap
                     && common_host(area.host, other.host).is_some()
-                    && seen.insert([id(area).min(id(&other)), id(area).max(id(&other))])
+                    && seen.insert([area.id().min(other.id()), area.id().max(other.id())])
                 {
                     self.try_overlap(&[*area, other])?;
                 }
             }
         }
-        Some(())
+        self.compare_rewrites(directory, &affected)
     }
 
     /// Judges the witnesses that all of `areas` match.

@@ -301,22 +301,8 @@ impl<'a> Search<'a> {
         Some(pages.collect())
     }
 
-    /// Returns the requests of an area that may lead to a page.
-    fn urls(
-        &self,
-        table: &Snapshot,
-        area: &Area<'_>,
-        page: &str,
-        method: Option<&Method>,
-    ) -> Vec<Witness> {
-        let Some(mut request) = self.conditions(&[*area]) else {
-            return Vec::new();
-        };
-        if let Some(method) =
-            method.filter(|_| request.method == Method::GET && area.conditions.method.is_none())
-        {
-            request.method.clone_from(method);
-        }
+    /// Returns the paths of an area that may lead to a page.
+    pub(super) fn paths_to(&self, table: &Snapshot, area: &Area<'_>, page: &str) -> Vec<String> {
         let mut paths = vec![page.to_owned()];
         paths.extend(
             replaced_prefixes(table, area.rule)
@@ -335,10 +321,30 @@ impl<'a> Search<'a> {
             );
             paths.extend(self.solver.paths(&[area.path()], &[]).into_iter().take(1));
         }
-        let paths = paths
+        paths
             .into_iter()
             .filter(|path| !path.is_empty() && accepts(area.path(), path))
-            .unique();
+            .unique()
+            .collect()
+    }
+
+    /// Returns the requests of an area that may lead to a page.
+    fn urls(
+        &self,
+        table: &Snapshot,
+        area: &Area<'_>,
+        page: &str,
+        method: Option<&Method>,
+    ) -> Vec<Witness> {
+        let Some(mut request) = self.conditions(&[*area]) else {
+            return Vec::new();
+        };
+        if let Some(method) =
+            method.filter(|_| request.method == Method::GET && area.conditions.method.is_none())
+        {
+            request.method.clone_from(method);
+        }
+        let paths = self.paths_to(table, area, page);
         self.solver.spend(self.new.entrances.len());
         let destinations = self.destinations(&[*area]);
         iproduct!(paths, &destinations)
