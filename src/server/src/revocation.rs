@@ -1,4 +1,4 @@
-//! Reads a listener's `client_crl` again when it changes, and reports the revocation lists that expire.
+//! Reads a listener's `client_crl` again when it changes, and reports the revocation lists that are missing or expire.
 
 use std::fs;
 use std::iter::once;
@@ -77,6 +77,8 @@ impl Server {
         for site in self.sites.iter().chain(self.resources.sites.values()) {
             for options in once(&site.options.0).chain(&site.options.1) {
                 let lists = options.tls.iter().filter_map(|tls| tls.revocation_lists());
+                let gaps = lists.clone().flat_map(|lists| lists.gaps());
+                problems.extend(gaps.map(|gap| format!("On listener {}, {gap}.", options.name)));
                 problems.extend(lists.flat_map(|lists| lists.expiring(now)).map(|(issuer, end)| {
                     let verb = if end <= now { "has expired" } else { "expires" };
                     format!(

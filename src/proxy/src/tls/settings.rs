@@ -352,8 +352,8 @@ fn read_lists(
         path: path.to_owned(),
         source,
     })?;
-    for warning in lists.warnings() {
-        tracing::warn!(path = %path.display(), warning, "a revocation list may have no effect");
+    for gap in lists.gaps() {
+        tracing::error!(path = %path.display(), gap, "a CA has no usable revocation list");
     }
     Ok(lists)
 }

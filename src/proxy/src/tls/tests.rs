@@ -185,6 +185,38 @@ fn for_each_namesake(check: impl Fn(&Case<'_>)) {
     }
 }
 
+/// Omits the list of each CA in turn, or replaces it with that of a namesake.
+fn for_each_gap(check: impl Fn(&Case<'_>)) {
+    let names = ["root", "upper", "lower"];
+    let root = Subject::new(names[0], 1, None);
+    let upper = Subject::new(names[1], 2, Some(&root));
+    let lower = Subject::new(names[2], 3, Some(&upper));
+    let client = Subject::new("client", 4, Some(&lower));
+    let all = [&root, &upper, &lower];
+    let sent = [&client, &lower, &upper];
+    for (position, name) in names.into_iter().enumerate() {
+        let of_namesake = Subject::new(name, 5, None).list(None, &[]);
+        for (replacement, trusted) in itertools::iproduct!([String::new(), of_namesake], 1..=3) {
+            let mut lists = all.map(|authority| authority.list(None, &[]));
+            lists[position] = replacement;
+            check(&Case {
+                label: format!("no list of {name}, with {trusted} trusted CAs"),
+                trusted: &all[..trusted],
+                lists: lists.concat(),
+                chain: &sent[..4 - trusted],
+                is_admitted: false,
+            });
+        }
+    }
+    check(&Case {
+        label: "no list of an unrelated CA".to_owned(),
+        trusted: &[&root, &Subject::new("other", 6, None)],
+        lists: all.map(|authority| authority.list(None, &[])).concat(),
+        chain: &sent,
+        is_admitted: true,
+    });
+}
+
 fn check_listener(case: &Case<'_>) {
     let role = ListenerRole {
         client_ca: Some(pem(case.trusted)),
@@ -212,7 +244,7 @@ fn check_openssl(case: &Case<'_>) {
     assert_eq!(
         (
             output.status.success(),
-            error.contains("certificate revoked")
+            error.contains("certificate revoked") || error.contains(" CRL")
         ),
         (case.is_admitted, !case.is_admitted),
         "{}: {error}",
@@ -231,8 +263,14 @@ fn similar_cas_stay_distinct() {
 }
 
 #[test]
+fn each_ca_of_a_chain_needs_a_list() {
+    for_each_gap(check_listener);
+}
+
+#[test]
 #[ignore = "needs openssl"]
 fn openssl_has_the_same_results() {
     for_each_spelling(check_openssl);
     for_each_namesake(check_openssl);
+    for_each_gap(check_openssl);
 }

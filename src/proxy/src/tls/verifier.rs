@@ -6,7 +6,7 @@ use raftgate_model::spec::RevocationLists;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 /// A verifier that also refuses revoked certificates.
 #[derive(Debug, Clone)]
@@ -37,13 +37,8 @@ impl ClientCertVerifier for ClientVerifier {
             return Ok(ClientCertVerified::assertion());
         }
         let verified = self.chains.verify_client_cert(leaf, intermediates, now)?;
-        let mut chain = intermediates.iter().chain([leaf]);
-        if self
-            .revoked
-            .as_ref()
-            .is_some_and(|lists| chain.any(|certificate| lists.revokes(certificate)))
-        {
-            return Err(CertificateError::Revoked.into());
+        if let Some(lists) = &self.revoked {
+            lists.check(leaf, intermediates)?;
         }
         Ok(verified)
     }

@@ -275,7 +275,7 @@ fn revocation_lists(
     let authorities = pem::certificates(role.client_ca.as_ref()?.as_bytes()).ok()?;
     for warning in field
         .check(report, RevocationLists::read(text.as_bytes(), &authorities))?
-        .warnings()
+        .gaps()
     {
         report.warn(field.path(), &warning);
     }

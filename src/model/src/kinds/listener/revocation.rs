@@ -1,16 +1,20 @@
 //! Reads lists of revoked certificates (RFC 5280 §5).
 //!
-//! rustls has its own check, but refuses the lists of version 1 that `openssl ca` writes without a `crlnumber`. A
-//! list with a wrong signature causes a warning and still applies, because it can only take access away.
+//! rustls has its own check, but refuses the lists of version 1 that `openssl ca` writes without a `crlnumber`. Each
+//! CA of a chain needs a list, because nothing else shows that its certificates are not revoked.
 //!
 //! A tool may write a CA's name into a list with another string type, case or spacing than the CA's
 //! certificate has. Names are therefore compared as in OpenSSL, which folds only the case of ASCII letters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 use x509_parser::asn1_rs::{Any, Tag};
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate, X509Error};
+use x509_parser::prelude::{
+    CertificateRevocationList, FromDer as _, ParsedExtension, X509Certificate, X509Error,
+    X509Extension,
+};
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::{ReasonCode, SubjectPublicKeyInfo, X509Name};
 
@@ -29,6 +33,37 @@ pub struct RevocationLists {
     /// The names of the trusted CAs that are revoked, or are below a revoked CA. Each has the public keys,
     /// in DER, of the valid CAs with the same name.
     distrusted: BTreeMap<CanonicalName, Vec<Vec<u8>>>,
+    /// The names of the trusted CAs, each with the trusted CAs that have signed it.
+    trusted: BTreeMap<CanonicalName, Vec<Signer>>,
+    /// The names of the trusted CAs that have no list.
+    unlisted: BTreeSet<String>,
+}
+
+/// The CA that has signed a certificate.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Signer {
+    name: CanonicalName,
+    key_id: Option<Vec<u8>>,
+}
+
+impl Signer {
+    fn of(certificate: &X509Certificate<'_>) -> Signer {
+        Signer {
+            name: CanonicalName::of(certificate.issuer()),
+            key_id: authority_key_id(certificate.extensions()),
+        }
+    }
+}
+
+fn authority_key_id(extensions: &[X509Extension<'_>]) -> Option<Vec<u8>> {
+    extensions
+        .iter()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(own) => {
+                Some(own.key_identifier.as_ref()?.0.to_vec())
+            }
+            _ => None,
+        })
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,9 +73,8 @@ struct Revoked {
     serials: BTreeSet<Vec<u8>>,
     /// The times of the newest list's creation and expiry.
     newest: (Timestamp, Option<Timestamp>),
-    is_trusted: bool,
-    /// Whether a list has the name of a trusted CA, but the signature of another key.
-    has_other_key: bool,
+    /// The key identifier of each list, unless the trusted CAs with its name have other keys.
+    key_ids: Vec<Option<Vec<u8>>>,
 }
 
 /// A distinguished name in a form that is equal for all its spellings. The order of its parts matters, but
@@ -151,13 +185,15 @@ impl RevocationLists {
             revoked.push(valid.swap_remove(index));
             lists.distrust(&revoked, &valid);
         }
+        let names = BTreeSet::from_iter(valid.iter().map(|own| CanonicalName::of(own.subject())));
         for authority in &valid {
-            if let Some(own) = lists
-                .by_issuer
-                .get_mut(&CanonicalName::of(authority.subject()))
-            {
-                own.is_trusted = true;
+            let name = CanonicalName::of(authority.subject());
+            if !lists.by_issuer.contains_key(&name) {
+                lists.unlisted.insert(authority.subject().to_string());
             }
+            let signer = Some(Signer::of(authority))
+                .filter(|own| own.name != name && names.contains(&own.name));
+            lists.trusted.entry(name).or_default().extend(signer);
         }
         Ok(lists)
     }
@@ -190,10 +226,13 @@ impl RevocationLists {
             .filter_map(parsed)
             .filter(|own| CanonicalName::of(own.subject()) == issuer);
         let results = Vec::from_iter(namesakes.map(|own| list.verify_signature(own.public_key())));
-        own.has_other_key |= !results.is_empty()
+        let has_other_key = !results.is_empty()
             && results
                 .iter()
                 .all(|result| *result == Err(X509Error::SignatureVerificationError));
+        if !has_other_key {
+            own.key_ids.push(authority_key_id(list.extensions()));
+        }
         let time = |time: ASN1Time| Timestamp::of_seconds(time.timestamp().max(0));
         own.newest = own
             .newest
@@ -232,23 +271,63 @@ impl RevocationLists {
             || valid_keys.is_some_and(|keys| !keys.iter().any(is_signed_by))
     }
 
-    /// Returns true if a certificate or its CA is revoked, or if the certificate cannot be read.
-    pub fn revokes(&self, certificate: &CertificateDer<'_>) -> bool {
-        parsed(certificate).is_none_or(|own| self.rejects(&own))
+    fn has_list_of(&self, signer: &Signer) -> bool {
+        let own = self.by_issuer.get(&signer.name).into_iter();
+        own.flat_map(|own| &own.key_ids)
+            .any(|key_id| key_id.is_none() || signer.key_id.is_none() || *key_id == signer.key_id)
     }
 
-    /// Returns a warning for each list that does not come from a trusted CA.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
-        self.by_issuer.values().filter_map(|own| {
-            let problem = if own.has_other_key {
-                "is not signed by that CA's key, so it may lack revocations; get a new one from the CA"
-            } else if own.is_trusted {
-                return None;
-            } else {
-                "is not from one of the listener's CAs; if it is from an intermediate CA, add that CA to them"
-            };
-            Some(format!("the list of {} {problem}", own.issuer))
-        })
+    /// Checks the certificates that a client has sent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of them or its CA is revoked, or if a CA above `leaf` has no list.
+    pub fn check(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), CertificateError> {
+        let chain = [leaf].into_iter().chain(intermediates).map(parsed);
+        let chain: Vec<_> = chain
+            .collect::<Option<_>>()
+            .ok_or(CertificateError::BadEncoding)?;
+        if chain.iter().any(|certificate| self.rejects(certificate)) {
+            return Err(CertificateError::Revoked);
+        }
+        let mut pending = Vec::from_iter(chain.first().map(Signer::of));
+        let mut visited = BTreeSet::new();
+        while let Some(signer) = pending.pop() {
+            if !self.has_list_of(&signer) {
+                return Err(CertificateError::UnknownRevocationStatus);
+            }
+            if !visited.insert(signer.name.clone()) {
+                continue;
+            }
+            match self.trusted.get(&signer.name) {
+                Some(above) => pending.extend_from_slice(above),
+                None => {
+                    let namesakes = chain
+                        .iter()
+                        .filter(|own| CanonicalName::of(own.subject()) == signer.name);
+                    pending.extend(namesakes.map(Signer::of));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a sentence for each trusted CA whose clients are refused, because it has no usable list.
+    pub fn gaps(&self) -> impl Iterator<Item = String> {
+        let missing = self.unlisted.iter().map(|name| {
+            format!("the CA {name} has no list, so its clients are refused; add its list, even if that is empty")
+        });
+        let unsigned = self.by_issuer.values().filter(|own| own.key_ids.is_empty());
+        missing.chain(unsigned.map(|own| {
+            format!(
+                "the list of {} is not signed by that CA's key, so its clients are refused; get a new one from the CA",
+                own.issuer
+            )
+        }))
     }
 
     /// Returns the number of certificates that `self` revokes and `later` does not, for each CA that has some.
