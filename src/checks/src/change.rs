@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftgate_model::access::Scope;
+use raftgate_model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use raftgate_model::{
     Command, CommandBody, Kind, Operation, Outcome, ResourceKey, State, Timestamp, Transaction,
 };
@@ -23,7 +24,7 @@ pub(crate) type Check = fn(&Change, &mut Findings) -> Option<()>;
 pub struct Effect {
     /// The operations.
     pub operations: Vec<Operation>,
-    /// Whether `operations` omits the routes, services and consumers, because they exceed a transaction.
+    /// Whether `operations` omits the routes, services and consumers, because they are too many.
     pub is_partial: bool,
     /// The deleted resources that others can refer to.
     pub gone: BTreeSet<ResourceKey>,
@@ -94,15 +95,8 @@ impl Change {
             let has_effect = |operation: &&Operation| {
                 operation.spec().is_some() || self.state.get(operation.key()).is_some()
             };
-            apply(
-                &mut after,
-                self.effect
-                    .operations
-                    .iter()
-                    .filter(has_effect)
-                    .cloned()
-                    .collect(),
-            )?;
+            let operations = self.effect.operations.iter().filter(has_effect);
+            apply(&mut after, operations.cloned().collect())?;
             let state = self.state.clone();
             let table = self.live.of_revision(&state);
             let after = Version {
@@ -154,8 +148,15 @@ impl Change {
     }
 }
 
-/// Applies one transaction. Returns `None` if it is refused.
-pub(crate) fn apply(state: &mut State, operations: Vec<Operation>) -> Option<()> {
+/// Applies the operations, in as many transactions as they need. Returns `None` if one is refused.
+pub(crate) fn apply(state: &mut State, mut operations: Vec<Operation>) -> Option<()> {
+    let bytes: usize = operations.iter().map(Operation::byte_count).sum();
+    if operations.len() > 1
+        && (operations.len() > TRANSACTION_OPERATIONS_MAX || bytes > TRANSACTION_BYTES_MAX)
+    {
+        let rest = operations.split_off(operations.len() / 2);
+        return apply(state, operations).and_then(|()| apply(state, rest));
+    }
     let body = CommandBody::Transaction(Transaction {
         operations,
         ..Transaction::default()

@@ -23,7 +23,7 @@ fn holes_and_losses(change: &Change, found: &mut Findings) -> Option<()> {
         found.push(codes::guards_unchecked(if change.place.is_frozen {
             "this node does not compile the latest revision"
         } else {
-            "the write is larger than one transaction"
+            "the write is too large"
         }));
         return None;
     };

@@ -117,6 +117,12 @@ pub(crate) async fn put(Admitted(shared, call): Admitted, request: Request) -> R
     if !upload.is_staged() && desired.omitted == 0 {
         effect.operations = desired.pending.operations().to_vec();
         effect.is_partial = false;
+    } else if upload.is_staged()
+        && (written.has(Kind::Policy) || base.resources_after(Kind::Policy, None).next().is_some())
+        && let Some(staged) = upload.operations(pace.step(Duration::ZERO)).await?
+    {
+        effect.operations = [&staged, desired.pending.operations()].concat();
+        effect.is_partial = false;
     }
     let written = check_routes(
         &shared,

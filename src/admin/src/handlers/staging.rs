@@ -25,6 +25,9 @@ use crate::{Shared, trials};
 /// respond until it has applied all operations.
 const ACTIVATION_TIME_PER_OPERATION: Duration = Duration::from_micros(50);
 
+/// The size of an upload up to which its guards are checked. The check compiles a second table.
+const CHECKED_OPERATIONS_MAX: u64 = 200_000;
+
 /// The staged chunks of one configuration. They are discarded on drop unless they were activated.
 pub(crate) struct Upload {
     shared: Arc<Shared>,
@@ -59,6 +62,15 @@ impl Upload {
     /// Returns true if any chunk has been staged.
     pub(crate) fn is_staged(&self) -> bool {
         self.chunk_count > 0
+    }
+
+    /// Returns the staged operations, unless they are too many to check.
+    pub(crate) async fn operations(&self, call: &Call) -> Result<Option<Vec<Operation>>, Problem> {
+        if self.counts.iter().sum::<u64>() > CHECKED_OPERATIONS_MAX {
+            return Ok(None);
+        }
+        let state = call.read(&self.shared).await?;
+        Ok(Some(state.upload_operations(self.id).cloned().collect()))
     }
 
     pub(crate) async fn stage(

@@ -205,3 +205,41 @@ async fn a_shared_key_is_found_in_an_upload_of_any_size() {
     let refused = api.put("/v1/config", &json!({"items": items})).await;
     assert_problem(&refused, 422, "consumer \"c0\" has the same API key");
 }
+
+#[tokio::test]
+async fn a_hole_is_found_in_a_write_that_exceeds_a_transaction() {
+    let api = guarded(FEATURE_LEVEL_MAX).await;
+    let item = |name: String, spec| json!({"kind": "Route", "name": name, "spec": spec});
+    let others = (0..TRANSACTION_OPERATIONS_MAX)
+        .map(|number| item(format!("r{number}"), route(&format!("/{number}"), "app")));
+    let items = Vec::from_iter(
+        [item("images".to_owned(), images(&[]))]
+            .into_iter()
+            .chain(others),
+    );
+    let revision = api.revision();
+    let refused = api.put("/v1/config", &json!({"items": items})).await;
+    assert_problem(&refused, 422, "/admin/.png");
+    assert_eq!(api.revision(), revision);
+    let accepted = api.put("/v1/config", &json!({"items": items[1..]})).await;
+    assert_eq!(accepted.status, 200, "{accepted:?}");
+}
+
+#[tokio::test]
+async fn a_rewrite_around_a_guard_is_refused_and_a_stored_one_is_a_problem() {
+    let mut stripping = route("/api", "app");
+    let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"});
+    stripping["rules"][0]["filters"] =
+        json!([{"type": "URLRewrite", "urlRewrite": {"path": path}}]);
+    let call = "/v1/routes/api?allowGuardLoss=true";
+    let api = guarded(FEATURE_LEVEL_MAX).await;
+    assert_problem(&api.put(call, &stripping).await, 422, "/api/admin");
+
+    let api = guarded(LEVEL_OF_0_8 - 1).await;
+    assert_eq!(api.put(call, &stripping).await.status, 201);
+    assert_eq!(api.put("/v1/services/other", &service(2)).await.status, 201);
+    assert!(problems(&api).await.concat().contains("/api/admin"));
+    stripping["policies"] = json!(["staff"]);
+    assert_eq!(api.put(call, &stripping).await.status, 200);
+    assert_eq!(problems(&api).await, [""; 0]);
+}

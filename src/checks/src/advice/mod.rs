@@ -122,7 +122,7 @@ pub(crate) fn may_arise(change: &Change) -> bool {
 }
 
 fn new(change: &Change, found: &mut Findings) -> Option<()> {
-    (!change.effect.is_partial && may_arise(change)).then_some(())?;
+    (!change.effect.is_partial && !change.written.is_large() && may_arise(change)).then_some(())?;
     let versions = change.versions()?.each_ref();
     let [before, after] = versions.map(|version| {
         Site::new(&version.state, &version.table, &change.place.listeners).of_write()

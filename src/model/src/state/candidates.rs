@@ -4,7 +4,7 @@
 use super::State;
 use crate::idempotency::Lookup;
 use crate::trial::{Record, Running, TrialUpload};
-use crate::{Operation, Outcome, Precondition, Refusal, Revision};
+use crate::{Operation, Outcome, Precondition, Refusal, Revision, UploadId};
 
 impl State {
     /// Returns the uploads of trials.
@@ -15,6 +15,12 @@ impl State {
     /// Returns the operations of a trial, unless it was promoted or aborted.
     pub fn trial_operations(&self, trial: &Record) -> Option<impl Iterator<Item = &Operation>> {
         Some(self.staging.get(trial.upload())?.operations())
+    }
+
+    /// Returns the operations that an upload has staged so far.
+    pub fn upload_operations(&self, upload: UploadId) -> impl Iterator<Item = &Operation> {
+        let staged = self.staging.get(upload).into_iter();
+        staged.flat_map(|staged| staged.operations())
     }
 
     /// Returns the operations of all trials and unfinished uploads.

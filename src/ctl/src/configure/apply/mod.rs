@@ -108,7 +108,12 @@ async fn send(
 ) -> anyhow::Result<(WriteResult, Checked)> {
     let mut items = Vec::new();
     let is_complete = fill(&mut reading, &mut items).await?;
-    let asks = arguments.prune && !(arguments.dry_run || arguments.yes || arguments.strict);
+    let can_reread = arguments
+        .files
+        .iter()
+        .all(|path| path.is_file() || path.is_dir());
+    let asks = (arguments.prune || can_reread)
+        && !(arguments.dry_run || arguments.yes || arguments.strict);
     let preview = |impact| ApplyArguments {
         dry_run: true,
         wait: false,
@@ -139,10 +144,7 @@ async fn send(
     } else if asks {
         // The input is too large to keep, so it is read twice.
         ensure!(
-            arguments
-                .files
-                .iter()
-                .all(|path| path.is_file() || path.is_dir()),
+            can_reread,
             "a large input from a pipe cannot be previewed; pass --yes or --strict"
         );
         let previewed = upload(client, &preview(Default::default()), items, reading).await?;
